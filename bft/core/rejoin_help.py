@@ -21,9 +21,10 @@ The helpers have only the word of the asking peer, and the peer may lie and ask 
 - A replica that is proven faulty gets nothing.
 
 A faulty primary may refuse to help a straggler.  That costs no liveness, because f faults and the straggler together
-cause a timeout, and a timeout brings the straggler back.  Timeouts alone do not help an amnesiac, so after
-``straggler_wait_ns`` backups help the amnesiac without the primary, for 2 (f - 1) views at most: besides the amnesiac,
-f - 1 replicas can be faulty, and each is primary at most twice on the way to V.
+cause a timeout, and a timeout brings the straggler back.  Timeouts alone do not help an amnesiac.  So backups leave
+a primary that for ``straggler_wait_ns`` has ordered no batch towards H, or has kept the view after H.  They do so for
+2 (f - 1) views at most: besides the amnesiac, f - 1 replicas can be faulty, and each is primary at most twice on the
+way to V.
 """
 
 from __future__ import annotations
@@ -148,8 +149,8 @@ class Amnesiac:
     until: Seq  # H: empty batches are ordered up to here
     since_ns: int
     above: View | None = None  # V, as named by the peer at the first view change for the peer
-    asked_in: View | None = None  # the view in which the peer asks for a later view,
-    asked_ns: int = 0  # and since when
+    waits_at: tuple[View, Seq] | None = None  # the view and the last executed batch up to H while the peer asks,
+    waits_since_ns: int = 0  # and since when
     alone: int = 0  # views that the replica left for the peer though the primary did not
 
 
@@ -195,9 +196,9 @@ class AmnesiacHelper:
         unasked[1] += 1
 
     def view_wanted(
-        self, sender: ReplicaId, query: QueryStable, *, stable: Seq, others_in: View = 0
+        self, sender: ReplicaId, query: QueryStable, *, stable: Seq, last_executed: Seq, others_in: View = 0
     ) -> RequestedViewChange | None:
-        """The view change that the sender needs, if the sender has passed H and needs a higher view, or is primary.
+        """The view change that the sender needs: after H, while the sender is primary, or if the primary does not help.
 
         Views change from normal operation only, step by step, so no correct replica gets further than by timeouts.  V
         counts from the view of a correct replica, which may be alone in a view change: ``others_in`` is the highest
@@ -207,23 +208,26 @@ class AmnesiacHelper:
         view, quorums = self._current.view, self._context.quorums
         if peer is None or query.until != peer.until or not self._current.active:
             return None
-        if not (query.until <= stable or quorums.primary(view) == sender):
+        primary = quorums.primary(view)
+        if query.until <= stable or primary == sender:
+            highest = max(view, min(others_in, view + quorums.f + 2))
+            if not view <= query.above <= highest + quorums.f + 2 or (peer.above is not None and view > peer.above):
+                return None
+            if primary not in (sender, self._context.id) and not self._is_refused(peer, last_executed):
+                return None
+            if peer.above is None:
+                peer.above = query.above
+        elif primary == self._context.id or not self._is_refused(peer, last_executed):
             return None
-        highest = max(view, min(others_in, view + quorums.f + 2))
-        if not view <= query.above <= highest + quorums.f + 2 or (peer.above is not None and view > peer.above):
-            return None
-        if quorums.primary(view) not in (sender, self._context.id) and not self._is_refused(peer):
-            return None
-        if peer.above is None:
-            peer.above = query.above
         skips_sender = quorums.primary(view + 1) == sender  # the sender's view could only time out
         return RequestedViewChange(ViewChangeCause.LOST_DISK, view + 1 if skips_sender else view)
 
-    def _is_refused(self, peer: Amnesiac) -> bool:
+    def _is_refused(self, peer: Amnesiac, last_executed: Seq) -> bool:
         """The primary had the time to help and so is faulty; the backup helps alone."""
-        if peer.asked_in != self._current.view:
-            peer.asked_in, peer.asked_ns = self._current.view, self._context.now_ns
-        waited_ns = self._context.now_ns - peer.asked_ns
+        place = (self._current.view, min(last_executed, peer.until))
+        if peer.waits_at != place:
+            peer.waits_at, peer.waits_since_ns = place, self._context.now_ns
+        waited_ns = self._context.now_ns - peer.waits_since_ns
         if waited_ns < self._context.parameters.straggler_wait_ns or peer.alone >= 2 * (self._context.quorums.f - 1):
             return False
         peer.alone += 1

@@ -689,7 +689,11 @@ class Replica:
             self._context.send(sender, self._status())
         self._amnesiac_helper.on_query(sender, query, stable=self.stable.seq)
         self._requested_view_change = self._amnesiac_helper.view_wanted(
-            sender, query, stable=self.stable.seq, others_in=self._view_changes.highest_besides(sender)
+            sender,
+            query,
+            stable=self.stable.seq,
+            last_executed=self.last_executed,
+            others_in=self._view_changes.highest_besides(sender),
         )
 
     def _on_reply_stable(self, sender: ReplicaId, reply: ReplyStable) -> None:

@@ -42,6 +42,11 @@ def test_a_recovering_primary_of_an_idle_cluster_rejoins():
     Simulation(replace(drawn, lost_disks=2, byzantine=(), requests=15)).run()
 
 
+def test_an_amnesiac_rejoins_an_idle_cluster_whose_primary_is_dead():
+    """Found by seed 1801: no request was left to time the primary out, and nobody filled the log up to H."""
+    scenario(0, n=7, crash_stop=(0,), lost_disks=1, clients=1, requests=1, checkpoint_interval=2, window=6)
+
+
 @pytest.mark.campaign
 @pytest.mark.parametrize(
     ("seed", "families"),

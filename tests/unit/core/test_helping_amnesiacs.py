@@ -38,7 +38,9 @@ class Replica0:
     def grants(
         self, sender: int, *, above: View = 3, stable: Seq = 0, others_in: View = 0
     ) -> RequestedViewChange | None:
-        return self.helper.view_wanted(sender, QueryStable(1, 2 * L, above), stable=stable, others_in=others_in)
+        return self.helper.view_wanted(
+            sender, QueryStable(1, 2 * L, above), stable=stable, last_executed=stable, others_in=others_in
+        )
 
 
 @pytest.fixture
@@ -159,7 +161,7 @@ def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
     for _ in range(1000):
         for helper in helpers:
             query = QueryStable(1, 2 * L, current.view + 3)
-            if (requested := helper.view_wanted(2, query, stable=2 * L)) is not None:
+            if (requested := helper.view_wanted(2, query, stable=2 * L, last_executed=2 * L)) is not None:
                 made += 1
                 current.view = requested.after + 1
     assert made == 3
@@ -179,10 +181,21 @@ def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(
         query, since_ns = QueryStable(1, 2 * L, view + f + 2), view * 10**12
         for now_ns in (since_ns, since_ns + wait_ns - 1):
             set_time(context, now_ns)
-            assert helper.view_wanted(liar, query, stable=2 * L) is None
+            assert helper.view_wanted(liar, query, stable=2 * L, last_executed=2 * L) is None
         set_time(context, since_ns + wait_ns)
-        left.append(helper.view_wanted(liar, query, stable=2 * L))
+        left.append(helper.view_wanted(liar, query, stable=2 * L, last_executed=2 * L))
     assert [requested.after for requested in left if requested is not None] == list(range(alone))
+
+
+@pytest.mark.parametrize(("me", "executed", "leaves"), [(1, 0, True), (1, 1, False), (0, 0, False)])
+def test_a_backup_leaves_a_primary_that_orders_no_batch_towards_h(me: int, executed: Seq, leaves: bool) -> None:
+    context, query = a_context(me, n=7), QueryStable(1, 2 * L, 4)
+    helper = AmnesiacHelper(context, CurrentView(0))
+    helper.on_query(6, query, stable=0)
+    set_time(context, 0)
+    assert helper.view_wanted(6, query, stable=0, last_executed=0) is None
+    set_time(context, context.parameters.straggler_wait_ns)
+    assert helper.view_wanted(6, query, stable=0, last_executed=executed) == (lost_disk(after=0) if leaves else None)
 
 
 # --- a liar that tells only some replicas that it lost its disk

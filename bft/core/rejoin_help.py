@@ -149,7 +149,7 @@ class Amnesiac:
     until: Seq  # H: empty batches are ordered up to here
     since_ns: int
     above: View | None = None  # V, as named by the peer at the first view change for the peer
-    waits_at: tuple[View, Seq] | None = None  # the view and the last executed batch up to H while the peer asks,
+    waits_at: tuple[View, Seq] | None = None  # the view and the last ordered batch up to H while the peer asks,
     waits_since_ns: int = 0  # and since when
     alone: int = 0  # views that the replica left for the peer though the primary did not
 
@@ -209,22 +209,25 @@ class AmnesiacHelper:
         if peer is None or query.until != peer.until or not self._current.active:
             return None
         primary = quorums.primary(view)
+        ordered = max(
+            stable, last_executed
+        )  # a backup that fetches a state executes nothing, whatever the primary does
         if query.until <= stable or primary == sender:
             highest = max(view, min(others_in, view + quorums.f + 2))
             if not view <= query.above <= highest + quorums.f + 2 or (peer.above is not None and view > peer.above):
                 return None
-            if primary not in (sender, self._context.id) and not self._is_refused(peer, last_executed):
+            if primary not in (sender, self._context.id) and not self._is_refused(peer, ordered):
                 return None
             if peer.above is None:
                 peer.above = query.above
-        elif primary == self._context.id or not self._is_refused(peer, last_executed):
+        elif primary == self._context.id or not self._is_refused(peer, ordered):
             return None
         skips_sender = quorums.primary(view + 1) == sender  # the sender's view could only time out
         return RequestedViewChange(ViewChangeCause.LOST_DISK, view + 1 if skips_sender else view)
 
-    def _is_refused(self, peer: Amnesiac, last_executed: Seq) -> bool:
+    def _is_refused(self, peer: Amnesiac, ordered: Seq) -> bool:
         """The primary had the time to help and so is faulty; the backup helps alone."""
-        place = (self._current.view, min(last_executed, peer.until))
+        place = (self._current.view, min(ordered, peer.until))
         if peer.waits_at != place:
             peer.waits_at, peer.waits_since_ns = place, self._context.now_ns
         waited_ns = self._context.now_ns - peer.waits_since_ns

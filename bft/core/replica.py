@@ -688,7 +688,7 @@ class Replica:
             # The peer has not measured its downtime, and may be the primary.
             self._context.send(sender, self._status())
         self._amnesiac_helper.on_query(sender, query, stable=self.stable.seq)
-        self._requested_view_change = self._amnesiac_helper.view_wanted(
+        self._requested_view_change = self._requested_view_change or self._amnesiac_helper.view_wanted(
             sender,
             query,
             stable=self.stable.seq,
@@ -877,7 +877,7 @@ class Replica:
         if behind and (is_stalled or is_lagging) and not self._catch_up.transferring:
             self._catch_up_now()
         self._executed_at_last_status = executed
-        self._requested_view_change = self._straggler_helper.view_wanted()
+        self._requested_view_change = self._requested_view_change or self._straggler_helper.view_wanted()
         busy = behind or self._pending.pool or self._early or self._ahead or self._retransmission.has_unfinished()
         interval_ns = parameters.status_interval_ns if busy else parameters.idle_status_interval_ns
         self._status_due_ns = now_ns + interval_ns

@@ -187,15 +187,29 @@ def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(
     assert [requested.after for requested in left if requested is not None] == list(range(alone))
 
 
-@pytest.mark.parametrize(("me", "executed", "leaves"), [(1, 0, True), (1, 1, False), (0, 0, False)])
-def test_a_backup_leaves_a_primary_that_orders_no_batch_towards_h(me: int, executed: Seq, leaves: bool) -> None:
+@pytest.mark.parametrize(
+    ("me", "stable", "executed", "leaves"), [(1, 0, 0, True), (1, 0, 1, False), (1, 4, 0, False), (0, 0, 0, False)]
+)
+def test_a_backup_leaves_a_primary_that_orders_no_batch_towards_h(me, stable, executed, leaves) -> None:
     context, query = a_context(me, n=7), QueryStable(1, 2 * L, 4)
     helper = AmnesiacHelper(context, CurrentView(0))
     helper.on_query(6, query, stable=0)
     set_time(context, 0)
     assert helper.view_wanted(6, query, stable=0, last_executed=0) is None
     set_time(context, context.parameters.straggler_wait_ns)
-    assert helper.view_wanted(6, query, stable=0, last_executed=executed) == (lost_disk(after=0) if leaves else None)
+    requested = helper.view_wanted(6, query, stable=stable, last_executed=executed)
+    assert requested == (lost_disk(after=0) if leaves else None)
+
+
+def test_further_queries_in_one_round_do_not_undo_a_granted_view_change() -> None:
+    cluster, query = Cluster(7, dead=(0, 6)), Received(6, QueryStable(0, 2 * L, 4))
+    cluster.tell(1, query)
+    backup = cluster.stages[1]
+    cluster.pass_time(backup.parameters.straggler_wait_ns + SECOND)
+    for _ in range(3):
+        backup.replica.absorb(query, backup.now)
+    backup.replica.settle(backup.now)
+    assert backup.replica.view == 1
 
 
 # --- a liar that tells only some replicas that it lost its disk

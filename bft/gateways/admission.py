@@ -9,7 +9,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Mapping
-from ipaddress import ip_address
+from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
@@ -65,25 +65,23 @@ class Admission:
     def refusal(self, headers: Mapping[bytes, bytes]) -> str | None:
         """Why a request with these headers, named in lower case, may come from a web page; otherwise None.
 
-        Any page that is opened on the machine can make the browser send requests to the gateway.  A browser marks such
-        a request, except for a GET to the page's own host name.  The page's author can point that name at a loopback
-        address (DNS rebinding), but cannot make a browser trust the gateway's certificate or open a unix socket.
+        Any page that is opened on the machine can make the browser send requests to the gateway.  A browser marks every
+        such request only if the URL has TLS or names the loopback interface.  A page's author can point another name at
+        the gateway (DNS rebinding), but cannot make a browser trust the gateway's certificate or open a unix socket.
         """
         if b"origin" in headers or headers.get(b"sec-fetch-site", b"none") != b"none":
             return "web pages cannot use this gateway"
-        if self._is_plain_tcp and not _needs_no_name_server(headers.get(b"host", b"localhost")):
-            return "web pages cannot use this gateway, so the header Host has to be localhost or an IP address"
+        if self._is_plain_tcp and not _names_loopback(headers.get(b"host", b"localhost")):
+            return "web pages cannot use this gateway, so the header Host has to be localhost or a loopback address"
         return None
 
 
-def _needs_no_name_server(host: bytes) -> bool:
+def _names_loopback(host: bytes) -> bool:
     try:
         name = urlsplit(f"//{host.decode()}").hostname or ""
-        if name != "localhost":
-            ip_address(name)
+        return name in ("localhost", "::1") or IPv4Address(name).is_loopback
     except ValueError:
         return False
-    return True
 
 
 def _bind_unix(path: str) -> socket.socket:

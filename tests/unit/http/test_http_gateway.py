@@ -230,7 +230,7 @@ async def test_a_web_page_can_neither_call_nor_read_events(gateway):
         ("OPTIONS /call", {"Origin": "http://localhost:3000"}),
         ("GET /subscribe", {"Sec-Fetch-Site": "cross-site"}),  # an image or a script
         ("GET /subscribe", {"Sec-Fetch-Site": "same-site"}),
-        *[("GET /subscribe", {"Host": host}) for host in ("example.com:80", "localhost.example", "127.0.0.1.a", "[")],
+        *[("GET /subscribe", {"Host": host}) for host in ("a.example:80", "localhost.a", "192.0.2.1", "[")],
     ]:
         status, document = await gateway.ask(line, b"", headers)
         assert (status, document["code"]) == (403, "web_page"), headers

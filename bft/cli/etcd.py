@@ -102,6 +102,9 @@ def etcd(
         from bft.etcd.run import run
     import uvloop
 
+    from bft.gateways.admission import activated_address
+
+    listen = activated_address() or listen
     scheme = "" if listen.startswith(UNIX) else "http://" if credentials is None else "https://"
     uvloop.run(
         run(

@@ -93,7 +93,7 @@ def needing_extra(extra: str) -> Iterator[None]:
         yield
     except ModuleNotFoundError as error:
         advice = f"run `pip install '.[{extra}]'` in the clone"
-        raise EnvironmentFailure(f"{error.name} is not installed: {advice}") from error
+        raise EnvironmentFailure(f"the extra {extra} is not installed (no module {error.name}): {advice}") from error
 
 
 def _is_local(listen: str) -> bool:

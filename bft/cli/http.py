@@ -46,6 +46,9 @@ def http(
         from bft.http.run import run
     import uvloop
 
+    from bft.gateways.admission import activated_address
+
+    listen = activated_address() or listen
     uvloop.run(
         run(
             directory,

@@ -5,6 +5,7 @@ certificates.  A gateway never serves a web page.
 """
 
 import asyncio
+import errno
 import logging
 import os
 import socket
@@ -59,6 +60,10 @@ class Admission:
             else:
                 server = await loop.create_unix_server(accept, address.removeprefix(_UNIX), **options)
         except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                raise EnvironmentFailure(
+                    f"{address} is in use: stop what listens there, or choose another --listen"
+                ) from error
             raise EnvironmentFailure(f"{address}: cannot listen there: choose another --listen") from error
         return server.close
 
@@ -74,6 +79,18 @@ class Admission:
         if self._is_plain_tcp and not _names_loopback(headers.get(b"host", b"localhost")):
             return "web pages cannot use this gateway, so the header Host has to be localhost or a loopback address"
         return None
+
+
+def activated_address() -> str | None:
+    """The address of systemd's socket, if any, as host:port or unix:PATH. That socket takes the place of --listen."""
+    kept = _activated_socket()
+    if kept is None:
+        return None
+    family, name = kept.family, kept.getsockname()
+    kept.detach()  # the socket stays open for `Admission.listen`
+    if family == socket.AF_UNIX:
+        return _UNIX + os.fsdecode(name).replace("\0", "@")  # an abstract name, as systemd writes it
+    return str(Address(*name[:2]))
 
 
 def _names_loopback(host: bytes) -> bool:

@@ -23,7 +23,7 @@ def gateway(
 ) -> Iterator[str]:
     """Yields the address of a gateway that runs until the block ends. A `kept` socket is passed as by systemd."""
     address = address or f"127.0.0.1:{free_base_port(1)}"
-    options = ["--listen", address, "--as", identity]
+    options = ["--as", identity, *(["--listen", address] if kept is None else [])]
     command = [sys.executable, "-c", _BFT, "etcd", str(cluster.directory), *options]
     passed = [] if kept is None else [kept.fileno()]
     if kept is not None:

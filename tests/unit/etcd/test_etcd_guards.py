@@ -10,7 +10,7 @@ import ngh2
 import pytest
 
 from bft.config import Address
-from bft.errors import ConfigurationError
+from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.etcd import messages as m
 from bft.etcd.http2 import STREAM_WINDOW_BYTES
 from bft.etcd.routes import BidiStream
@@ -26,6 +26,21 @@ async def test_a_socket_from_systemd_that_other_machines_reach_needs_tls(monkeyp
         with pytest.raises(ConfigurationError, match="other machines may reach"):
             async with served():
                 pass
+
+
+def test_a_unix_socket_from_systemd_is_named_by_its_path_and_stays_open(tmp_path: Path, monkeypatch):
+    with socket.socket(socket.AF_UNIX) as kept:
+        kept.bind(f"{tmp_path}/s")
+        monkeypatch.setattr(admission, "_activated_socket", lambda: socket.socket(fileno=kept.fileno()))
+        assert admission.activated_address() == f"unix:{tmp_path}/s"
+        assert kept.getsockname() == f"{tmp_path}/s"
+
+
+async def test_a_gateway_says_that_its_port_is_in_use():
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        address = f"127.0.0.1:{other.getsockname()[1]}"
+        with pytest.raises(EnvironmentFailure, match=f"{address} is in use"):
+            await admission.Admission(address, None).listen(asyncio.Protocol)
 
 
 async def test_silent_strangers_hold_few_handshakes_and_make_room_for_another_address(tmp_path: Path, monkeypatch):

@@ -18,7 +18,6 @@ from bft.client import Client
 from bft.errors import BftError
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
-from bft.protocol.parameters import SECOND
 
 _WAIT_MAX_S = 240
 ROOT = Path(__file__).parents[2]
@@ -81,7 +80,7 @@ def set_protocol(cluster: Cluster, **parameters: int) -> None:
 
 def make_patient(cluster: Cluster) -> None:
     """For a test that expects view 0 and is not about timeouts: a stalled machine deposes no primary."""
-    set_protocol(cluster, request_timeout_ns=20 * SECOND)
+    set_protocol(cluster, request_timeout_ms=20_000)
 
 
 def stop(cluster: Cluster) -> None:

@@ -6,6 +6,8 @@ from contextlib import asynccontextmanager, suppress
 
 from bft.config import Address
 
+_ROUNDS_OF_AN_ACCEPT = 4
+
 
 class Proxy:
     def __init__(self, target: Address) -> None:
@@ -59,5 +61,10 @@ async def proxy(at: Address, target: Address) -> AsyncIterator[Proxy]:
     try:
         yield running
     finally:
+        # asyncio leaks a connection that was accepted in the loop's last rounds before the server closes.
+        for listening in server.sockets:
+            asyncio.get_running_loop().remove_reader(listening.fileno())
+        for _ in range(_ROUNDS_OF_AN_ACCEPT):
+            await asyncio.sleep(0)
         server.close()
         await running.close()

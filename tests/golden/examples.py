@@ -261,7 +261,7 @@ def _wal(h: History) -> Named:
 
 
 def _load(h: History, seq: int, blocks: Iterable[bytes]) -> dict[str, object]:
-    """What a replica finds that has only the blocks."""
+    """The state as a replica finds it that has only the blocks."""
     executor = executor_of(h.config)
     state, commands = executor.state, executor.admin_commands
     state.restore(seq, blocks)

@@ -15,6 +15,8 @@ import bft
 from bft.config import ClusterConfig
 from tests.integration.harness import make_cluster, running_cluster
 
+pytestmark = pytest.mark.e2e
+
 
 @dataclass
 class World:

@@ -14,6 +14,8 @@ from tests.e2e.harness import WAITING
 from tests.integration.harness import add_client, make_cluster
 from tests.integration.test_sdk_nodes import cluster_on_a_thread
 
+pytestmark = pytest.mark.e2e
+
 ROOT = Path(__file__).parents[2]
 SLEEPER = "sleep 100 & echo $!; wait"
 

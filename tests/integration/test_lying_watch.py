@@ -17,6 +17,8 @@ from bft.service.results import Ok, decode_result, encode_error, encode_ok
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.test_sdk_nodes import client_of
 
+pytestmark = pytest.mark.campaign
+
 WRITES = 15
 FAR = 1 << 60
 LAST = b"k/last"

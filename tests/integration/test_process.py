@@ -19,6 +19,8 @@ from bft.errors import ExitCode
 from bft.kv import encode_put
 from tests.integration.harness import PATIENT, RawClient, make_cluster
 
+pytestmark = pytest.mark.e2e
+
 REPOSITORY = Path(__file__).parents[2]
 TIMEOUT_S = 30
 

@@ -15,6 +15,8 @@ from tests.integration.fake_replicas import until
 from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
 from tests.unit.storage.test_snapshot import flip_last_byte_of
 
+pytestmark = pytest.mark.campaign
+
 TIMEOUT_S = 30
 INTERVAL = 4
 

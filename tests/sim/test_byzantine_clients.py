@@ -7,7 +7,7 @@ from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario, simulate
 
-pytestmark = pytest.mark.sim
+pytestmark = [pytest.mark.sim, pytest.mark.campaign]
 
 
 def latency_ns(run):
@@ -46,7 +46,6 @@ def test_a_flood_beyond_what_can_be_ordered_costs_correct_clients_their_turn_at_
     assert max(flooded.latencies_ns) < 3 * 18 * 6_000_000
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("behaviour", NAMES)
 def test_byzantine_clients_help_no_byzantine_primary(behaviour):
     scenario(fault_phase_ns=SECOND, byzantine_clients=(behaviour,), byzantine=((0, "equivocate_one"),), loss=0.02)
@@ -101,7 +100,6 @@ def test_requests_that_a_replica_took_in_before_it_knew_their_session_depose_no_
     assert run.view == 1
 
 
-@pytest.mark.campaign
 def test_an_old_registration_may_open_a_second_session_when_the_first_one_is_forgotten():
     """Only the registering client can use either session."""
     simulate(SimOptions.draw(400143, 4))

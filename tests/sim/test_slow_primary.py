@@ -7,7 +7,7 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation
 
-pytestmark = pytest.mark.sim
+pytestmark = [pytest.mark.sim, pytest.mark.campaign]
 
 
 def world(seed: int = 1, n: int = 4, requests: int = 60, **settings) -> Simulation:
@@ -37,7 +37,6 @@ def test_a_primary_that_delays_just_under_the_timeout_is_rotated_out(n, seed):
     assert {host.core.view for host in ran.hosts[1:] if host.core is not None} == {1}
 
 
-@pytest.mark.campaign
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     "trouble",

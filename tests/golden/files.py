@@ -7,7 +7,7 @@ from bft_crypto.digests import sha256
 from bft_crypto.keys import PrivateKey
 
 GOLDEN = Path(__file__).parent
-PRESENT = GOLDEN / bft.__version__.rpartition(".")[0]
+PRESENT = GOLDEN / ".".join(bft.__version__.split(".")[:2])
 RELEASES = sorted(GOLDEN.glob("[0-9]*"), key=lambda path: tuple(map(int, path.name.split("."))))
 
 

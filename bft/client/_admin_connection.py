@@ -11,8 +11,8 @@ from bft.codec import FrameMessage, Inspect, Limits, MessageType, decode_body, e
 from bft.config import ClusterConfig
 from bft.core.effects import Rejection
 from bft.errors import InvalidMessage
-from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
-from bft.net.tcp import dial
+from bft.net.connection import ConnectionSettings, TlsConnection
+from bft.rounds.greeting import ConnectionRefused
 from bft_crypto.certificates import Role
 
 ANSWER_S: Final = 10.0
@@ -32,15 +32,14 @@ class AccessDenied(BadResponse):
 class AdminConnection:
     """A connection that carries one request at a time; also the handler of the connection."""
 
-    def __init__(self, config: ClusterConfig, replica: int, identity: ClientIdentity) -> None:
-        self._config = config
-        self._replica = replica
+    def __init__(self, config: ClusterConfig, identity: ClientIdentity) -> None:
         self._role = identity.subject.role
         self._limits = limits = Limits.of(config.parameters)
-        settings = ConnectionSettings(config, identity.subject, limits, limits.sdk, waiting_bytes_max=0)
-        self.connection: Final = Connection(self, settings, follow=_refuse_later_epoch)
+        self.settings: Final = ConnectionSettings(
+            config, identity.subject, limits, limits.sdk, follow=_refuse_later_epoch
+        )
+        self.connection: TlsConnection  # set by `connected`
         self._answer: asyncio.Future[tuple[int, bytes]] = asyncio.get_running_loop().create_future()
-        self._was_open = False  # a replica sends HELLO as soon as TLS has accepted the certificate
 
     async def ask(self, question: FrameMessage) -> tuple[int, bytes]:
         """Type and body of the answer.  Raises BadResponse, InvalidMessage or TimeoutError."""
@@ -64,25 +63,23 @@ class AdminConnection:
     def _why_closed(self) -> BadResponse:
         if self.connection.reason:
             return BadResponse(self.connection.reason)
-        if not self._was_open:
+        if not self.connection.was_open:  # a replica sends HELLO as soon as TLS has accepted the certificate
             return AccessDenied(_NOT_ACCEPTED)
         if self._role is not Role.ADMIN:
             return AccessDenied("the certificate is a client's, and not an administrator's")
         return BadResponse("closed the connection")
 
-    def admit(self, connection: Connection) -> None:
-        if self._config.replica_of(connection.certificate) != self._replica:
-            raise ConnectionRefused(f"{connection.certificate.subject_identity.uri} answers there")
-
-    def opened(self, connection: Connection) -> None:
-        self._was_open = True
-
-    def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
-        if not self._answer.done():
+    def on_readable(self, connection: TlsConnection) -> None:
+        """Read a piece at a time, so that a flood does not keep the timeouts from running."""
+        if (frames := connection.read()) and not self._answer.done():
             self._answer.set_result(frames[0])
+        if connection.is_readable:
+            asyncio.get_running_loop().call_soon(self.on_readable, connection)
 
-    def closed(self, connection: Connection, reason: str) -> None:
+    def on_open(self, connection: TlsConnection) -> None:
         pass
+
+    on_written = on_closed = on_open
 
 
 def _refuse_later_epoch(_: bytes) -> None:
@@ -95,13 +92,12 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
 
     Raises OSError, or UnicodeError for a malformed host.
     """
-    admin = AdminConnection(config, replica, identity)
-    transport = await dial(admin.connection, config.replicas[replica].client, identity.context)
+    admin, address = AdminConnection(config, identity), config.replicas[replica].client
+    admin.connection = await TlsConnection.dial(address, replica, identity.context, admin.settings, admin)
     try:
         yield admin
     finally:
-        transport.abort()  # a response may be in flight that no caller awaits
-        await asyncio.shield(admin.connection.lost)
+        admin.connection.close()
 
 
 async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity) -> Any:

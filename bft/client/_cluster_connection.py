@@ -13,7 +13,7 @@ from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed, by_reason
 from bft.client._fast_reads import FastReader
 from bft.client._renewal import POLL_S, Renewal
-from bft.client._replica_connection import WAITING_BYTES_MAX, ReplicaConnection
+from bft.client._replica_connection import ReplicaConnection
 from bft.client._result import NOTHING, Result
 from bft.client._settings import ClientSettings
 from bft.client._stale_reads import StaleReader
@@ -26,15 +26,15 @@ from bft.config import ClusterConfig
 from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
 from bft.errors import BftError, NoQuorum, Timeout
-from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, ConnectionSettings
+from bft.net.connection import ConnectionSettings
 from bft.proofs.epochs import Epochs
 
 # The reasons for which a replica turns a connection away for now, and advice for the user.
-_NOT_NOW: Final = {
+_NOT_NOW: Final[dict[str, str]] = {
     Rejection.ADMISSION_UNKNOWN: "the replica is catching up, and admits no client yet",
-    CLIENT_HAS_TOO_MANY: "this identity has as many connections as one may have: close some, let threads share one "
-    "client, or use several identities (`bft ca issue`)",
-    ALL_HAVE_TOO_MANY: "the replica is at its connection limit: try again later",
+    Rejection.CLIENT_CONNECTIONS: "this identity has as many connections as one may have: close some, let threads "
+    "share one client, or use several identities (`bft ca issue`)",
+    Rejection.ALL_CONNECTIONS: "the replica is at its connection limit: try again later",
 }
 _CHECK_S: Final = 0.1  # how often `open` checks whether enough replicas can still be reached
 _SLOW_OPEN_S: Final = 3.0  # a cluster that can be reached and takes longer is slow
@@ -142,7 +142,7 @@ class ClusterConnection:
             self._renewal.identity.subject,
             self._limits,
             self._limits.sdk,
-            waiting_bytes_max=WAITING_BYTES_MAX,
+            follow=self.follow,
         )
         self._connections = tuple(
             ReplicaConnection(self._cluster, entry.id, contexts, settings, self) for entry in self._cluster.replicas

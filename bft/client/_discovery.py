@@ -8,8 +8,7 @@ from bft.client.identity import ClientIdentity
 from bft.codec import Limits
 from bft.config import ReplicaEntry
 from bft.core.quorum import Quorums
-from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
-from bft.net.tcp import dial
+from bft.net.connection import ConnectionSettings, TlsConnection
 from bft.proofs.epochs import Epochs
 
 _WAIT_S: Final = 2.0  # for each step
@@ -30,7 +29,7 @@ class _Inquiry:
         self._cluster = cluster = epochs.current
         self._context = identity.context
         limits = Limits.of(cluster.parameters)
-        self._settings = ConnectionSettings(cluster, identity.subject, limits, limits.sdk, waiting_bytes_max=0)
+        self._settings = ConnectionSettings(cluster, identity.subject, limits, limits.sdk, follow=self._follow)
         self._in_same_epoch: set[int | None] = set()
         self._later: Epochs | None = None
 
@@ -50,26 +49,20 @@ class _Inquiry:
         return self._later
 
     async def _ask(self, entry: ReplicaEntry) -> None:
-        connection = Connection(self, self._settings, follow=self._follow)
         with suppress(OSError, ValueError):  # the resolver raises UnicodeError for some hosts
-            transport = await dial(connection, entry.client, self._context)
+            connection = await TlsConnection.dial(entry.client, entry.id, self._context, self._settings, self)
             try:
                 await asyncio.shield(connection.begun)
             finally:
-                transport.abort()
+                connection.close()
 
     def _follow(self, proofs: bytes) -> None:
         self._later = self._epochs.follow(proofs)
 
-    def admit(self, connection: Connection) -> None:
-        if self._cluster.replica_of(connection.certificate) is None:
-            raise ConnectionRefused("no replica of this epoch")
+    def on_open(self, connection: TlsConnection) -> None:
+        self._in_same_epoch.add(connection.dialled)
 
-    def opened(self, connection: Connection) -> None:
-        self._in_same_epoch.add(self._cluster.replica_of(connection.certificate))
-
-    def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
+    def on_readable(self, connection: TlsConnection) -> None:
         pass
 
-    def closed(self, connection: Connection, reason: str) -> None:
-        pass
+    on_written = on_closed = on_readable

@@ -191,6 +191,10 @@ class Authenticator:
         self._verify(decoded.claims)
         return decoded.unverified
 
+    def open_question(self, frame_type: int, body: bytes) -> Any:
+        """The message in a client's frame that is no REQUEST; unsigned, so only as good as the connection."""
+        return decode_body(frame_type, body, self.limits).unverified
+
     # --- the SDK
 
     def open_replies(self, sender: ReplicaId, body: bytes) -> tuple[Reply, ...]:

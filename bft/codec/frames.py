@@ -78,6 +78,11 @@ def encode_body(message: FrameMessage) -> tuple[MessageType, bytes]:
     return kind, pack(fields(message))
 
 
+def frame_type(message: FrameMessage) -> MessageType:
+    """The type of the frame of `message`."""
+    return message_type(message.message) if isinstance(message, Authenticated) else _FIELDS[type(message)][0]
+
+
 def _signed_all(statements: tuple[Authenticated[Any], ...]) -> tuple[tuple[bytes, bytes], ...]:
     return tuple([(s.payload, s.signature) for s in statements])
 

@@ -1,5 +1,6 @@
 """Splits a stream of bytes into frames, in linear time however small the pieces are."""
 
+import sys
 from collections.abc import Mapping
 from typing import Final
 
@@ -14,7 +15,7 @@ class FrameSplitter:
     """Splits the bytes of a connection; refuses a bad length or type before storing the rest of the frame.
 
     `bounds` has the types that the connection takes, and the most bytes after the length field (`Limits.peer` and so
-    on). After InvalidMessage close the connection.  Holds at most one incomplete frame.
+    on). After InvalidMessage close the connection.
     """
 
     __slots__ = ("_bounds", "_buffer", "_longest", "_wanted")
@@ -22,33 +23,46 @@ class FrameSplitter:
     def __init__(self, bounds: Mapping[int, int]) -> None:
         self._bounds = bounds
         self._longest = max(bounds.values())
-        self._buffer = bytearray()  # the beginning of a frame, shorter than `_wanted`
+        self._buffer = bytearray()  # begins with a frame
         self._wanted = _LENGTH_BYTES  # bytes without which nothing can be done
 
     @property
     def buffered(self) -> int:
-        """Bytes held of a frame that is not complete."""
+        """The bytes that are held."""
         return len(self._buffer)
 
-    def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """The (type, body) of every frame that `data` completes, in order.  Raises InvalidMessage."""
-        if not self._buffer:  # whole frames, which may have megabytes, are not copied into the buffer
-            frames, used = self._split(data)
+    @property
+    def has_more(self) -> bool:
+        """Whether `feed` may return frames without further data, because the last call stopped at `most`."""
+        return len(self._buffer) >= self._wanted
+
+    @property
+    def unfinished_bytes(self) -> int:
+        """The whole length of the frame whose head has come but whose end has not; otherwise 0."""
+        return self._wanted if self._wanted > _HEAD_BYTES else 0
+
+    def feed(self, data: bytes, most: int = sys.maxsize) -> list[tuple[int, bytes]]:
+        """The (type, body) of the next complete frames, in order and at most `most`.  Raises InvalidMessage."""
+        if not self._buffer:  # whole frames are not copied into the buffer
+            frames, used = self._split(data, most)
             self._buffer += data[used:]
             return frames
         self._buffer += data
         if len(self._buffer) < self._wanted:
             return []
         with memoryview(self._buffer) as stream:
-            frames, used = self._split(stream)
+            frames, used = self._split(stream, most)
         del self._buffer[:used]
         return frames
 
-    def _split(self, stream: bytes | memoryview) -> tuple[list[tuple[int, bytes]], int]:
+    def _split(self, stream: bytes | memoryview, most: int) -> tuple[list[tuple[int, bytes]], int]:
         """The complete frames at the start of `stream` and the bytes consumed; sets `_wanted` for the remainder."""
         frames: list[tuple[int, bytes]] = []
         position, size = 0, len(stream)
+        self._wanted = _LENGTH_BYTES
         while size >= position + _HEAD_BYTES:
+            if len(frames) == most:
+                return frames, position
             length, version, frame_type = FRAME_HEAD.unpack_from(stream, position)
             self._check_head(length, version, frame_type)
             end = position + _LENGTH_BYTES + length
@@ -57,7 +71,6 @@ class FrameSplitter:
                 return frames, position
             frames.append((frame_type, bytes(stream[position + _HEAD_BYTES : end])))
             position = end
-        self._wanted = _LENGTH_BYTES
         if size >= position + _LENGTH_BYTES:
             self._check_length(int.from_bytes(stream[position : position + _LENGTH_BYTES], "big"))
             self._wanted = _HEAD_BYTES

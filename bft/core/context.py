@@ -46,7 +46,6 @@ class ReplicaContext:
         "effects",
         "guilty",
         "id",
-        "is_counted",
         "now_ns",
         "parameters",
         "quorums",
@@ -66,13 +65,11 @@ class ReplicaContext:
         self.wall_ns = 0  # wall clock: the time of proposals
         self.effects: list[Effect] = []  # of the event at hand, in order
         self.guilty = EvidenceBook()
-        self.is_counted = False  # the current message is among the bounded number that a peer may send uncharged
 
     def begin(self, now: Instant) -> list[Effect]:
         """Begin to handle an event at time ``now``; returns the list that will collect the event's effects."""
         self.now_ns, self.wall_ns = now.monotonic_ns, now.wall_ns
         self.effects = []
-        self.is_counted = False
         return self.effects
 
     def sign(self, message: S) -> Authenticated[S]:

@@ -1,14 +1,14 @@
 """Everything that the core asks of the shell, in order.
 
 The shell appends every ``Persist`` of a round to the WAL, syncs once, and only then performs the sends and replies of
-that round.  No message waits for a late record.  The observations at the end change nothing; they feed the metrics and
-the logs.
+that round.  No message waits for a late record.  The observations at the end change nothing; they feed the accounts,
+the metrics and the logs.
 """
 
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
@@ -35,6 +35,7 @@ from bft.protocol.messages import (
     View,
     ViewChange,
 )
+from bft.scheduling.cost import Tenant
 
 
 class Accepted(Struct, frozen=True, gc=False):
@@ -210,6 +211,8 @@ class Rejection(StrEnum):
     REVOKED = "certificate revoked"
     ADMISSION_UNKNOWN = "the replica is catching up, and does not know yet who is admitted"
     UPGRADE_REFUSED = "this replica does not know that version of execution, or the client may not upgrade"
+    CLIENT_CONNECTIONS = "this client has too many connections"
+    ALL_CONNECTIONS = "too many connections"
     NO_RIGHT = "a backup takes the right to read all keys"
 
 
@@ -221,6 +224,23 @@ class Rejected(Struct, frozen=True, gc=False):
     reason: Rejection
 
 
+class Useful(Struct, frozen=True, gc=False):
+    """Observation: the message is one of the bounded number that the protocol needs from a peer, who pays nothing.
+
+    Such a message is a proposal or vote that a slot holds, at most two a replica in each slot and view, or a relay
+    within the backup's budget.
+    """
+
+
+USEFUL: Final = Useful()
+
+
+class Proposed(Struct, frozen=True, gc=False):
+    """Observation: the primary put requests into a batch; each has a tenant and a declared cost."""
+
+    costs: tuple[tuple[Tenant, int], ...]
+
+
 class Executed(Struct, frozen=True, gc=False):
     """Observation: ``seq`` was executed."""
 
@@ -229,6 +249,8 @@ class Executed(Struct, frozen=True, gc=False):
     batch: Batch
     operations: int  # executed for the first time, in this batch
     seen_ns: int  # when the replica first had the batch or one of its requests, monotonic
+    commit_ns: int = 0  # from the proposal until now
+    surpluses: tuple[tuple[Tenant, int], ...] = ()  # of each request that ran for the first time
 
 
 class BecameStable(Struct, frozen=True, gc=False):
@@ -354,6 +376,8 @@ Effect: TypeAlias = (
     | SaveSnapshot
     | TruncateWal
     | Rejected
+    | Useful
+    | Proposed
     | Executed
     | BecameStable
     | ViewChangeStarted

@@ -50,6 +50,12 @@ class ClientGone(Struct, frozen=True, gc=False):
     tenant: Tenant
 
 
+class Throttled(Struct, frozen=True, gc=False):
+    """From now on these tenants are throttled: the primary proposes only their relayed requests."""
+
+    tenants: frozenset[Tenant]
+
+
 class Tick(Struct, frozen=True, gc=False):
     """``Replica.next_deadline_ns`` was reached (early or spurious ticks are harmless)."""
 
@@ -77,5 +83,14 @@ class Connected(Struct, frozen=True, gc=False):
 
 
 Event: TypeAlias = (
-    Start | Received | ClientRequest | Tick | SnapshotSaved | StateDamaged | TransferLeadership | Connected | ClientGone
+    Start
+    | Received
+    | ClientRequest
+    | Tick
+    | SnapshotSaved
+    | StateDamaged
+    | TransferLeadership
+    | Connected
+    | ClientGone
+    | Throttled
 )

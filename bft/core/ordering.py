@@ -135,7 +135,7 @@ class Ordering:
             if slot.header is None and not may_vote:
                 self._withheld.add(slot.seq)
             slot.header = slot.header or header
-            self._context.is_counted = True
+            self._context.note(effects.USEFUL)
             self._accept_body(slot, proposal.batch)
             return True
         return False
@@ -165,7 +165,7 @@ class Ordering:
             self._reject_second(sender, seen, vote)
         else:
             slot.prepares[prepare.replica] = vote
-            self._context.is_counted = True
+            self._context.note(effects.USEFUL)
             self._advance(slot)
 
     def on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
@@ -175,7 +175,7 @@ class Ordering:
             self._reject_second(sender, seen, vote)
         else:
             slot.commits[vote.message.replica] = vote
-            self._context.is_counted = True
+            self._context.note(effects.USEFUL)
             self._advance(slot)
 
     def _reject_second(self, sender: ReplicaId, first: Authenticated[Any], second: Authenticated[Any]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from bft.core.context import CurrentView, ReplicaContext
-from bft.core.effects import Rejection
+from bft.core.effects import USEFUL, Proposed, Rejection
 from bft.core.ports import Disposition, ExecutedBatch, Executor, Upgrade
 from bft.core.replies import send_replies
 from bft.core.request_timers import RequestTimers
@@ -17,8 +17,7 @@ from bft.core.state_transfer import Repair
 from bft.protocol.messages import Authenticated, Batch, ReplicaId, Request, RequestId, Seq
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
-from bft.scheduling.cost import SESSIONLESS_MAX, UNIT_NS, ExpectedCosts, Tenant, declared
-from bft.scheduling.fair_share import FairShare
+from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
 from bft.scheduling.request_pool import RequestPool, size_of
 
 
@@ -32,14 +31,14 @@ class PendingRequests:
         self._repair = repair
         self._expected = ExpectedCosts(context.parameters.request_timeout_ns, executor.tenant_of)
         self.pool = RequestPool()
-        self.shares = FairShare(self.pool.bytes_of)
+        self._throttled: set[Tenant] = set()
         self._begin_anew()
 
     def _begin_anew(self) -> None:
         """No request is proposed or timed."""
         context = self._context
         self.pool.put_back([pending.id for pending in self.pool])
-        self.batcher = Batcher(context.parameters, self.pool, self.shares, self._expected)
+        self.batcher = Batcher(context.parameters, self.pool, self._throttled, self._expected)
         self.timers = RequestTimers(context, self._current, self.pool, self._expected)
 
     def refusal(self, request: Authenticated[Request]) -> Rejection | None:
@@ -94,9 +93,20 @@ class PendingRequests:
         elif reason := self.refusal(request):
             context.reject(sender, request, reason)
         elif self.batcher.on_relay(sender, request, context.now_ns):
-            context.is_counted = True
+            context.note(USEFUL)
         else:
             context.reject(sender, request, Rejection.OVERLOADED)
+
+    def on_throttled(self, tenants: frozenset[Tenant]) -> None:
+        self._throttled.clear()
+        self._throttled.update(tenants)
+
+    def take(self, bytes_max: int) -> tuple[Authenticated[Request], ...]:
+        """As primary, the requests of the next batch; see `Batcher.take`."""
+        taken = self.batcher.take(bytes_max, self._context.now_ns)
+        if costs := tuple([(tenant, cost) for _, tenant, cost in taken if tenant is not None]):
+            self._context.note(Proposed(costs))
+        return tuple([request for request, _, _ in taken])
 
     def answer(self, executed: ExecutedBatch, seq: Seq) -> None:
         """Before `on_executed`: answer each request once; from the cache only if the client asked here.
@@ -116,8 +126,8 @@ class PendingRequests:
         waiting = [self.pool.get(request.message.id) for request in executed.requests] if self.pool else []
         return max([self._context.now_ns - each.arrived_ns for each in waiting if each is not None], default=0)
 
-    def on_executed(self, batch: Batch, executed: ExecutedBatch, *, commit_ns: int) -> None:
-        """Forget the executed requests, and charge the tenants for the requests' surplus."""
+    def on_executed(self, batch: Batch, executed: ExecutedBatch) -> None:
+        """Forget the executed requests, and note which tenants proved expensive."""
         now_ns = self._context.now_ns
         if self.pool or self.batcher:
             done = [request.message.id for request in executed.requests]
@@ -129,11 +139,9 @@ class PendingRequests:
             self.batcher.on_executed(done, [request.message.id for request in batch.requests])
             self.timers.stop(done)
         for tenant, surplus in executed.surpluses:
-            self.shares.charge(tenant, surplus * UNIT_NS, now_ns=now_ns)
             if surplus and self._expected.note(tenant, surplus, now_ns):
                 self.batcher.on_expensive(tenant, now_ns)
                 self.timers.on_expensive(tenant)
-        self.shares.on_executed(commit_ns, now_ns)
 
     def on_state(self) -> None:
         """A state transfer passed over batches, which may have held any pending request."""

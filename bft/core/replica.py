@@ -7,7 +7,7 @@ parts.  ``docs/consensus.md`` tells the same in words.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from bft.core import effects, replay
 from bft.core.amnesia import AmnesiaGuard
@@ -28,6 +28,7 @@ from bft.core.events import (
     SnapshotSaved,
     Start,
     StateDamaged,
+    Throttled,
     Tick,
     TransferLeadership,
 )
@@ -78,7 +79,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import MS, Parameters
-from bft.scheduling.fair_share import FairShare
+from bft.scheduling.cost import Tenant
 from bft_crypto.digests import sha256
 
 _AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits for an earlier batch is not looked at more often
@@ -195,10 +196,11 @@ class Replica:
         out = self._context.begin(now)
         if not self._repair.must_stop:
             self._consume(event)
-            while out and self._execute_next():  # without an effect, nothing committed
+            has_effect = len(out) > 1 or (out and out[0] is not effects.USEFUL)
+            while has_effect and self._execute_next():  # without an effect, nothing committed
                 pass
             # A vote without an effect makes nothing possible, except to prove that a replica is faulty.
-            if out or self._context.guilty.replicas or not _is_vote(event):
+            if has_effect or self._context.guilty.replicas or not _is_vote(event):
                 self._is_settled = False
         return out
 
@@ -210,7 +212,7 @@ class Replica:
         self._settle()
         return out
 
-    def _consume(self, event: Event) -> None:
+    def _consume(self, event: Event) -> None:  # noqa: C901 (one case an event)
         self._discount_pause()
         self._clock.on_event(event.sender if isinstance(event, Received) else None)
         match event:
@@ -222,6 +224,8 @@ class Replica:
                 self._pending.on_request(request, tenant)
             case ClientGone(client, tenant):
                 self._pending.pool.drop_queued(tenant, client)
+            case Throttled(tenants):
+                self._pending.on_throttled(tenants)
             case Tick(backlog_ns):
                 self._on_tick(backlog_ns)
             case SnapshotSaved(seq):
@@ -305,8 +309,7 @@ class Replica:
     def _next_batch(self, proofs: tuple[Evidence, ...]) -> Batch:
         reading_ns = self._clock.propose_ns(self._ordering.log)
         bytes_max = self._ordering.bytes_allowed(last_executed=self.last_executed)
-        requests = self._pending.batcher.take(bytes_max, self._context.now_ns)
-        return Batch(self._context.wall_ns, requests, proofs, reading_ns)
+        return Batch(self._context.wall_ns, self._pending.take(bytes_max), proofs, reading_ns)
 
     def _needs_empty_batch(self) -> bool:
         """Whether an empty batch is due: something expires, or a checkpoint is needed.
@@ -436,10 +439,14 @@ class Replica:
         self._early_replies.on_executed(certified.batch, executed)
         age_ns = self._ordering.age_ns(seq)
         seen_ns = self._context.now_ns - max(age_ns, self._pending.longest_wait_ns(executed))
-        self._pending.on_executed(certified.batch, executed, commit_ns=age_ns)
+        self._pending.on_executed(certified.batch, executed)
         self._ordering.on_executed(certified.batch)
         self._slow_primary.on_executed(seq)
-        self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations, seen_ns))
+        self._context.note(
+            effects.Executed(
+                seq, certified.view, certified.batch, executed.operations, seen_ns, age_ns, executed.surpluses
+            )
+        )
         for accused in executed.convicted:
             self._context.note(effects.Convicted(accused, seq))
         if seq % self._context.parameters.checkpoint_interval == 0:
@@ -806,10 +813,8 @@ class Replica:
     def _schedule_requests(self) -> int | None:
         """As backup, relay the requests that are due; returns when to look at the pending requests again."""
         pending = self._pending
-        if not (self.active and pending.pool):
+        if not (self.active and pending.pool) or self._ordering.is_primary:
             return None
-        if self._ordering.is_primary:
-            return pending.batcher.ready_ns(self._context.now_ns)
         return pending.timers.advance(
             self._suspicion.request_timeout_ns,
             refusal=pending.refusal,
@@ -904,9 +909,9 @@ class Replica:
     # --- properties for the shell and observers
 
     @property
-    def shares(self) -> FairShare:
-        """How much of the replica's time each tenant takes; the shell charges for frames, queries and watches."""
-        return self._pending.shares
+    def waiting_tenants(self) -> Container[Tenant]:
+        """A live view of the tenants with requests that are not executed yet."""
+        return self._pending.pool.bytes_of.keys()
 
     @property
     def id(self) -> ReplicaId:
@@ -1046,15 +1051,6 @@ class Replica:
         if not useless or vote.view != self.view or slot.header.message.digest != vote.digest:
             return False
         return not self._equivocation.contradicts(vote)
-
-    @property
-    def is_counted(self) -> bool:
-        """Whether the message absorbed last is among the bounded number that a peer may send uncharged.
-
-        Such a message is a proposal or vote that a slot holds, at most two a replica in each slot and view, or a
-        relay within the backup's budget.
-        """
-        return self._context.is_counted
 
     def expects(self, sender: ReplicaId, answer: type) -> bool:
         """Whether the replica asked ``sender`` for an answer of type Batches, Bodies, StateChunk or ReplyStable."""

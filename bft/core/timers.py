@@ -12,7 +12,7 @@ class Timer(IntEnum):
     NEW_VIEW = 1  # the NEW-VIEW must come
     STATUS = 2  # broadcast STATUS, retransmit
     TRANSFER = 3  # a peer must have answered a FetchState
-    SCHEDULE = 4  # a request may be relayed, or a throttled tenant be served again
+    SCHEDULE = 4  # a request may be relayed
     EMPTY_BATCH = 5  # the service has work that is due
     AHEAD = 6  # the reading of a waiting proposal may have become acceptable
 

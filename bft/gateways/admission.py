@@ -9,7 +9,9 @@ import errno
 import logging
 import os
 import socket
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import Any, Final, cast
@@ -18,11 +20,12 @@ from urllib.parse import urlsplit
 from bft.config import Address
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.gateways.credentials import Credentials
-from bft.net.acceptor import Acceptor
-from bft.net.connection import HANDSHAKE_TIMEOUT_S
-from bft.net.tcp import is_expired, listen, no_delay
+from bft.net.listener import Listener
+from bft.net.tcp import is_expired, listen
+from bft.rounds.strangers import STRANGER_BYTES, Strangers
 
 HANDSHAKES_MAX: Final = 512  # of TLS at a time: half of the descriptors that a process may have by default
+HANDSHAKE_TIMEOUT_S: Final = 5.0
 _LISTEN_FDS_START: Final = 3  # the number of the first socket that systemd passes on
 _UNIX: Final = "unix:"
 _log: Final = logging.getLogger(__name__)
@@ -122,7 +125,6 @@ def _accept_strangers(
 
     async def shake_hands(sock: socket.socket, host: str) -> None:
         try:
-            no_delay(sock)
             await loop.connect_accepted_socket(
                 lambda: _Stranger(accept, credentials),
                 sock,
@@ -136,13 +138,40 @@ def _accept_strangers(
                     "refused a client at %r whose certificate has expired: `bft ca gateway` makes another", host
                 )
 
+    def close() -> None:
+        listener.close()
+        strangers.close()
+
     listening.setblocking(False)
     listening.listen(socket.SOMAXCONN)
-    # A single address may have all handshakes, because all clients may come through one load balancer.
-    acceptor = Acceptor(shake_hands, half_open_max=HANDSHAKES_MAX, per_address_max=HANDSHAKES_MAX)
-    accepting = loop.create_task(acceptor.serve(listening))
-    accepting.add_done_callback(lambda _: listening.close())
-    return accepting.cancel
+    strangers = Strangers(time, lambda: None, HANDSHAKES_MAX * STRANGER_BYTES)
+    listener = Listener(listening, lambda sock, host: _Handshake(sock, host, shake_hands(sock, host), strangers))
+    listener.start()
+    return close
+
+
+class _Handshake:
+    """A TLS handshake as a `Stranger`.  The event loop reads for it, so it needs no turns."""
+
+    is_silent = False
+    unsent_bytes = 0
+
+    def __init__(
+        self, sock: socket.socket, host: str, shaking: Coroutine[None, None, None], strangers: Strangers
+    ) -> None:
+        self._socket = sock
+        self._task = asyncio.ensure_future(shaking)
+        self._task.add_done_callback(lambda _: strangers.remove(self))
+        strangers.add(self, host)
+
+    def advance(self) -> None:
+        pass
+
+    def close(self, reason: str = "") -> None:
+        """The task then fails, and closes the socket."""
+        with suppress(OSError):
+            if not self._task.done():
+                self._socket.shutdown(socket.SHUT_RDWR)
 
 
 def _require_loopback(kept: socket.socket) -> None:

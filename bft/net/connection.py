@@ -1,57 +1,67 @@
-"""One TLS connection: identity, HELLO, heartbeats, frames in, bounded and coalesced frames out."""
+"""One TLS connection: the handshake, the greeting, and then frames and heartbeats.
+
+TLS runs on buffers in memory, a piece at a time.  So one call takes a bounded time whatever the records look like, and
+a connection holds a bounded number of bytes besides the frames that its owner has counted.
+
+Each end of an open connection sends a HEARTBEAT at every tick, because a proxy or a tunnel may keep a connection open
+and pass nothing on.  Time counts in ticks of the own event loop, so a process that was busy or stopped blames nobody:
+the whole pause is a single tick.
+"""
 
 import asyncio
+import socket
+import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Final, Protocol, cast
+from dataclasses import dataclass, field
+from typing import Final, Protocol
 
-from bft.codec import EpochProofs, FrameSplitter, Heartbeat, Hello, Limits, MessageType, decode_body, encode_frame
-from bft.config import ClusterConfig
-from bft.errors import rejection_reason
-from bft.net.heartbeat import Heartbeats
-from bft.net.in_transit import InTransit, TcpCounts, tcp_counts
-from bft_crypto.certificates import Certificate, InvalidCertificate, Subject, verify_issued
+from bft.codec import FrameMessage, FrameSplitter, Heartbeat, Hello, Limits, MessageType, decode_body, encode_frame
+from bft.config import Address, ClusterConfig
+from bft.net.lazy_socket import LazySocket
+from bft.net.tcp import acknowledged_bytes, connect, explain
+from bft.protocol.messages import ReplicaId
+from bft.rounds.greeting import ConnectionRefused, Greeting, Stage
+from bft.rounds.in_transit import LARGE_BYTES, InTransit
+from bft.rounds.ports import Remote
+from bft.rounds.strangers import Strangers
+from bft_crypto.certificates import InvalidCertificate, Subject, verify_issued
 from bft_crypto.tls import peer_certificate
 
-HANDSHAKE_TIMEOUT_S: Final = 5.0
-HELLO_TIMEOUT_S: Final = 5.0
-SHUTDOWN_TIMEOUT_S: Final = 1.0
-# Reasons of the REFUSAL that a replica sends before closing a client's new connection.  The REFUSAL names no request.
-CLIENT_HAS_TOO_MANY: Final = "this client has too many connections"
-ALL_HAVE_TOO_MANY: Final = "too many connections"
+TICK_S: Final = 1.0
+SILENT_TICKS_MAX: Final = 5
+GREETING_TICKS_MAX: Final = 10
+SILENT: Final = f"silent for {SILENT_TICKS_MAX * TICK_S:g} s: the other end, or a proxy on the way, hangs"
+GREETING_BYTES_MAX: Final = 16 << 10  # of a handshake and a HELLO, which need 4 KiB
+RECORD_BYTES: Final = 16 << 10  # of TLS, at most
+_RECORD_OVERHEAD_BYTES: Final = 22  # header, type and tag
+_GREETING_PIECE_BYTES: Final = 4 << 10
+_FRAMES_MAX: Final = 64  # of one `read`, because a short frame takes fifteen times its length in memory
+_FLUSH_BYTES_MAX: Final = 2 << 20  # of one `flush`, however fast the other end reads
 _HEARTBEAT: Final = encode_frame(Heartbeat())
-_WRITE_HIGH_BYTES: Final = 1 << 20  # above so many unsent bytes, frames stay in `_waiting` and may be dropped
 
-
-class ConnectionRefused(Exception):
-    """The remote end may not have this connection; `args[0]` says why, in a single line.
-
-    `final_frame` follows the local HELLO and tells the remote end the reason.
-    """
-
-    def __init__(self, reason: str, *, final_frame: bytes = b"") -> None:
-        super().__init__(reason)
-        self.final_frame = final_frame
+Frames = list[tuple[int, bytes]]
 
 
 class ConnectionHandler(Protocol):
     """The owner of a connection."""
 
-    def admit(self, connection: "Connection") -> None:
-        """Accept `connection.certificate`, which a member's CA issued.  Raises ConnectionRefused."""
+    def on_open(self, connection: "TlsConnection", /) -> None:
+        """The HELLOs are exchanged; frames may follow."""
         ...
 
-    def opened(self, connection: "Connection") -> None:
-        """HELLO was exchanged; frames may follow."""
+    def on_readable(self, connection: "TlsConnection", /) -> None:
+        """Call `read`, now or later, until the connection is no longer `is_readable`."""
         ...
 
-    def received(self, connection: "Connection", frames: list[tuple[int, bytes]]) -> None: ...
+    def on_written(self, connection: "TlsConnection", /) -> None:
+        """Unsent bytes have left."""
+        ...
 
-    def closed(self, connection: "Connection", reason: str) -> None:
-        """An admitted connection ended; `reason` is empty if the remote end closed the connection."""
+    def on_closed(self, connection: "TlsConnection", /) -> None:
+        """A connection that was open has ended."""
         ...
 
 
@@ -63,300 +73,310 @@ class Traffic:
     received: int = 0
 
 
+@dataclass(frozen=True, slots=True)
 class ConnectionSettings:
     """The settings that all connections of one kind share."""
 
-    __slots__ = (
-        "authorities",
-        "bounds",
-        "domain",
-        "epoch_proofs_since",
-        "hello",
-        "limits",
-        "traffic",
-        "waiting_bytes_max",
-    )
+    cluster: ClusterConfig
+    own: Subject
+    limits: Limits
+    bounds: Mapping[int, int]  # the frame types taken, and how long each may be
+    piece_bytes: int = 4 * RECORD_BYTES  # decrypted or encrypted at a time
+    refusal: Callable[[Remote], str] = lambda _: ""  # why this end does not take a certificate of a member's CA
+    proofs_since: Callable[[int], bytes] = lambda _: b""  # see `Greeting`
+    follow: Callable[[bytes], None] = lambda _: None  # gets the proofs of a later epoch; raises InvalidMessage
+    strangers: Strangers | None = None  # gives a connection its turns until it is open; None: it needs none
+    traffic: Traffic = field(default_factory=Traffic)
+
+
+class TlsConnection:
+    """A `Stranger` until it is open, and then a `Transport`.  Any exception that input causes closes the connection."""
 
     def __init__(
         self,
-        cluster: ClusterConfig,
-        own: Subject,
-        limits: Limits,
-        bounds: Mapping[int, int],
-        *,
-        waiting_bytes_max: int,
-        epoch_proofs_since: Callable[[int], bytes] = lambda _: b"",
+        sock: socket.socket,
+        host: str,
+        tls: ssl.SSLContext,
+        settings: ConnectionSettings,
+        handler: ConnectionHandler,
+        dialled: ReplicaId | None = None,
     ) -> None:
-        self.domain: Final = cluster.domain
-        self.authorities: Final = cluster.authorities
-        self.hello: Final = encode_frame(Hello(cluster.cluster, cluster.epoch, own.role, own.name))
-        self.limits: Final = limits
-        self.bounds: Final = bounds  # frame types taken, and how long
-        self.waiting_bytes_max: Final = waiting_bytes_max  # frames kept for an end that does not read
-        # The epoch-change proofs from an earlier epoch to the local epoch; empty if unknown.
-        self.epoch_proofs_since: Final = epoch_proofs_since
-        self.traffic: Final = Traffic()
+        """`dialled`: the replica that is expected at the other end; None if the other end dialled."""
+        cluster, own = settings.cluster, settings.own
+        self.dialled: Final = dialled
+        self.remote: Remote  # from `ConnectionHandler.on_open` on
+        self._settings: Final = settings
+        self._handler: Final = handler
+        self._loop: Final = asyncio.get_running_loop()
+        self._encrypted_in: Final = ssl.MemoryBIO()
+        self._encrypted_out: Final = ssl.MemoryBIO()
+        self._tls: Final = tls.wrap_bio(
+            self._encrypted_in, self._encrypted_out, dialled is None, None if dialled is None else host
+        )  # a proxy may route by the name
+        self._greeting: Final = Greeting(
+            Hello(cluster.cluster, cluster.epoch, own.role, own.name), dialled, settings.proofs_since
+        )
+        self._splitter: Final = FrameSplitter(settings.bounds)
+        self._queue: Final[deque[bytes | memoryview]] = deque()
+        self._queued_bytes = 0
+        self._in_transit: Final = InTransit()
+        self._written_bytes = self._acknowledged_bytes = 0  # with TLS; the latter as of the last tick
+        self._received_bytes = self._heard_bytes = 0  # likewise
+        self._ticks = self._silent_ticks = 0
+        self._strangers = settings.strangers
+        self.has_shaken_hands = self.was_open = self.is_open = self._is_closed = False
+        self.reason = ""  # why this end closed the connection; empty if the other end did
+        self.begun: Final[asyncio.Future[None]] = self._loop.create_future()  # it is open, or never will be
+        self.lost: Final[asyncio.Future[None]] = self._loop.create_future()
+        self._socket: Final = LazySocket(sock, self._on_readable, self._on_writable)
+        self._timer = self._loop.call_later(TICK_S, self._on_tick)
+        if self._strangers is not None:
+            self._strangers.add(self, host)
+        if dialled is not None:
+            self.advance()
 
+    @classmethod
+    async def dial(
+        cls,
+        address: Address,
+        replica: ReplicaId,
+        tls: ssl.SSLContext,
+        settings: ConnectionSettings,
+        handler: ConnectionHandler,
+    ) -> "TlsConnection":
+        """A connection that is not open yet, and that the caller has to close.  Pass any exception to `explain`."""
+        sock = await connect(address)
+        try:
+            return cls(sock, address.host, tls, settings, handler, replica)
+        except BaseException:
+            sock.close()
+            raise
 
-class Connection(asyncio.Protocol):
-    """Sends HELLO at once, and delivers frames after a HELLO that agrees with the remote end's certificate.
-
-    An end that dialled from an earlier epoch receives the epoch-change proofs up to the listener's epoch and passes the
-    proofs to `follow`; then the connection ends.  `follow` raises InvalidMessage for invalid proofs.  The proofs pass
-    also where one end does not admit the other, because the keys of either end may have changed.
-    """
-
-    def __init__(
-        self, handler: ConnectionHandler, settings: ConnectionSettings, *, follow: Callable[[bytes], None] | None = None
-    ) -> None:
-        self._handler = handler
-        self._follow = follow  # None: the remote end dialled
-        self._is_behind = False  # the remote end is in a later epoch, and proofs follow the HELLO
-        self._refusal = ""  # why the remote end, perhaps of another epoch, is not admitted
-        self._settings = settings
-        self._splitter = FrameSplitter(settings.bounds)
-        self._transport: asyncio.Transport | None = None
-        self._certificate: Certificate | None = None
-        self._admitted = False
-        self._closing = False
-        self._reason = ""
-        self._hello_timer: asyncio.TimerHandle | None = None
-        self._heartbeats = Heartbeats(self._send_heartbeat, self.abort, self._may_be_alive)
-        self._is_paused = False  # reading
-        self._tcp_received = 0  # bytes, at the last tick
-        self._writable = True
-        self._waiting: deque[bytes] = deque()
-        self._waiting_bytes = 0
-        self.waiting_bytes_max = settings.waiting_bytes_max  # the handler may lower the bound
-        self._in_transit = InTransit()
-        self._frame_began_ns = 0  # the incomplete frame, monotonic
-        self.receiving_ns = 0  # how long the first of the latest frames took, from the first byte to the last
-        self.is_open = False
-        self.dropped = 0  # frames given up because the other end does not read
-        loop = asyncio.get_running_loop()
-        self.begun: asyncio.Future[None] = loop.create_future()  # the connection is open, or will never be
-        self.lost: asyncio.Future[None] = loop.create_future()
-
-    @property
-    def certificate(self) -> Certificate:
-        """The other end's; there is one from `ConnectionHandler.admit` on."""
-        if self._certificate is None:
-            raise RuntimeError("the connection has no certificate yet")
-        return self._certificate
+    # --- until the connection is open
 
     @property
-    def reason(self) -> str:
-        """Why this side closed the connection, or does not admit the other end."""
-        return self._reason or self._refusal
+    def is_silent(self) -> bool:
+        return self.dialled is None and not (self._received_bytes or self._socket.is_readable)
+
+    def advance(self) -> None:
+        if self.was_open or self._is_closed:
+            return
+        try:
+            if not self.has_shaken_hands:
+                self._shake_hands()
+            if self.has_shaken_hands:
+                self._greet()
+        except ConnectionRefused as refusal:
+            self.close(str(refusal))
+        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
+            self.close(explain(error))
+        if self.is_readable:
+            self._on_readable()
+
+    def _shake_hands(self) -> None:
+        self._receive()
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            if self._socket.has_ended:
+                raise ConnectionRefused("the other end hung up during the TLS handshake") from None
+            self._write_encrypted()
+            return
+        self.has_shaken_hands = True
+        cluster = self._settings.cluster
+        try:
+            shown = verify_issued(peer_certificate(self._tls), cluster.authorities)
+        except InvalidCertificate as error:
+            messages = self._greeting.on_certificate(None, str(error))
+        else:
+            key, replica = shown.public_key.raw, cluster.replica_of(shown)
+            self.remote = Remote(shown.subject_identity, key, shown.authority, shown.serial, replica)
+            messages = self._greeting.on_certificate(self.remote, self._settings.refusal(self.remote))
+        self._say(messages)
+
+    def _greet(self) -> None:
+        greeting, limits = self._greeting, self._settings.limits
+        for kind, body in self._next_frames(1):
+            if greeting.stage is Stage.BEGUN and kind == MessageType.HELLO:
+                self._say(greeting.on_hello(decode_body(kind, body, limits).unverified))
+            elif greeting.stage is Stage.BEHIND and kind == MessageType.EPOCH_PROOFS:
+                self._settings.follow(decode_body(kind, body, limits).unverified.proofs)
+                raise ConnectionRefused("the peer is in a later epoch and sent epoch-change proofs")
+            else:
+                raise ConnectionRefused(greeting.refusal or f"a frame of type {kind} before the connection is open")
+        if greeting.stage is Stage.OPEN:
+            self._leave_strangers()
+            self.was_open = self.is_open = True
+            _finish(self.begun)
+            self._handler.on_open(self)
+
+    def _say(self, messages: list[FrameMessage]) -> None:
+        for message in messages:
+            self.send(encode_frame(message))
+        self.flush()
+        self._write_encrypted()
+
+    def _leave_strangers(self) -> None:
+        if self._strangers is not None:
+            self._strangers.remove(self)
+            self._strangers = None
+
+    # --- receiving
 
     @property
-    def is_receiving(self) -> bool:
-        """Whether a frame has begun to come in and is not complete."""
-        return self._splitter.buffered > 0
+    def is_readable(self) -> bool:
+        return self._socket.is_readable or (self._splitter.has_more and not self._is_closed)
+
+    @property
+    def unfinished_bytes(self) -> int:
+        return self._splitter.unfinished_bytes
+
+    def read(self) -> Frames:
+        try:
+            return [frame for frame in self._next_frames(_FRAMES_MAX) if frame[0] != MessageType.HEARTBEAT]
+        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
+            self.close(explain(error))
+            return []
+
+    def _on_readable(self) -> None:
+        if self.is_open:
+            self._handler.on_readable(self)
+        elif self._strangers is not None:
+            self._strangers.on_readable(self)
+        else:
+            self._loop.call_soon(self.advance)
+
+    def _next_frames(self, most: int) -> Frames:
+        if self._splitter.has_more and not self._is_closed:
+            return self._splitter.feed(b"", most)
+        self._receive()
+        parts, incoming = [], self._encrypted_in
+        try:
+            while incoming.pending and (part := self._tls.read(RECORD_BYTES)):
+                parts.append(part)
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError:  # an alert, or bytes that were changed on the way
+            self._socket.has_ended = self._socket.is_readable = True
+        if not parts:
+            if self._socket.has_ended:
+                self.close()
+            return []
+        data = b"".join(parts)
+        self._settings.traffic.received += len(data)
+        return self._splitter.feed(data, most)
+
+    def _receive(self) -> None:
+        if self._socket.is_readable:
+            data = self._socket.receive(self._settings.piece_bytes if self.is_open else _GREETING_PIECE_BYTES)
+            self._received_bytes += len(data)
+            if (
+                not self.is_open
+                and self._received_bytes > GREETING_BYTES_MAX
+                and self._greeting.stage is not Stage.BEHIND
+            ):
+                raise ConnectionRefused("more bytes than a handshake and a HELLO need")
+            self._encrypted_in.write(data)
 
     # --- sending
 
-    def send(self, frame: bytes) -> None:
-        """Queue a frame for `flush`. The oldest frames are evicted if the remote end does not read.
+    @property
+    def unsent_bytes(self) -> int:
+        return self._queued_bytes + len(self._socket.unsent)
 
-        `flush` sends the queue in a single write.  A large frame is not queued while an equal frame is still in transit
-        (see `in_transit`).
-        """
-        if not self._in_transit.takes(frame):
-            return
-        self._waiting.append(frame)
-        self._waiting_bytes += len(frame)
-        if self._waiting_bytes > self.waiting_bytes_max:
-            self.flush()
-        while self._waiting_bytes > self.waiting_bytes_max and len(self._waiting) > 1:
-            evicted = self._waiting.popleft()
-            self._waiting_bytes -= len(evicted)
-            self._in_transit.dropped(evicted)
-            self.dropped += 1
+    def send(self, frame: bytes) -> None:
+        """Queue a frame for `flush`, unless the frame is large and an equal frame is still in transit."""
+        size = self._queued_bytes + len(frame)
+        if len(frame) >= LARGE_BYTES:
+            end = self._written_bytes + size + _RECORD_OVERHEAD_BYTES * (size // RECORD_BYTES)
+            if not self._in_transit.takes(frame, end, time.monotonic_ns()):
+                return
+        self._queue.append(frame)
+        self._queued_bytes = size
 
     def flush(self) -> None:
-        """Hand the queue to the transport, piece by piece, until the transport holds too much.
+        """Encrypt the queue piece by piece, as far as the kernel takes it."""
+        queue, sock, until = self._queue, self._socket, self._written_bytes + _FLUSH_BYTES_MAX
+        while queue and not (sock.unsent or sock.is_broken):
+            if self._written_bytes > until:
+                self._loop.call_soon(self._on_writable)
+                break
+            piece = self._next_piece()
+            self._queued_bytes -= len(piece)
+            self._settings.traffic.sent += len(piece)
+            try:
+                self._tls.write(piece)
+            except ssl.SSLError:  # after an alert
+                sock.is_broken = True
+            self._write_encrypted()
+        if self._in_transit:
+            self._in_transit.arrived(acknowledged_bytes(sock.socket) or self._written_bytes, time.monotonic_ns())
 
-        Otherwise 8 MiB for a slow reader would be copied and encrypted at once, while all other connections wait.
-        An end that is not admitted may be anybody, and gets no frame from the queue.
-        """
-        waiting = self._waiting
-        while waiting and self._writable and not (self._closing or self._refusal) and self._transport is not None:
-            piece = [waiting.popleft()]
-            size = len(piece[0])
-            while waiting and size < _WRITE_HIGH_BYTES:
-                piece.append(waiting.popleft())
-                size += len(piece[-1])
-            self._waiting_bytes -= size
-            self._settings.traffic.sent += size
-            self._in_transit.given(piece)
-            self._transport.write(b"".join(piece))
-        if self._in_transit.frames and (counts := self._tcp_counts()):
-            self._in_transit.arrived(counts.acknowledged)
+    def _next_piece(self) -> bytes | memoryview:
+        queue, left = self._queue, self._settings.piece_bytes
+        parts: list[bytes | memoryview] = []
+        while queue and left:
+            part = queue.popleft()
+            if len(part) > left:
+                queue.appendleft(memoryview(part)[left:])
+                part = memoryview(part)[:left]
+            parts.append(part)
+            left -= len(part)
+        return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    def _tcp_counts(self) -> TcpCounts | None:
-        sock = None if self._transport is None else self._transport.get_extra_info("socket")
-        with suppress(OSError):  # the connection is gone, and `connection_lost` follows
-            return None if sock is None else tcp_counts(sock)
-        return None
+    def _write_encrypted(self) -> None:
+        if data := self._encrypted_out.read():
+            self._written_bytes += len(data)
+            self._socket.write(data)
 
-    def _send_heartbeat(self) -> None:
-        if self._writable and not self._waiting:  # otherwise the waiting frames are the sign of life
-            self.send(_HEARTBEAT)
+    def _on_writable(self) -> None:
         self.flush()
+        if self.is_open:
+            self._handler.on_written(self)
 
-    def _may_be_alive(self) -> bool:
-        """Whether this end did not listen, or a TLS record is arriving: on a slow link 16 KiB take many ticks."""
-        if self._closing:
-            return False
-        before = self._tcp_received
-        if counts := self._tcp_counts():
-            self._tcp_received = counts.received
-        return self._is_paused or self._tcp_received != before
+    # --- the end
 
-    def pause_reading(self) -> None:
-        if self._transport is not None and not self._closing:
-            self._is_paused = True
-            self._transport.pause_reading()
-
-    def resume_reading(self) -> None:
-        if self._transport is not None and not self._closing:
-            self._is_paused = False
-            self._transport.resume_reading()
+    def _on_tick(self) -> None:
+        """Input that waits unread is a sign of life, unless the other end does not take what is sent to it."""
+        is_alive, self._heard_bytes = self._received_bytes != self._heard_bytes, self._received_bytes
+        if self.unsent_bytes:
+            before, self._acknowledged_bytes = self._acknowledged_bytes, acknowledged_bytes(self._socket.socket)
+            is_alive |= self.is_readable and self._acknowledged_bytes != before
+        else:
+            is_alive |= self.is_readable
+        self._ticks, self._silent_ticks = self._ticks + 1, 0 if is_alive else self._silent_ticks + 1
+        self._timer = self._loop.call_later(TICK_S, self._on_tick)
+        if self._silent_ticks > SILENT_TICKS_MAX or self._socket.is_broken:
+            self.close("" if self._socket.is_broken else SILENT)
+        elif self.is_open:
+            if not self.unsent_bytes:  # otherwise the waiting frames are the sign of life
+                self.send(_HEARTBEAT)
+            self._on_writable()
+        elif self._ticks >= GREETING_TICKS_MAX:
+            self.close("no HELLO in time")
 
     def close(self, reason: str = "") -> None:
-        """Close after the transport has sent the buffered data. Frames that still come in are ignored."""
-        if not self._closing:
-            self._closing = True
-            self._reason = reason
-            # Do not close a transport twice: asyncio of Python 3.11.2 could not abort the transport afterwards.
-            if self._transport is not None and not self._transport.is_closing():
-                self._transport.close()
-
-    def abort(self, reason: str) -> None:
-        """Close at once, and discard the transport's unsent data."""
-        self.close(reason)
-        if self._transport is not None:
-            self._transport.abort()
-
-    def on_handshake_cancelled(self) -> None:
-        """Close at once: if the handshake has just ended, asyncio would wait for the other end's goodbye."""
-        # asyncio has closed the transport too, and cannot abort one that was closed twice.  Such a transport ends
-        # within SHUTDOWN_TIMEOUT_S.
-        if not self._closing:
-            self.abort("")
-
-    # --- called by the transport
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)
-        self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
-        try:
-            shown = peer_certificate(transport.get_extra_info("ssl_object"))
-            self._certificate = verify_issued(shown, self._settings.authorities)
-            self._handler.admit(self)
-        except (ConnectionRefused, InvalidCertificate) as error:
-            final_frame = error.final_frame if isinstance(error, ConnectionRefused) else b""
-            if final_frame:
-                self._transport.write(self._settings.hello + final_frame)
-            if final_frame or (self._follow is None and not self._settings.domain.epoch):
-                self.close(str(error))
-                return
-            self._refusal = str(error)
-        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
-            self.close(rejection_reason(error))
+        """Close at once; the handler is told soon.  Only the frames that the kernel takes now are still sent."""
+        if self._is_closed:
             return
-        self._admitted = not self._refusal
-        self._transport.write(self._settings.hello)
-        self._hello_timer = asyncio.get_running_loop().call_later(HELLO_TIMEOUT_S, self.close, "no HELLO in time")
+        self._is_closed, self.is_open = True, False
+        self.reason = reason or self._greeting.refusal
+        if self.has_shaken_hands:
+            self.flush()
+        with suppress(ssl.SSLError):
+            self._tls.unwrap()
+        self._write_encrypted()
+        self._socket.close()
+        self._queue.clear()
+        self._queued_bytes = 0
+        self._timer.cancel()
+        self._leave_strangers()
+        if self.was_open:
+            self._loop.call_soon(self._handler.on_closed, self)
+        _finish(self.begun)
+        _finish(self.lost)
 
-    def data_received(self, data: bytes) -> None:
-        if self._closing:
-            return
-        self._settings.traffic.received += len(data)
-        self._heartbeats.has_heard = True
-        try:
-            now_ns = time.monotonic_ns()
-            self.receiving_ns = now_ns - self._frame_began_ns if self.is_receiving else 0
-            frames = self._splitter.feed(data)
-            self._frame_began_ns = now_ns if frames else now_ns - self.receiving_ns
-            if not frames:
-                # The length field is not part of the bound.
-                if (
-                    not (self.is_open or self._is_behind)
-                    and self._splitter.buffered > 4 + self._settings.bounds[MessageType.HELLO]
-                ):
-                    raise ConnectionRefused("the first frame is too long for a HELLO")
-                return
-            if not (self.is_open or self._is_behind):
-                self._open(*frames.pop(0))
-            if self._is_behind:
-                if frames:
-                    self._follow_epoch_proofs(*frames[0])
-                return
-            if frames := self._heartbeats.removed_from(frames):
-                self._handler.received(self, frames)
-        except ConnectionRefused as error:
-            self.close(str(error))
-        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
-            self.close(rejection_reason(error))
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        if self._hello_timer is not None:
-            self._hello_timer.cancel()
-        self._heartbeats.stop()
-        self._closing = True
-        self.is_open = False
-        self._waiting.clear()
-        self._waiting_bytes = 0
-        self._transport = None
-        if self._admitted:
-            self._handler.closed(self, self._reason)
-        for future in (self.begun, self.lost):
-            if not future.done():
-                future.set_result(None)
-
-    def pause_writing(self) -> None:
-        self._writable = False
-
-    def resume_writing(self) -> None:
-        self._writable = True
-        self.flush()
-
-    def _open(self, frame_type: int, body: bytes) -> None:
-        if frame_type != MessageType.HELLO:
-            raise ConnectionRefused(f"the first frame is of type {frame_type} and not a HELLO")
-        hello: Hello = decode_body(frame_type, body, self._settings.limits).unverified
-        domain = self._settings.domain
-        if hello.cluster == domain.cluster and hello.epoch < domain.epoch and self._transport is not None:
-            if proofs := self._settings.epoch_proofs_since(hello.epoch):
-                self._transport.write(encode_frame(EpochProofs(proofs)))
-        elif hello.cluster == domain.cluster and hello.epoch > domain.epoch and self._follow is not None:
-            self._is_behind = True
-            return
-        if self._refusal:
-            raise ConnectionRefused(self._refusal)
-        if (hello.cluster, hello.epoch) != (domain.cluster, domain.epoch):
-            raise ConnectionRefused(
-                f"the peer is in epoch {hello.epoch} of cluster {hello.cluster}, this end in epoch {domain.epoch} of "
-                f"{domain.cluster}"
-            )
-        subject = self.certificate.subject_identity
-        if (hello.role, hello.name) != (subject.role, subject.name):
-            raise ConnectionRefused(
-                f"its certificate is of {subject.role} {subject.name}, its HELLO of {hello.role} {hello.name}"
-            )
-        if self._hello_timer is not None:
-            self._hello_timer.cancel()
-        self._heartbeats.start()
-        self.is_open = True
-        if not self.begun.done():
-            self.begun.set_result(None)
-        self._handler.opened(self)
-
-    def _follow_epoch_proofs(self, frame_type: int, body: bytes) -> None:
-        """Follow the proofs to the other end's epoch, where this connection has no place."""
-        if frame_type != MessageType.EPOCH_PROOFS or self._follow is None:
-            raise ConnectionRefused("the peer is in a later epoch and sent no epoch-change proof")
-        self._follow(decode_body(frame_type, body, self._settings.limits).unverified.proofs)
-        raise ConnectionRefused("the peer is in a later epoch and sent epoch-change proofs")
+def _finish(future: "asyncio.Future[None]") -> None:
+    if not future.done():
+        future.set_result(None)

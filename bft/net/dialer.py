@@ -12,8 +12,8 @@ from typing import Final
 import structlog
 
 from bft.config import Address
-from bft.net.connection import Connection
-from bft.net.tcp import dial, explain
+from bft.net.connection import ConnectionHandler, ConnectionSettings, TlsConnection
+from bft.net.tcp import explain
 from bft.net.warning_log import WarningLog
 
 BACKOFF_MIN_S: Final = 0.05
@@ -23,14 +23,15 @@ _log = structlog.get_logger()
 
 
 class Dialer:
-    """Keeps a connection to a peer open; `connection` is the current connection."""
+    """Keeps a connection to a peer open."""
 
     def __init__(
         self,
         peer: int,
         address: Address,
         contexts: Callable[[], Sequence[ssl.SSLContext]],
-        make_connection: Callable[[], Connection],
+        settings: ConnectionSettings,
+        handler: ConnectionHandler,
         warning_log: WarningLog,
     ) -> None:
         """`contexts` is asked before each attempt; the attempts use the contexts in turn."""
@@ -38,34 +39,20 @@ class Dialer:
         self._address = address
         self._contexts = contexts
         self._attempts = 0
-        self._make_connection = make_connection
+        self._settings = settings
+        self._handler = handler
         self._warning_log = warning_log
         self._backoff_s = BACKOFF_MIN_S
         self._opened_at = math.inf  # the latest connection
         self._hurry = asyncio.Event()
-        self._dropped_before = 0  # on connections that are gone
-        self.connection: Connection | None = None
         self.last_error = "not connected yet"  # empty while connected
 
-    def opened(self, connection: Connection) -> None:
-        """The connection is ready for frames."""
-        self.connection = connection
-        self.last_error = ""
-        self._opened_at = time.monotonic()
-        self._warning_log.resolve(f"peer {self.peer}")
-        _log.info("connected", peer=self.peer, address=str(self._address))
-
-    @property
-    def dropped(self) -> int:
-        """Frames that were given up because the peer does not read."""
-        return self._dropped_before + (0 if self.connection is None else self.connection.dropped)
-
     def hurry(self) -> None:
-        """Dial now: the peer has just dialled this replica, so the peer is up."""
+        """Dial now if there is no connection: the peer has just dialled this replica, so the peer is up."""
         self._hurry.set()
 
     async def run(self) -> None:
-        """Dial until cancelled."""
+        """Dial until cancelled.  A connection that is open then stays with the handler."""
         while True:
             self.last_error = await self._dial_once()
             if time.monotonic() - self._opened_at > BACKOFF_MAX_S:  # a peer that hangs up at once waits longer
@@ -89,17 +76,18 @@ class Dialer:
 
     async def _dial_once(self) -> str:
         """Dial, and wait until the connection ends; returns the reason for the end."""
-        connection = self._make_connection()
         contexts, turn = self._contexts(), self._attempts
         self._attempts += 1
         try:
-            await dial(connection, self._address, contexts[turn % len(contexts)])
+            connection = await TlsConnection.dial(
+                self._address, self.peer, contexts[turn % len(contexts)], self._settings, self._handler
+            )
         except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             return explain(error)
-        try:
-            await connection.lost
-        finally:
-            self.connection = None
-            self._dropped_before += connection.dropped
-            connection.close()
+        await asyncio.shield(connection.begun)
+        if connection.is_open:
+            self.last_error, self._opened_at = "", time.monotonic()
+            self._warning_log.resolve(f"peer {self.peer}")
+            _log.info("connected", peer=self.peer, address=str(self._address))
+        await asyncio.shield(connection.lost)
         return connection.reason or "the peer closed the connection"

@@ -1,31 +1,30 @@
-"""A small HTTP server: threads accept the connections and read the requests, and the event loop answers.
+"""A small HTTP server for callers without a login: GET and HEAD of a few pages, one request on each connection.
 
-A connection carries a single request and ends after ten seconds.  When too many connections are open, the oldest is
-evicted, so that an attacker cannot lock monitoring out or use up a replica's file descriptors by holding connections
-open.
+Every connection is a stranger (`bft.rounds.strangers`), so the callers' memory and time are bounded together.  Headers
+are skipped, and not parsed.
 """
 
 import asyncio
 import json
 import logging
-import math
+import select
 import socket
+import threading
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import CancelledError, wait
 from contextlib import suppress
 from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler
-from threading import Lock, Thread
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from bft.config import Address
+from bft.net.lazy_socket import LazySocket
+from bft.net.listener import Listener
 from bft.net.tcp import listen
+from bft.rounds.strangers import Strangers
 
-CONNECTIONS_MAX: Final = 32
-_DEADLINE_S: Final = 10.0
-PATIENCE_S: Final = 1.0  # with the event loop, before a thread looks for an obstacle
-_PAUSE_S: Final = 0.1
+HEAD_BYTES_MAX: Final = 32 << 10
+DEADLINE_S: Final = 10.0  # of a connection
+PATIENCE_S: Final = 1.0  # with the event loop, before a thread answers in its place
 _log = logging.getLogger(__name__)
 
 
@@ -41,7 +40,7 @@ class Document(NamedTuple):
         return cls("application/json; charset=utf-8", json.dumps(value).encode())
 
 
-Page: TypeAlias = Callable[[], Awaitable[Document]]
+Page: TypeAlias = Callable[[], Document | Awaitable[Document]]
 
 
 class HttpServer:
@@ -50,132 +49,165 @@ class HttpServer:
     def __init__(
         self,
         pages: Mapping[str, Page],
+        strangers: Strangers,
         headers: Mapping[str, str] | None = None,
         *,
         obstacle: Callable[[], str] = lambda: "",
     ) -> None:
-        """If the loop does not answer, a thread calls `obstacle`, and sends any text with the status 503."""
+        """If the loop does not run, a thread calls `obstacle`, and sends any text with the status 503."""
         self._pages = pages
+        self._strangers = strangers
         self._headers = headers or {}
         self._obstacle = obstacle
-        self._accepting: tuple[socket.socket, Thread] | None = None
-        self._is_stopped = False
-        self._closing = Lock()  # otherwise a thread might hang up a descriptor that was closed and used again
+        self._latest: dict[str, tuple[int, asyncio.Future[Document]]] = {}  # by path, with when it was begun
+        self._running: tuple[Listener, threading.Thread] | None = None
+        self._stopped = threading.Event()
 
     def start(self, address: Address) -> Address:
-        """Begin to serve for the running loop and return where.  Raises OSError when the address cannot be had."""
-        listening = listen(address)
-        listening.settimeout(_DEADLINE_S / 10)  # so that the deadlines are checked
-        host, port = listening.getsockname()[:2]
-        thread = Thread(target=self._accept, args=(listening, asyncio.get_running_loop()), name="http", daemon=True)
-        self._accepting = listening, thread
-        thread.start()
-        return Address(host, port)
+        """Begin to serve on the running loop and return where.  Raises OSError when the address cannot be had."""
+        listener = Listener(listen(address), lambda sock, host: _Exchange(sock, host, self._strangers, self._answer))
+        arguments = listener.socket, asyncio.get_running_loop()
+        self._running = listener, threading.Thread(target=self._stand_in, args=arguments, name="http", daemon=True)
+        self._running[1].start()
+        listener.start()
+        return Address(*listener.socket.getsockname()[:2])
 
     async def stop(self) -> None:
-        """Stop serving; idempotent."""
-        self._is_stopped = True
-        if self._accepting is not None:
-            listening, thread = self._accepting
-            self._hang_up(listening)  # ends `accept`
+        """Stop accepting; idempotent."""
+        self._stopped.set()
+        if self._running is not None:
+            listener, thread = self._running
             await asyncio.to_thread(thread.join)
-            listening.close()
+            listener.close()
 
-    def _accept(self, listening: socket.socket, loop: asyncio.AbstractEventLoop) -> None:
-        deadlines: dict[socket.socket, float] = {}  # of the open connections, oldest first
-        while not self._is_stopped:
-            try:
-                connection, _ = listening.accept()
-            except TimeoutError:
-                pass
-            except OSError:  # out of descriptors, or the caller hung up: neither is a reason to stop
-                time.sleep(0 if self._is_stopped else _PAUSE_S)
+    def _answer(self, line: bytes, accepted_ns: int, respond: Callable[[bytes], None]) -> None:
+        """A page that was begun after the caller connected is fresh enough, so a crowd costs one page."""
+        words = line.decode("latin-1").split()
+        if len(words) != 3 or words[0] not in ("GET", "HEAD"):
+            respond(_response(HTTPStatus.BAD_REQUEST if len(words) != 3 else HTTPStatus.NOT_IMPLEMENTED))
+            return
+        path = words[1].partition("?")[0]
+        if path not in self._pages:
+            respond(_response(HTTPStatus.NOT_FOUND))
+            return
+        if path not in self._latest or (self._latest[path][0] < accepted_ns and self._latest[path][1].done()):
+            self._latest[path] = time.monotonic_ns(), self._make(path)
+
+        def on_made(made: asyncio.Future[Document]) -> None:
+            if made.cancelled() or made.exception():
+                respond(_response(HTTPStatus.INTERNAL_SERVER_ERROR))
             else:
-                try:
-                    Thread(target=self._serve, args=(connection, loop), name="http", daemon=True).start()
-                    deadlines[connection] = time.monotonic() + _DEADLINE_S
-                except RuntimeError:  # the system grants no more threads now; the next caller may have one
-                    connection.close()
-            deadlines = {each: at for each, at in deadlines.items() if each.fileno() >= 0}
-            for each, at in list(deadlines.items()):
-                if len(deadlines) > CONNECTIONS_MAX or at <= time.monotonic():
-                    del deadlines[each]
-                    self._hang_up(each)
-        for each in deadlines:
-            self._hang_up(each)
+                respond(_response(HTTPStatus.OK, made.result(), self._headers, with_body=words[0] == "GET"))
 
-    def _hang_up(self, connection: socket.socket) -> None:
-        with self._closing, suppress(OSError):  # the connection has ended already
-            connection.shutdown(socket.SHUT_RDWR)
+        made = self._latest[path][1]
+        on_made(made) if made.done() else made.add_done_callback(on_made)
 
-    def _serve(self, connection: socket.socket, loop: asyncio.AbstractEventLoop) -> None:
+    def _make(self, path: str) -> asyncio.Future[Document]:
+        def log_bug(made: asyncio.Future[Document]) -> None:
+            if not made.cancelled() and (bug := made.exception()):
+                _log.error("no answer for %s", path, exc_info=bug)
+
+        made: asyncio.Future[Document] = asyncio.get_running_loop().create_future()
         try:
-            with suppress(OSError):  # either end hung up
-                connection.settimeout(_DEADLINE_S)
-                _Exchange(connection, self._pages, self._headers, lambda page: self._ask(page, loop))
-        finally:
-            with self._closing:
-                connection.close()
+            if isinstance(document := self._pages[path](), Document):
+                made.set_result(document)
+            else:
+                made = asyncio.ensure_future(document)
+        except Exception as bug:  # noqa: BLE001 (our own bug: the server goes on, and the log has it in full)
+            made.set_exception(bug)
+        made.add_done_callback(log_bug)
+        return made
 
-    def _ask(self, page: Page, loop: asyncio.AbstractEventLoop) -> Document:
-        """Raises _Blocked, CancelledError or TimeoutError."""
+    def _stand_in(self, listening: socket.socket, loop: asyncio.AbstractEventLoop) -> None:
+        """While there is an obstacle and the loop does not run, tell the callers, one after the other."""
+        while not self._stopped.wait(PATIENCE_S / 2):
+            if not self._obstacle():
+                continue
+            has_run = threading.Event()
+            loop.call_soon_threadsafe(has_run.set)
+            has_run.wait(PATIENCE_S)
+            while not has_run.is_set() and (why := self._obstacle()):
+                with suppress(OSError):
+                    arrivals = select.poll()
+                    arrivals.register(listening, select.POLLIN)
+                    arrivals.poll(1000 * PATIENCE_S)
+                    with listening.accept()[0] as sock:
+                        sock.settimeout(PATIENCE_S)
+                        sock.recv(HEAD_BYTES_MAX)
+                        sock.sendall(_response(HTTPStatus.SERVICE_UNAVAILABLE, _text(why)))
 
-        async def answer() -> Document:
-            return await page()
 
-        answering = asyncio.run_coroutine_threadsafe(answer(), loop)
-        for _ in range(math.ceil(_DEADLINE_S / PATIENCE_S)):
-            if wait([answering], PATIENCE_S).done:
-                break
-            if why := self._obstacle():
-                raise _Blocked(why)
-        return answering.result(0)
-
-
-class _Blocked(Exception):
-    """The event loop cannot answer; the text says why."""
-
-
-class _Exchange(BaseHTTPRequestHandler):
-    """An HTTP request and the response."""
+class _Exchange:
+    """A connection with one request and its response; a `Stranger`."""
 
     def __init__(
         self,
-        connection: socket.socket,
-        pages: Mapping[str, Page],
-        headers: Mapping[str, str],
-        ask: Callable[[Page], Document],
+        sock: socket.socket,
+        host: str,
+        strangers: Strangers,
+        answer: Callable[[bytes, int, Callable[[bytes], None]], None],
     ) -> None:
-        self._pages = pages
-        self._extra = headers
-        self._ask = ask
-        super().__init__(connection, ("", 0), None)  # type: ignore[arg-type]  # it only keeps the server for us
+        self._strangers = strangers
+        self._answer = answer
+        self._accepted_ns = time.monotonic_ns()
+        self._head = b""
+        self._is_complete = False
+        self._socket = LazySocket(sock, self._on_readable, self.close)
+        self._timer = asyncio.get_running_loop().call_later(DEADLINE_S, self.close)
+        strangers.add(self, host)
 
-    def do_GET(self) -> None:
-        page = self._pages.get(self.path.partition("?")[0])
-        if page is None:
-            self.send_error(HTTPStatus.NOT_FOUND)
-            return
-        try:
-            status, document = HTTPStatus.OK, self._ask(page)
-        except _Blocked as why:
-            status, document = HTTPStatus.SERVICE_UNAVAILABLE, Document("text/plain; charset=utf-8", str(why).encode())
-        except CancelledError:  # the server stops
-            return
-        except Exception:  # noqa: BLE001 (our own bug: the server goes on, and the log has it in full)
-            _log.exception("no answer for %s", self.path)
-            self.send_error(HTTPStatus.INTERNAL_SERVER_ERROR)
-            return
-        self.send_response(status)
-        self.send_header("Content-Type", document.content_type)
-        self.send_header("Content-Length", str(len(document.body)))
-        for name, value in self._extra.items():
-            self.send_header(name, value)
-        self.end_headers()
-        if self.command != "HEAD":
-            self.wfile.write(document.body)
+    @property
+    def is_silent(self) -> bool:
+        return not (self._head or self._socket.is_readable)
 
-    do_HEAD = do_GET  # noqa: N815 (as do_GET)
+    @property
+    def unsent_bytes(self) -> int:
+        return len(self._socket.unsent)
 
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 (the standard library's name)
-        """Nothing: monitoring asks every few seconds."""
+    def advance(self) -> None:
+        self._head += self._socket.receive(HEAD_BYTES_MAX - len(self._head))
+        self._is_complete = b"\n\r\n" in self._head or b"\n\n" in self._head
+        if self._is_complete:
+            self._answer(self._head.partition(b"\n")[0], self._accepted_ns, self._respond)
+        elif len(self._head) == HEAD_BYTES_MAX:
+            self._respond(_response(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE))
+        elif self._socket.has_ended:
+            self.close()
+
+    def close(self, reason: str = "") -> None:
+        if not self._timer.cancelled():
+            self._timer.cancel()
+            self._strangers.remove(self)
+            self._socket.close()
+
+    def _on_readable(self) -> None:
+        if not self._is_complete:
+            self._strangers.on_readable(self)
+
+    def _respond(self, response: bytes) -> None:
+        self._is_complete = True
+        self._socket.write(response)
+        if not self._socket.unsent:
+            self.close()
+
+
+def _text(text: str) -> Document:
+    return Document("text/plain; charset=utf-8", text.encode())
+
+
+def _response(
+    status: HTTPStatus,
+    document: Document | None = None,
+    headers: Mapping[str, str] | None = None,
+    *,
+    with_body: bool = True,
+) -> bytes:
+    content_type, body = document or _text(status.phrase)
+    fields = {"Content-Type": content_type, "Content-Length": len(body), **(headers or {})}
+    lines = [
+        f"HTTP/1.0 {status.value} {status.phrase}",
+        *[f"{name}: {value}" for name, value in fields.items()],
+        "",
+        "",
+    ]
+    return "\r\n".join(lines).encode() + body * with_body

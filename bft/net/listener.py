@@ -1,104 +1,50 @@
-"""A listening port, with a bounded number of half-open connections.
-
-The TLS handshake may take 5 s, and so may the HELLO that follows.
-"""
+"""A listening port."""
 
 import asyncio
+import os
 import socket
-import ssl
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from bft.config import Address
-from bft.net.acceptor import Acceptor
-from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
-from bft.net.tcp import cannot_listen, explain, listen, no_delay
-from bft.net.warning_log import WarningLog
+from bft.net.tcp import no_delay
 
-HALF_OPEN_MAX: Final = 128
-HALF_OPEN_PER_ADDRESS_MAX: Final = 32
+_ACCEPTS_MAX: Final = 8  # at a time, because everything else waits meanwhile
+_OUT_OF_DESCRIPTORS_PAUSE_S: Final = 0.1
 
 
 class Listener:
-    """Accepts sockets, and makes a `Connection` of each socket that completes the TLS handshake."""
+    """Gives each new socket and its remote address to `accept`, until `close`.  The socket does not block."""
 
-    def __init__(
-        self,
-        name: str,
-        address: Address,
-        context: Callable[[], ssl.SSLContext],
-        make_connection: Callable[[], Connection],
-        warning_log: WarningLog,
-    ) -> None:
-        self._name = name
-        self._address = address
-        self._context = context
-        self._make_connection = make_connection
-        self._warning_log = warning_log
-        self._socket: socket.socket | None = None
-        self._acceptor = Acceptor(
-            self._begin_connection, half_open_max=HALF_OPEN_MAX, per_address_max=HALF_OPEN_PER_ADDRESS_MAX
-        )
-        self.refused: Final = self._acceptor.refused  # connections, by reason
+    def __init__(self, listening: socket.socket, accept: Callable[[socket.socket, str], object]) -> None:
+        self.socket: Final = listening
+        self._accept = accept
+        self._loop = asyncio.get_running_loop()
+        self._pause: asyncio.TimerHandle | None = None
+        self.refused: Final[Counter[str]] = Counter()  # connections, by reason
 
-    def bind(self, inherited: socket.socket | None = None) -> Address:
-        """Listen, and return the address. Raises EnvironmentFailure if the address cannot be used.
+    def start(self) -> None:
+        self._loop.add_reader(self.socket.fileno(), self._on_arrival)
 
-        `inherited` listens there already: see `detach`.
-        """
-        try:
-            listening = self._socket = inherited or listen(self._address)
-        except OSError as error:
-            raise cannot_listen(self._name, self._address, error) from error
-        host, port = listening.getsockname()[:2]
-        return Address(host, port)
+    def close(self) -> None:
+        """Idempotent."""
+        if self._pause is not None:
+            self._pause.cancel()
+        if self.socket.fileno() >= 0:
+            self._loop.remove_reader(self.socket.fileno())
+            self.socket.close()
 
-    def detach(self) -> socket.socket | None:
-        """A socket that goes on listening after this listener ends; connections wait for the next listener."""
-        return None if self._socket is None else self._socket.dup()
-
-    async def serve(self) -> None:
-        """Accept until cancelled."""
-        if self._socket is None:
-            self.bind()
-        listening = self._socket
-        if listening is None:
-            raise RuntimeError("not bound")
-        try:
-            await self._acceptor.serve(listening)
-        finally:
-            listening.close()
-            self._socket = None
-
-    async def _begin_connection(self, sock: socket.socket, host: str) -> None:
-        """From the handshake until frames may pass, or never will."""
-        connection = self._make_connection()
-        try:
+    def _on_arrival(self) -> None:
+        for _ in range(_ACCEPTS_MAX):
+            try:
+                sock, place = self.socket.accept()
+            except BlockingIOError:
+                return
+            except OSError as error:  # out of descriptors, or the other end has hung up: neither is a reason to stop
+                self.refused[os.strerror(error.errno or 0)] += 1
+                self._loop.remove_reader(self.socket.fileno())
+                self._pause = self._loop.call_later(_OUT_OF_DESCRIPTORS_PAUSE_S, self.start)
+                return
+            sock.setblocking(False)
             no_delay(sock)
-            transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: connection,
-                sock,
-                ssl=self._context(),
-                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
-                ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
-            )
-        except asyncio.CancelledError:
-            connection.on_handshake_cancelled()
-            raise
-        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
-            sock.close()
-            self.refused["TLS handshake"] += 1
-            self._warning_log.warn(
-                f"{self._name} {host}", "TLS handshake failed", port=self._name, host=host, reason=explain(error)
-            )
-            return
-        if connection.reason:
-            self.refused["identity"] += 1
-            self._warning_log.warn(
-                f"{self._name} {host}", "connection refused", port=self._name, host=host, reason=connection.reason
-            )
-        try:
-            await connection.begun
-        except asyncio.CancelledError:
-            transport.abort()
-            raise
+            self._accept(sock, "" if sock.family == socket.AF_UNIX else str(place[0]))

@@ -5,6 +5,7 @@ import errno
 import os
 import socket
 import ssl
+import struct
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -12,40 +13,38 @@ from typing import Final
 
 from bft.config import Address
 from bft.errors import EnvironmentFailure, rejection_reason
-from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
 from bft.net.resolver import resolve, resolve_blocking
 
 _CONNECT_TIMEOUT_S: Final = 10.0
-_BACKLOG: Final = 256
+_UNSENT_BYTES: Final = 128 << 10
+_ACKNOWLEDGED: Final = struct.Struct("120xQ")  # in Linux's `struct tcp_info`
 _CERTIFICATE_HAS_EXPIRED: Final = 10  # of OpenSSL's verification errors
 _LISTENS: Final = "0A"  # of a socket's states in /proc/net/tcp
 
 
-async def dial(connection: Connection, address: Address, context: ssl.SSLContext) -> asyncio.Transport:
-    """Connect `connection` to `address`.  The caller passes any exception to `explain`."""
+async def connect(address: Address) -> socket.socket:
+    """A socket, not blocking, that is connected to `address`.  The caller passes any exception to `explain`."""
     *others, last = await resolve(address)
-
-    async def connect(host: str) -> asyncio.Transport:
-        transport, _ = await asyncio.get_running_loop().create_connection(
-            lambda: connection,
-            host,
-            address.port,
-            ssl=context,
-            server_hostname=address.host,  # a proxy may route by the name
-            ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
-            ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
-        )
-        return transport
-
     async with asyncio.timeout(_CONNECT_TIMEOUT_S):
-        try:
-            for host in others:
-                with suppress(OSError):
-                    return await connect(host)
-            return await connect(last)
-        except asyncio.CancelledError:
-            connection.on_handshake_cancelled()
-            raise
+        for host in others:
+            with suppress(OSError):
+                return await _connect(host, address.port)
+        return await _connect(last, address.port)
+
+
+async def _connect(host: str, port: int) -> socket.socket:
+    family, kind, protocol, _, place = socket.getaddrinfo(
+        host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
+    )[0]
+    sock = socket.socket(family, kind, protocol)
+    try:
+        sock.setblocking(False)
+        no_delay(sock)
+        await asyncio.get_running_loop().sock_connect(sock, place)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
 
 
 def listen(address: Address) -> socket.socket:
@@ -56,7 +55,7 @@ def listen(address: Address) -> socket.socket:
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listening.bind(place)
-        listening.listen(_BACKLOG)
+        listening.listen(socket.SOMAXCONN)
     except OSError:
         listening.close()
         raise
@@ -71,9 +70,24 @@ def _own_host(address: Address) -> str:
 
 
 def no_delay(sock: socket.socket) -> None:
-    """Let an accepted socket send small frames at once, as the event loop does for dialled sockets.  Raises OSError."""
-    if sock.family != socket.AF_UNIX:
+    """Let a socket send small frames at once."""
+    with suppress(OSError):  # no TCP socket, or the first read meets the same error
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
+def keep_little_unsent(sock: socket.socket) -> None:
+    """Otherwise the kernel would keep megabytes for each connection whose other end does not read."""
+    with suppress(OSError):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT_BYTES)
+
+
+def acknowledged_bytes(sock: socket.socket) -> int:
+    """How many bytes the other end has acknowledged; 0 if the system does not tell."""
+    try:
+        count: int = _ACKNOWLEDGED.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ACKNOWLEDGED.size))[0]
+    except (OSError, AttributeError, struct.error):
+        return 0
+    return count
 
 
 def cannot_listen(port: str, address: Address, error: OSError) -> EnvironmentFailure:

@@ -8,7 +8,7 @@ import structlog
 
 REPEAT_S: Final = 30.0
 CHANGES_MAX: Final = 8  # in that time: an attacker that fails in ever new ways does not fill the disk
-_SUBJECTS_MAX: Final = 1024
+SUBJECTS_MAX: Final = 64  # in that time; further subjects count as one
 
 
 @dataclass(slots=True)
@@ -32,11 +32,10 @@ class WarningLog:
         """Log a warning about `subject`, unless the warning is a repetition or the subject had many warnings lately."""
         text = f"{event} {details}"
         now = time.monotonic()
-        last = self._last.get(subject)
-        if last is None:
-            if len(self._last) >= _SUBJECTS_MAX:
-                self._last.clear()
-            last = self._last[subject] = _LastWarning("", 0.0, now)
+        if subject not in self._last and len(self._last) >= SUBJECTS_MAX:
+            self._last = {each: last for each, last in self._last.items() if now - last.at < REPEAT_S}
+            subject = subject if len(self._last) < SUBJECTS_MAX else ""
+        last = self._last.setdefault(subject, _LastWarning("", 0.0, now))
         if now - last.since >= REPEAT_S:
             last.since, last.changes = now, 0
         if last.changes >= CHANGES_MAX or (last.text == text and now - last.at < REPEAT_S):

@@ -8,12 +8,9 @@ from dataclasses import dataclass, field
 class Counters:
     """Since the start of the process."""
 
-    rounds: int = 0
-    frames: int = 0
     executed_batches: int = 0
     executed_requests: int = 0
     executed_operations: int = 0
     view_changes: int = 0  # started
     divergences: int = 0  # of the local state from the certified state, each repaired
-    queries: int = 0
     rejections: Counter[str] = field(default_factory=Counter)  # by reason, an enumeration

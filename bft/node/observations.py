@@ -10,6 +10,7 @@ from bft.core.effects import Effect
 from bft.errors import DivergedError
 from bft.node.counters import Counters
 from bft.node.history import History
+from bft.node.phases import Phase, Phases
 from bft.node.transfer import TransferProgress
 from bft.protocol.messages import Seq, View
 
@@ -22,13 +23,17 @@ class Observations:
     def __init__(self, history: History) -> None:
         self.history: Final = history
         self.counters: Final = Counters()
+        self.phases: Final = Phases()
         self.transfer: Final = TransferProgress()
 
     def note(self, effect: Effect, *, in_view: View) -> None:  # noqa: C901, PLR0912 - one case an effect
         """Raises DivergedError if the state cannot be repaired."""
         counters = self.counters
         match effect:
-            case fx.Executed(batch=batch, operations=operations, seen_ns=seen_ns):
+            case fx.Persist(record):
+                self.phases.saw(record)
+            case fx.Executed(seq=seq, batch=batch, operations=operations, seen_ns=seen_ns):
+                self.phases.passed(seq, Phase.EXECUTED)
                 counters.executed_batches += 1
                 counters.executed_requests += len(batch.requests)
                 counters.executed_operations += operations

@@ -48,7 +48,7 @@ class Phases:
 
     def passed(self, seq: Seq, phase: Phase) -> None:
         """The batch passes `phase` now, and also all earlier phases that were skipped, as for a fetched batch."""
-        if seq == self.timed:
+        if seq == self.timed or (phase is Phase.REPLIED and seq > self.timed and len(self._stamps_ns) == phase):
             self._stamps_ns += [time.monotonic_ns()] * (phase + 1 - len(self._stamps_ns))
             if phase is Phase.REPLIED:
                 self._latest.append(self._stamps_ns)

@@ -166,7 +166,7 @@ async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> 
 async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
     """Serve until told to stop.  Raises also NextEpoch."""
     config = node.config
-    admin = MonitoringServer(config.listen_admin, node.status, lambda: node.data.wal.waiting_ns)
+    admin = MonitoringServer(config.listen_admin, node.status, node.network.strangers, lambda: node.data.wal.waiting_ns)
     try:
         node.bind()
         await admin.start()

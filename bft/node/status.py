@@ -12,17 +12,14 @@ from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ReplicaConfig
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.net.clients import ClientPort
-from bft.net.inbox import Inbox
-from bft.net.peers import PeerNetwork
-from bft.node.gate import Gate
+from bft.net.network import Network
 from bft.node.observations import Observations
-from bft.node.outgoing import Outgoing
 from bft.node.runtime import Runtime
 from bft.node.scrub import Scrubber
-from bft.node.snapshots import SnapshotWriter
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.samples import Standing
+from bft.rounds.accounts import Account, Resource
+from bft.rounds.rounds import Rounds
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
@@ -35,6 +32,12 @@ def longest_waits_ms(waits_ns: dict[str, int]) -> dict[str, int]:
     return {tenant: wait_ns // MS for tenant, wait_ns in longest}
 
 
+def _account(account: Account) -> dict[str, int]:
+    connections, incoming, waiting, outgoing = account.used
+    held = {"incoming_bytes": incoming, "waiting_bytes": waiting, "outgoing_bytes": outgoing}
+    return {"charged_ms": account.charged_ns // MS, "connections": connections, **held}
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StatusReport:
     """Reads the parts of one node, and changes no part."""
@@ -44,13 +47,9 @@ class StatusReport:
     core: Replica
     executor: BatchExecutor
     data: DataDirectory
-    snapshots: SnapshotWriter
     scrubber: Scrubber
-    peers: PeerNetwork
-    clients: ClientPort
-    inbox: Inbox
-    gate: Gate
-    outgoing: Outgoing
+    network: Network
+    rounds: Rounds
     signer: KeySigner
     authenticator: Authenticator
     observations: Observations
@@ -59,7 +58,8 @@ class StatusReport:
     def document(self) -> dict[str, Any]:
         """The status as JSON: numbers, texts, lists and objects."""
         core, counters, config = self.core, self.observations.counters, self.config
-        state, log = self.executor.state, self.data.wal
+        state, log, rounds, network = self.executor.state, self.data.wal, self.rounds, self.network
+        gate, connections = rounds.gate, rounds.connections
         revocations = self.executor.admin_commands.revocations.encoded
         return {
             "id": core.id,
@@ -77,7 +77,7 @@ class StatusReport:
             "active": core.active,
             "last_executed": core.last_executed,
             "stable_checkpoint": {"seq": core.stable.seq, "root": core.stable.root.hex()},
-            "snapshot_seq": self.snapshots.saved_seq,
+            "snapshot_seq": rounds.saves.durable,
             "scrubs": self.scrubber.passes,
             "state_root": core.state_root.hex(),
             "store": {"bytes": state.store_bytes, "bytes_max": state.store_bytes_max},
@@ -91,17 +91,14 @@ class StatusReport:
             "executed_operations": counters.executed_operations,
             "executed_requests": counters.executed_requests,
             "executed_batches": counters.executed_batches,
-            "queries": counters.queries,
+            "queries": rounds.answers.queries,
             "view_changes": counters.view_changes,
             "rejections": dict(counters.rejections),
-            "invalid_frames": dict(self.gate.invalid),
-            "redundant_votes": self.gate.redundant,
-            "received_frames": dict(self.gate.received),
-            "refused_connections": {
-                "peer": dict(self.peers.listener.refused),
-                "client": dict(self.clients.listener.refused),
-            },
-            "closed_connections": {"peer": self.peers.closed_for_cause, "client": self.clients.closed_for_cause},
+            "invalid_frames": dict(gate.invalid),
+            "redundant_votes": gate.redundant,
+            "received_frames": dict(gate.received),
+            "refused_connections": {port: dict(listener.refused) for port, listener in network.listeners.items()},
+            "closed_connections": dict(network.closed_for_cause),
             "evidence": [
                 {"accused": evidence.accused, "frame": encode_body(evidence)[1].hex()} for evidence in core.evidence
             ],
@@ -110,21 +107,26 @@ class StatusReport:
             "peers": [
                 {
                     "id": peer,
-                    "connected": self.peers.is_connected(peer),
-                    "error": self.peers.last_error(peer),
-                    "dropped_frames": self.peers.dropped(peer),
+                    "connected": connections.is_connected(peer),
+                    "error": dialer.last_error,
+                    "dropped_frames": rounds.outgoing.dropped[peer],
                 }
-                for peer in self.peers.dialers
+                for peer, dialer in network.dialers.items()
             ],
-            "clients": len(self.clients),
-            "queues": {"inbox": len(self.inbox), "rounds_waiting_for_disk": len(self.outgoing), **core.sizes},
+            "clients": rounds.accounts.total[Resource.CONNECTIONS],
+            "accounts": self._accounts(),
+            "queues": {
+                "strangers": len(network.strangers),
+                "rounds_waiting_for_disk": len(rounds.outgoing),
+                **core.sizes,
+            },
             "waits_ms": longest_waits_ms(core.waits_ns(time.monotonic_ns())),
             "request_timeout_ms": config.cluster.parameters.request_timeout_ns // MS,
-            "traffic": {"peer": asdict(self.peers.traffic), "client": asdict(self.clients.traffic)},
+            "traffic": {port: asdict(settings.traffic) for port, settings in network.settings.items()},
             "signatures": {"made": self.signer.made, "verified": self.authenticator.verifications},
-            "rounds": counters.rounds,
-            "frames": counters.frames,
-            "phase_us": self.outgoing.phases.medians_us(),
+            "rounds": rounds.count,
+            "frames": gate.received.total(),
+            "phase_us": self.observations.phases.medians_us(),
             "disk": {
                 "free_bytes": self.data.free_bytes,
                 "space_low": int(self.data.is_short_of_space),
@@ -139,9 +141,18 @@ class StatusReport:
         return (
             self.config.cluster.epoch,
             self.core.view if self.core.active else None,
-            tuple(peer for peer in self.peers.dialers if not self.peers.is_connected(peer)),
+            tuple(peer for peer in self.network.dialers if not self.rounds.connections.is_connected(peer)),
             tuple(evidence.accused for evidence in self.core.evidence),
         )
+
+    def _accounts(self) -> dict[str, dict[str, dict[str, int]]]:
+        """The accounts of the peers, and of the few tenants that hold most."""
+        accounts = self.rounds.accounts
+        tenants = sorted(accounts.tenants.values(), key=lambda each: (sum(each.used), each.charged_ns), reverse=True)
+        return {
+            "peers": {each.name: _account(each) for each in accounts.peers.values()},
+            "tenants": {each.name: _account(each) for each in tenants[:_WAITS_MAX]},
+        }
 
     def _proposals(self) -> list[dict[str, Any]]:
         """The open proposals, without their commands: the admin port has no login, and a policy names keys."""

@@ -1,1 +1,1 @@
-"""Which request is kept, relayed and proposed: the cost model, the pool, admission, batches and fair shares.  Pure."""
+"""Which request is kept, relayed and proposed: the cost model, the pool, admission and batches.  Pure."""

@@ -5,15 +5,14 @@ Only the first rule matters for the bound on delay.  Turns and throttling share 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request, RequestId
 from bft.protocol.parameters import Parameters
 from bft.scheduling.admission import RelayBudget
-from bft.scheduling.cost import UNIT_NS, Estimate, ExpectedCosts, Tenant, declared
-from bft.scheduling.fair_share import FairShare
+from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, declared
 from bft.scheduling.request_pool import RequestPool
 
 
@@ -30,10 +29,12 @@ class Relay(Struct, gc=False):
 class Batcher:
     """The primary's side of one view; all times monotonic."""
 
-    def __init__(self, parameters: Parameters, pool: RequestPool, shares: FairShare, expected: ExpectedCosts) -> None:
+    def __init__(
+        self, parameters: Parameters, pool: RequestPool, throttled: Container[Tenant], expected: ExpectedCosts
+    ) -> None:
         self._parameters = parameters
         self._pool = pool
-        self._shares = shares
+        self._throttled = throttled
         self._expected = expected
         self._budgets = [RelayBudget(parameters.request_timeout_ns, at_primary=True) for _ in range(parameters.n)]
         # By digest: a client may give each replica another request with the same id, and executing any settles all.
@@ -83,17 +84,12 @@ class Batcher:
         queues = self._pool.queues
         return len(self._ready_relays(now_ns)) + sum([len(queues[tenant]) for tenant in self._ready_tenants(now_ns)])
 
-    def ready_ns(self, now_ns: int) -> int | None:
-        """When the first throttled tenant with a queued request may be served again."""
-        untils_ns = map(self._shares.throttled_until_ns, self._pool.queues)
-        return min([until_ns for until_ns in untils_ns if until_ns > now_ns], default=None)
-
-    def take(self, bytes_max: int, now_ns: int) -> tuple[Authenticated[Request], ...]:
-        """The requests of the next batch; only a single request may exceed ``bytes_max``.
+    def take(self, bytes_max: int, now_ns: int) -> list[tuple[Authenticated[Request], Tenant | None, int]]:
+        """The next batch's requests, each with tenant and declared cost; only a single request exceeds ``bytes_max``.
 
         The requests declare at most half the cost that a batch may have, so that execution seldom leaves one out.
         """
-        taken: list[Authenticated[Request]] = []
+        taken: list[tuple[Authenticated[Request], Tenant | None, int]] = []
         expensive: set[RequestId] = set()
         size = cost = 0
         for request, tenant in self._candidates(now_ns):
@@ -102,14 +98,12 @@ class Batcher:
             is_full = 2 * cost > self._parameters.batch_cost_max or len(taken) == self._parameters.batch_requests_max
             if taken and (is_full or size > bytes_max):
                 break
-            taken.append(request)
+            taken.append((request, tenant, own))
             self.on_proposed((request,))
-            if tenant is not None:
-                self._shares.charge(tenant, own * UNIT_NS, now_ns=now_ns)
             if self._expected.is_expensive(tenant, now_ns):
                 expensive.add(request.message.id)
         self._expensive |= expensive
-        return tuple(taken)
+        return taken
 
     def _candidates(self, now_ns: int) -> Iterator[tuple[Authenticated[Request], Tenant | None]]:
         """Requests in the order of proposing.  The caller proposes each request before asking for the next."""
@@ -128,7 +122,7 @@ class Batcher:
         return [relay for relay in relays if not self._waits_for_batch(relay.estimate.tenant, now_ns)]
 
     def _ready_tenants(self, now_ns: int) -> list[Tenant]:
-        tenants = [tenant for tenant in self._pool.queues if self._shares.throttled_until_ns(tenant) <= now_ns]
+        tenants = [tenant for tenant in self._pool.queues if tenant not in self._throttled]
         return [tenant for tenant in tenants if not self._waits_for_batch(tenant, now_ns)]
 
     def _waits_for_batch(self, tenant: Tenant | None, now_ns: int) -> bool:

@@ -6,7 +6,7 @@ from typing import Any
 
 from bft.core.effects import Effect, EvidenceFound, Executed, Record
 from bft.core.events import Event
-from bft.protocol.messages import Digest, PeerMessage, ReplicaId, Seq
+from bft.protocol.messages import Digest, ReplicaId, Seq
 from bft.sim.checkers import Checker
 from bft.sim.hosts import Host
 
@@ -28,7 +28,7 @@ class AccountabilityChecker(Checker):
                 digests.setdefault(seq, set()).add(digest)
         return min((seq for seq, different in digests.items() if len(different) > 1), default=None)
 
-    def on_step(self, host: Host, event: Event, effects: list[Effect]) -> None:
+    def on_step(self, host: Host, event: Event | None, effects: list[Effect]) -> None:
         self.events += 1
         self._trace.add(self._scheduler.now_ns, host.id, event, effects)
         host.state.applied.clear()
@@ -43,13 +43,16 @@ class AccountabilityChecker(Checker):
     def on_durable(self, host: Host, records: list[Record]) -> None:
         pass
 
-    def on_sent(self, host: Host, message: PeerMessage) -> None:
+    def on_sent(self, host: Host, message: Any) -> None:
         pass
 
     def on_restart(self, host: Host) -> None:
         host.state.applied.clear()
 
     def on_accepted(self, *_: Any) -> None:
+        pass
+
+    def on_closed(self, *_: Any) -> None:
         pass
 
     def on_crash(self, host: Host) -> None:

@@ -70,7 +70,7 @@ class AmnesiaTracker:
 
     # --- peers that can report a lost statement
 
-    def on_step(self, host: Host, event: Event, effects: Sequence[Effect]) -> None:
+    def on_step(self, host: Host, event: Event | None, effects: Sequence[Effect]) -> None:
         """Called for each step of a correct replica, before the step's effects are checked."""
         if not isinstance(event, Received):
             return

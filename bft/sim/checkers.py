@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from bft.client.protocol.collector import AcceptedOutcome
+from bft.codec import MessageType, Replies
 from bft.core.effects import (
     Accepted,
     AmnesiaDetected,
@@ -44,7 +45,6 @@ from bft.protocol.messages import (
     Commit,
     Digest,
     Evidence,
-    PeerMessage,
     Prepare,
     PrePrepare,
     Proposal,
@@ -71,6 +71,7 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND, Scheduler
 from bft.sim.symbolic import Registry
 from bft.sim.trace import Trace, describe
+from bft.sim.transport import SimulatedTransport
 from bft.sim.violation import Violation
 
 _SIZES_EVERY = 16  # events
@@ -169,7 +170,7 @@ class Checker(Observer):
 
     # --- the hosts' notifications
 
-    def on_step(self, host: Host, event: Event, effects: list[Effect]) -> None:
+    def on_step(self, host: Host, event: Event | None, effects: list[Effect]) -> None:
         self.events += 1
         self._trace.add(self._scheduler.now_ns, host.id, event, effects)
         core = host.core
@@ -206,9 +207,6 @@ class Checker(Observer):
         if self.events > self._options.events_max + lasting:
             self._fail("more events than any run needs: something goes round in circles")
 
-    def on_redundant(self, host: Host) -> None:
-        self.events += 1
-
     def on_durable(self, host: Host, records: list[Record]) -> None:
         """Check records once durable: a crashed replica forgets all other records, and so may the checker."""
         if not host.correct:
@@ -244,14 +242,11 @@ class Checker(Observer):
         self._clock = [entry for entry in self._clock if entry[0] < seq]
         self._proven.forget_root(seq)
 
-    def on_answered(self, host: Host, seq: Seq) -> None:
-        """A result of batch `seq` leaves the replica, perhaps before the WAL says that the batch committed."""
-        if host.correct:
-            self._answered = max(self._answered, seq)
-
-    def on_sent(self, host: Host, message: PeerMessage) -> None:
+    def on_sent(self, host: Host, message: Any) -> None:
         if not host.correct:
             return
+        if isinstance(message, Replies):  # perhaps before the WAL says that the batch committed
+            self._answered = max(self._answered, *[reply.outcome.seq for reply in message.replies])
         statement = message.header if isinstance(message, Proposal) else message
         if (
             isinstance(statement, Authenticated)
@@ -263,6 +258,8 @@ class Checker(Observer):
 
     def on_truncated(self, host: Host, seq: Seq) -> None:
         """The WAL below `seq` is gone (not when the core asks, but when the records before the request are durable)."""
+        if host.correct and seq > host.disk.saved_seq:
+            self._fail(f"replica {host.id} cuts its WAL at {seq}, but its saved state is of {host.disk.saved_seq}")
         self._recoverable[host.id] = max(seq, self._recoverable[host.id])
 
     def on_restart(self, host: Host) -> None:
@@ -293,9 +290,14 @@ class Checker(Observer):
             self._fail(f"replica {host.id} restarted in view {core.view}, below a view in which it signed")
         self._view[host.id] = core.view
 
-    def on_not_authentic(self, host: Host) -> None:
-        """A message was refused where `bft.codec.auth` stands in production."""
-        self.rejections["not authentic"] += 1
+    def on_closed(self, host: Host, transport: SimulatedTransport, reason: str) -> None:
+        """Check that nobody makes a correct replica close a connection that a correct peer still uses."""
+        peer = transport.remote.replica
+        if reason.partition(":")[0] in MessageType.__members__:  # by the gate
+            self.rejections["not authentic"] += 1
+        is_in_use = transport.other is not None and transport.other.is_open
+        if host.correct and peer not in self._byzantine and is_in_use:
+            self._fail(f"replica {host.id} closes the connection that the correct replica {peer} uses: {reason}")
 
     def on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
         """A correct client believes this outcome."""

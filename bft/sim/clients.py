@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import random
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector, ViewTracker
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
+from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy
@@ -18,6 +18,7 @@ from bft.protocol.messages import (
     Authenticated,
     ClientKey,
     Digest,
+    EarlyReply,
     Outcome,
     Refusal,
     ReplicaId,
@@ -34,7 +35,7 @@ from bft.sim.history import Action, CasAction, Operation, PutAction, RangeAction
 from bft.sim.members import KEYS, Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
-from bft.sim.symbolic import ClientSigner, Registry
+from bft.sim.symbolic import ClientSigner, Registry, Sealed
 from bft_crypto.merkle import verify_inclusion
 
 _RETRY_NS = 700 * MS  # where the run is not timely
@@ -112,6 +113,7 @@ class SimulatedClient:
         self._issued_before = 0  # in earlier sessions
         self._sessions = 0
         self._former_key: ClientKey | None = None  # to be revoked
+        self._revoked_by: defaultdict[ClientKey, set[ReplicaId]] = defaultdict(set)
         self._window: SessionWindow | None = None
         self._collecting: dict[tuple[int, int], _InFlight] = {}
         self._told: list[Operation] = []
@@ -256,11 +258,21 @@ class SimulatedClient:
             pause_ns = min(2 * waited_ns, _RETRY_MAX_NS) if self._options.timely else waited_ns
             self._scheduler.after(pause_ns, self._retry, session, number, pause_ns)
 
-    def receive(self, sender: ReplicaId, sealed: Any) -> None:
-        """A reply that came on the authenticated link of `sender`."""
-        reply = self._registry.open_reply(sender, sealed)
-        if reply is None or isinstance(reply, Refusal):
-            return
+    def receive(self, sender: ReplicaId, key: ClientKey, frame: Sealed) -> None:
+        """A frame that came from `sender`, on the connection of one of the client's keys."""
+        for reply in self._registry.open_replies(sender, frame):
+            if not isinstance(reply, Refusal):
+                self._on_reply(sender, reply)
+            elif reply.reason == Rejection.REVOKED:
+                self._on_revoked(sender, key)
+
+    def _on_revoked(self, sender: ReplicaId, key: ClientKey) -> None:
+        """As the SDK does, give a certificate up once f + 1 replicas have refused it."""
+        self._revoked_by[key].add(sender)
+        if len(self._revoked_by[key]) >= self._quorums.weak:
+            self._collecting = {at: each for at, each in self._collecting.items() if each.signed.message.client != key}
+
+    def _on_reply(self, sender: ReplicaId, reply: Reply | EarlyReply) -> None:
         if isinstance(reply, Reply) and not self._note_reply(sender, reply):
             return
         outcome = reply.outcome

@@ -22,9 +22,12 @@ class Clock:
         elapsed = now_ns + now_ns * self._drift_ppm // _PPM
         return Instant(elapsed + self._offset_ns, WALL_EPOCH_NS + elapsed + self.wall_offset_ns)
 
+    def monotonic_ns(self, now_ns: int) -> int:
+        return now_ns + now_ns * self._drift_ppm // _PPM + self._offset_ns
+
     def when(self, monotonic_ns: int) -> int:
         """The first virtual instant at which the monotonic clock shows at least `monotonic_ns`."""
         at_ns = (monotonic_ns - self._offset_ns) * _PPM // (_PPM + self._drift_ppm)
-        while self.read(at_ns).monotonic_ns < monotonic_ns:
+        while self.monotonic_ns(at_ns) < monotonic_ns:
             at_ns += 1
         return at_ns

@@ -19,8 +19,10 @@ class Coverage:
         self._steps: Counter[tuple[str, type, str]] = Counter()
         self._happened: Counter[str] = Counter()
 
-    def add(self, core: Replica, event: Event, active_faults: str) -> None:
+    def add(self, core: Replica, event: Event | None, active_faults: str) -> None:
         """One step of a correct replica."""
+        if event is None:
+            return
         kind: type = type(event)
         if isinstance(event, Received):
             message = event.message

@@ -1,9 +1,9 @@
-"""A replica's disk: an append-only WAL with a durable prefix, and the snapshots."""
+"""A replica's disk: an append-only WAL with a durable prefix, and the saved state."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
+import sys
 from dataclasses import dataclass
 
 from bft.core.effects import (
@@ -22,17 +22,21 @@ from bft.core.effects import (
     Stable,
     Stopped,
 )
-from bft.protocol.messages import CheckpointCertificate, PeerMessage, Seq
-from bft.protocol.parameters import ORIGIN, Beginning
+from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
+from bft.protocol.parameters import Beginning
 from bft.state.blocks import MemoryBlockStore
 
 
 @dataclass(frozen=True, slots=True)
 class SavedState:
-    """A snapshot's name, and all blocks that the replica had when the snapshot was taken."""
+    """A snapshot's name, and all blocks that the replica had when the commit began."""
 
     name: bytes
     blocks: MemoryBlockStore
+    is_salvaged: bool = False  # blocks may be missing
+
+
+Saved = tuple[CheckpointCertificate, SavedState]
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,24 +44,27 @@ class DiskCopy:
     """The contents of a disk at some time."""
 
     records: tuple[Record, ...]
-    snapshots: dict[Seq, SavedState]
+    saved: Saved | None
     lost: bool
 
 
 class Disk:
     """Records [0, synced) survive a crash, and so does a random prefix of the later records (a torn tail).
 
-    A snapshot is durable when `save_snapshot` is called; the caller delays that call.
+    A state is durable when `save` is called; the caller delays that call.
     """
 
-    def __init__(self, begins: Beginning = ORIGIN, snapshots: Mapping[Seq, SavedState] | None = None) -> None:
-        """`begins`: the epoch; `snapshots`: of earlier epochs, or of the epoch's beginning."""
-        self._begins = begins
+    def __init__(self, inherited: Saved | None = None) -> None:
+        """`inherited`: the state that an earlier epoch saved, whose certificate counts for nothing in this one."""
         self.appended = 0  # records ever appended
         self.synced = 0  # how many of the appended records are durable
         self._durable: list[Record] = []
         self._tail: list[Record] = []  # the records [synced, appended)
-        self._snapshots: dict[Seq, SavedState] = dict(snapshots or {})
+        self.saved = inherited and (
+            CheckpointCertificate((), Beginning(inherited[0].seq, inherited[0].root)),
+            inherited[1],
+        )
+        self.saved_before: Saved | None = None  # of an earlier checkpoint
         self._lost = False
 
     def append(self, record: Record) -> None:
@@ -72,12 +79,15 @@ class Disk:
         self._durable += records
         return records
 
-    def may_lose(self, vote: PeerMessage) -> bool:
-        """Whether the message is a PRE-PREPARE or PREPARE whose record is not durable."""
-        return any(isinstance(record, Accepted) and vote in (record.proposal, record.prepare) for record in self._tail)
+    def save(self, certificate: CheckpointCertificate, state: SavedState) -> None:
+        if certificate.seq != self.saved_seq:
+            self.saved_before = self.saved
+        self.saved = certificate, state
 
-    def save_snapshot(self, seq: Seq, state: SavedState) -> None:
-        self._snapshots[seq] = state
+    @property
+    def saved_seq(self) -> Seq:
+        """The checkpoint of the saved state; 0: there is none."""
+        return 0 if self.saved is None else self.saved[0].seq
 
     def crash(self, chance: random.Random) -> list[Record]:
         """Lose the records that are not durable, except for a random prefix; returns the prefix."""
@@ -89,12 +99,6 @@ class Disk:
     def truncate(self, seq: Seq) -> None:
         """Drop the records that the snapshot at `seq` and its certificate cover; keep views and evidence."""
         self._durable = [record for record in self._durable if _outlives(record, seq)]
-        self._snapshots = {saved: state for saved, state in self._snapshots.items() if saved >= seq}
-
-    @property
-    def snapshots(self) -> Mapping[Seq, SavedState]:
-        """The saved snapshots, by checkpoint."""
-        return self._snapshots
 
     # --- faults of the disk itself
 
@@ -105,26 +109,32 @@ class Disk:
 
     def lose(self) -> None:
         """Everything is gone; to be called while the process is down."""
-        self._durable, self._snapshots, self._lost = [], {}, True
+        self._durable, self.saved, self._lost = [], None, True
+
+    def lose_block(self) -> None:
+        """A block of the saved state is damaged, and the next start salvages the others."""
+        if self.saved is not None:
+            certificate, state = self.saved
+            blocks = state.blocks.copy()
+            names = blocks.names(b"", sys.maxsize)
+            blocks.delete(names[certificate.seq % len(names)])
+            self.saved = certificate, SavedState(state.name, blocks, is_salvaged=True)
 
     def copy(self) -> DiskCopy:
         """A copy of the durable contents, like a backup or a virtual machine's snapshot."""
-        return DiskCopy(tuple(self._durable), dict(self._snapshots), self._lost)
+        return DiskCopy(tuple(self._durable), self.saved, self._lost)
 
     def roll_back(self, copy: DiskCopy) -> list[Record]:
         """Put an older copy in place, while the process is down; the records that were lost by that."""
         kept = {id(record) for record in copy.records}
         lost = [record for record in self._durable if id(record) not in kept]
-        self._durable, self._snapshots, self._lost = list(copy.records), dict(copy.snapshots), copy.lost
+        self._durable, self.saved, self._lost = list(copy.records), copy.saved, copy.lost
         return lost
 
     def recover(self) -> tuple[list[Record], CheckpointCertificate, SavedState | None]:
-        """The durable records, and the newest snapshot that a durable certificate proves (None: the empty state)."""
-        best = CheckpointCertificate((), self._begins if self._begins.seq in self._snapshots else ORIGIN)
-        for record in self._durable:
-            if isinstance(record, Stable) and best.seq < record.certificate.seq in self._snapshots:
-                best = record.certificate
-        return list(self._durable), best, self._snapshots.get(best.seq)
+        """The durable records that the saved state does not cover, and the saved state (None: the empty state)."""
+        certificate, state = self.saved or (GENESIS, None)
+        return [record for record in self._durable if _outlives(record, certificate.seq)], certificate, state
 
 
 def _outlives(record: Record, seq: Seq) -> bool:

@@ -208,7 +208,7 @@ class Faults:
     def _stop_as_planned(self) -> None:
         """The replica hands over, stops and is started again, also if the faults end meanwhile."""
         host = self._victim()
-        if not self.is_healed and host.up:
+        if not self.is_healed and host.is_serving:
             self._note(f"{host.id} is about to stop")
             host.transfer_leadership()
             self._stop_when_allowed(host, host.incarnation, self._scheduler.now_ns + _TRANSFER_MAX_NS)
@@ -216,7 +216,7 @@ class Faults:
     def _stop_when_allowed(self, host: Host, incarnation: int, until_ns: int) -> None:
         if host.core is None or host.incarnation != incarnation:
             return
-        if host.core.blocks_shutdown and self._scheduler.now_ns < until_ns:
+        if host.rounds.blocks_shutdown and self._scheduler.now_ns < until_ns:
             self._scheduler.after(_TRANSFER_POLL_NS, self._stop_when_allowed, host, incarnation, until_ns)
         else:
             self._note(f"{host.id} stops as planned")

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, TypeVar, cast
 
-from bft.codec import Limits, Replies, encode_body, encode_payload
+from bft.codec import FrameMessage, Limits, MessageType, encode_body, encode_payload
 from bft.codec.auth import Authenticator, KeySigner
 from bft.errors import InvalidMessage
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
     EarlyReply,
-    PeerMessage,
     Refusal,
     ReplicaId,
     Reply,
@@ -19,7 +19,8 @@ from bft.protocol.messages import (
     SignedMessage,
 )
 from bft.protocol.parameters import Parameters
-from bft.sim.symbolic import Registry, nested
+from bft.rounds.ports import Opener
+from bft.sim.symbolic import Registry, Sealed, nested
 from bft_crypto.digests import tagged
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
@@ -68,40 +69,24 @@ class KeyedRegistry(Registry):
             self.is_genuine(inner) for inner in nested(statement.message)
         )
 
-    def seal(self, message: PeerMessage | Reply | EarlyReply | Refusal) -> Any:
-        return encode_body(Replies((message,)) if isinstance(message, Reply) else message)
+    def seal(self, message: FrameMessage) -> Sealed:
+        """The frame's content is the body, which is all that the receiver opens."""
+        _, body = encode_body(message)
+        return Sealed(message, len(body), body)
 
-    def open(self, receiver: ReplicaId, sender: ReplicaId, sealed: Any) -> PeerMessage | None:
-        kind, body = sealed
-        try:
-            return self._authenticators[receiver].open_peer(sender, kind, body)
-        except InvalidMessage as error:
-            self._refuse(error)
-            return None
+    def opener(self, receiver: ReplicaId) -> Opener:
+        return self._authenticators[receiver]
 
-    def open_request(self, receiver: ReplicaId, client: ClientKey, sealed: Any) -> Authenticated[Request] | None:
-        try:
-            return self._authenticators[receiver].open_request(client, sealed[1])
-        except InvalidMessage as error:
-            self._refuse(error)
-            return None
-
-    def open_reply(self, sender: ReplicaId, sealed: Any) -> Reply | EarlyReply | Refusal | None:
-        kind, body = sealed
+    def open_replies(self, sender: ReplicaId, frame: Sealed) -> Sequence[Reply | EarlyReply | Refusal]:
         authenticator = self._client_authenticator
         try:
-            if kind.name == "EARLY_REPLY":
-                return authenticator.open_early_reply(body)
-            if kind.name == "REFUSAL":
-                return authenticator.open_refusal(body)
-            (reply,) = authenticator.open_replies(sender, body)
-        except InvalidMessage as error:
-            self._refuse(error)
-            return None
-        return reply if authenticator.verify_reply(reply) else None
-
-    def _refuse(self, error: InvalidMessage) -> None:
-        self.refused["refused at the gate"] += 1
+            if frame.kind == MessageType.EARLY_REPLY:
+                return (authenticator.open_early_reply(frame),)
+            if frame.kind == MessageType.REFUSAL:
+                return (authenticator.open_refusal(frame),)
+            return [reply for reply in authenticator.open_replies(sender, frame) if authenticator.verify_reply(reply)]
+        except InvalidMessage:
+            return ()
 
 
 def _seed(whose: bytes, number: int) -> bytes:

@@ -14,6 +14,7 @@ from typing import Final
 from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision, withdrawal_of
 from bft.governance.policy import Policy, Rule
 from bft.protocol.messages import ClientKey, Digest, Seq
+from bft.rounds.ports import Remote
 from bft.service import ApplicationError
 from bft.service.state_machine import STORE_BYTES_MAX
 from bft.sim.symbolic import (
@@ -21,6 +22,7 @@ from bft.sim.symbolic import (
     SymbolicAuthority,
     symbolic_approval,
     symbolic_certificate,
+    symbolic_client,
     symbolic_name,
 )
 from bft_crypto.names import OWNER
@@ -74,6 +76,9 @@ class Members:
 
     def name_of(self, client: ClientKey) -> str:
         return symbolic_name(client, self.member_of(client))
+
+    def remote_of(self, client: ClientKey) -> Remote:
+        return symbolic_client(client, self.member_of(client))
 
     def certificate_of(self, client: ClientKey) -> bytes:
         return symbolic_certificate(client, self.member_of(client))

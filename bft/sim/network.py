@@ -6,11 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from bft.net.in_transit import LARGE_BYTES
-from bft.protocol.messages import PeerMessage
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
-from bft.sim.symbolic import wire_bytes
 
 Address = int  # replicas are 0..n-1, clients have higher addresses
 Link = tuple[Address, Address]  # directed: source, target
@@ -31,30 +28,28 @@ class Network:
         self._last_arrival: dict[Link, int] = {}  # on each directed link
         self._options = options
         self._busy_until_ns: dict[Link, int] = {}  # each directed link sends one message after the other
-        self._in_transit_until_ns: dict[tuple[Link, PeerMessage], int] = {}  # large messages
         self.sent = 0
 
-    def transmit(
-        self, source: Address, target: Address, deliver: Call, *args: Any, message: PeerMessage | None = None
-    ) -> None:
-        """Call `deliver(*args)` when the message arrives: once, later, twice or never.
+    def connects(self, a: Address, b: Address) -> bool:
+        """Whether messages pass in both directions."""
+        return (a, b) not in self._cut and (b, a) not in self._cut
 
-        Only `message` takes bandwidth.  As in `bft.net.in_transit`, no copy of a large message queues behind the first.
-        """
+    def sent_ns(self, source: Address, target: Address, size: int) -> int:
+        """When the link would have sent a further message of this size."""
+        return max(self._scheduler.now_ns, self._busy_until_ns.get((source, target), 0)) + self._options.sending_ns(
+            size
+        )
+
+    def transmit(self, source: Address, target: Address, deliver: Call, *args: Any, size: int = 0) -> None:
+        """Call `deliver(*args)` when the message arrives: once, later, twice or never."""
         self.sent += 1
         link = source, target
         chance, scheduler = self._chance, self._scheduler
         if link in self._cut or (self._loss and chance() < self._loss):
             return
         sent_ns = scheduler.now_ns
-        if self._options.link_mbit_per_s and message is not None:
-            size = wire_bytes(message)
-            sent_ns = max(sent_ns, self._busy_until_ns.get(link, 0)) + self._options.sending_ns(size)
-            if size >= LARGE_BYTES:
-                if scheduler.now_ns < self._in_transit_until_ns.get((link, message), 0):
-                    return
-                self._in_transit_until_ns[link, message] = sent_ns
-            self._busy_until_ns[link] = sent_ns
+        if self._options.link_mbit_per_s and size:
+            sent_ns = self._busy_until_ns[link] = self.sent_ns(source, target, size)
         copies = 2 if self._duplicate and chance() < self._duplicate else 1
         for _ in range(copies):
             # between a third of the mean and three times as much, seldom that much

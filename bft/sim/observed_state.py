@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import sys
 from collections.abc import Sequence
 from typing import Self
 
@@ -99,21 +98,16 @@ class ObservedState(ReplicatedState):
         self._scrub.advance(bytes_max)
         self.collect_garbage()
 
-    def saved_at(self, seq: Seq) -> SavedState | None:
-        """The disk's content after a save of checkpoint `seq`; None if the checkpoint is not held."""
-        return None if self.root_at(seq) is None else SavedState(self.save(seq), self._blocks.copy())
+    def on_disk(self, name: bytes, *, is_salvaged: bool = False) -> SavedState:
+        """The disk's content after a commit, with this snapshot as the saved state."""
+        return SavedState(name, self._blocks.copy(), is_salvaged)
 
-    def open_saved(self, seq: Seq, saved: SavedState, *, is_damaged: bool) -> bool:
-        """Begin with the disk's content, which lacks a block if the disk `is_damaged`; False if the state is lost."""
+    def open_saved(self, seq: Seq, saved: SavedState) -> bool:
+        """Begin with the disk's content; False if the state is lost."""
         self._blocks = saved.blocks.copy()
         self.keep_blocks_in(self._blocks)
-        if not is_damaged:
-            self.open(seq, saved.name)
-            return True
-        self.damaged = True
-        names = self._blocks.names(b"", sys.maxsize)
-        self._blocks.delete(names[seq % len(names)])
-        return self.open_salvaged(seq, saved.name) is not None
+        self.damaged = saved.is_salvaged
+        return (self.open_salvaged if saved.is_salvaged else self.open)(seq, saved.name) is not None
 
     def corrupt(self, chance: random.Random) -> None:
         """Corrupt a value of the service, or add a key if the service has none, in every checkpoint held."""

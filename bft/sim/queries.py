@@ -1,16 +1,14 @@
-"""Reads without ordering, as the SDK sends them (docs/concepts/reads.md); the results become part of the history.
-
-The reads have their own random generator and change no replica, so a run has the same trace with and without reads.
-"""
+"""Reads without ordering, as the SDK sends them (docs/concepts/reads.md); the results become part of the history."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from itertools import count
 
 from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
+from bft.codec import Query, QueryAnswer
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ClientKey, ReplicaId, Seq
 from bft.service.results import SHORT_RESULT_BYTES_MAX, Ok, abridge, decode_result
@@ -18,6 +16,7 @@ from bft.sim.history import Operation, RangeAction, decoded, encoded
 from bft.sim.hosts import Host
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
+from bft.sim.symbolic import Registry
 
 _ALL_KEYS = RangeAction(b"key-", b"key-~")  # so that a read shows any write that it misses
 _OPERATION = encoded(_ALL_KEYS)
@@ -37,11 +36,14 @@ class _Attempt:
 class Readers:
     """The queries of all correct clients.  A read on which the replicas do not agree has no result."""
 
-    def __init__(self, options: SimOptions, scheduler: Scheduler, hosts: Sequence[Host]) -> None:
+    def __init__(self, options: SimOptions, scheduler: Scheduler, registry: Registry, hosts: Sequence[Host]) -> None:
         self.history: list[Operation] = []
         self._options = options
         self._scheduler = scheduler
+        self._registry = registry
         self._hosts = hosts
+        self._nonces = count()
+        self._asked: dict[int, _Attempt] = {}  # by nonce
         self._quorums = Quorums.of(options.n)
         self._first_lie = b""  # soon older than any correct replica's state
         self._random = random.Random(f"queries {options.seed}")
@@ -64,11 +66,16 @@ class Readers:
             self._scheduler.after(self._delay_ns(), self._arrive, attempt, host)
 
     def _arrive(self, attempt: _Attempt, host: Host) -> None:
-        send = partial(self._send_answer, attempt, host.id)
         if host.correct:
-            host.query(_OPERATION, attempt.client, send)
+            self._asked[nonce := next(self._nonces)] = attempt
+            host.receive_from_client(attempt.client, self._registry.seal(Query(nonce, (_OPERATION,))))
         elif host.up and (correct := [other for other in self._hosts if other.correct and other.up]):
-            send(*self._lie(sorted([other.read(_OPERATION, attempt.client) for other in correct])))
+            lie = self._lie(sorted([other.read(_OPERATION, attempt.client) for other in correct]))
+            self._send_answer(attempt, host.id, *lie)
+
+    def on_sent(self, replica: ReplicaId, answer: QueryAnswer) -> None:
+        """A correct replica's answer leaves."""
+        self._send_answer(self._asked.pop(answer.nonce), replica, answer.seq, answer.results[0])
 
     def _lie(self, answers: list[tuple[Seq, bytes]]) -> tuple[Seq, bytes]:
         """Mostly back the correct replica that is furthest behind; otherwise lie about the state or the result."""

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from bft.core.quorum import Quorums
-from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import Beginning
 from bft.sim.byzantine import draw
-from bft.sim.disk import SavedState
+from bft.sim.disk import Saved
 from bft.sim.hosts import Host
 from bft.sim.options import SimOptions
 
@@ -50,22 +50,21 @@ def following(options: SimOptions, begins: Beginning, chance: random.Random) -> 
     )
 
 
-def inherited(hosts: Sequence[Host], begins: Beginning, chance: random.Random) -> list[dict[Seq, SavedState]]:
-    """The saved states of each replica of the next epoch.
+def inherited(hosts: Sequence[Host], begins: Beginning, chance: random.Random) -> list[Saved | None]:
+    """The saved state of each replica of the next epoch.
 
     A new replica has no state, and neither has a replica that was faulty.  Some replicas may have been away when the
     epoch ended, but not so many that the last checkpoint could not have been certified.
     """
-    quorums, last_seq = Quorums.of(len(hosts)), begins.seq
+    quorums = Quorums.of(len(hosts))
     away = chance.randint(0, quorums.n - quorums.quorum)
-    states: list[dict[Seq, SavedState]] = []
+    states: list[Saved | None] = []
     for replica in begins.previous:
         if replica is None or not hosts[replica].correct:
-            states.append({})
+            states.append(None)
         elif away:
             away -= 1
-            states.append({seq: saved for seq, saved in hosts[replica].disk.snapshots.items() if seq < last_seq})
+            states.append(hosts[replica].disk.saved_before)
         else:
-            last = hosts[replica].state.saved_at(last_seq)
-            states.append({} if last is None else {last_seq: last})
+            states.append(hosts[replica].disk.saved)
     return states

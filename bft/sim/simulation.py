@@ -10,21 +10,19 @@ from dataclasses import dataclass
 from typing import Any
 
 from bft.client.protocol.collector import AcceptedOutcome
+from bft.codec import QueryAnswer
 from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
     Digest,
-    EarlyReply,
-    PeerMessage,
-    Refusal,
     ReplicaId,
-    Reply,
     Request,
     Seq,
 )
 from bft.protocol.parameters import Beginning
+from bft.rounds.in_transit import LARGE_BYTES
 from bft.sim.accountability import AccountabilityChecker
 from bft.sim.adversary import Adversary, Saboteur
 from bft.sim.behaviours.base import Behaviour
@@ -35,7 +33,8 @@ from bft.sim.checkers import Checker
 from bft.sim.clients import ByzantineClient, SimulatedClient
 from bft.sim.clock import Clock
 from bft.sim.conspiracy import Conspiracy
-from bft.sim.disk import Disk, SavedState
+from bft.sim.dialling import Dialling
+from bft.sim.disk import Disk, Saved
 from bft.sim.faults import Faults
 from bft.sim.hosts import Carrier, Host
 from bft.sim.keyed import KeyedRegistry
@@ -47,8 +46,9 @@ from bft.sim.options import SimOptions
 from bft.sim.queries import Readers
 from bft.sim.reconfiguration import draw_previous, following, inherited
 from bft.sim.scheduler import MS, SECOND, Scheduler
-from bft.sim.symbolic import Registry, symbolic_change
+from bft.sim.symbolic import Registry, Sealed, symbolic_change
 from bft.sim.trace import Trace
+from bft.sim.transport import SimulatedTransport
 from bft.sim.violation import Violation
 from bft.state.blocks import StateDamage
 
@@ -91,7 +91,11 @@ class Simulation(Carrier):
         self._before = before
         if before is None:
             self._scheduler = Scheduler(options.seed)
-            self._registry = KeyedRegistry(options.parameters) if options.keyed else Registry(options.n)
+            self._registry = (
+                KeyedRegistry(options.parameters)
+                if options.keyed
+                else Registry(options.n, counts_bytes=bool(options.link_mbit_per_s))
+            )
             self._trace = Trace(show)
             self.members = Members(
                 clients=options.clients, threshold=options.threshold, store_bytes_max=options.store_bytes_max
@@ -134,6 +138,7 @@ class Simulation(Carrier):
             for address, replica in enumerate(instances)
         ]
         self._instances = [[host for host in self.hosts if host.id == replica] for replica in range(options.n)]
+        self._dialling = Dialling(options, self._scheduler, self._network, self.hosts)
         self._target_seq = 0
         self._is_over = False
         self.convicted: set[ReplicaId] = set()  # at the end of the epoch
@@ -166,7 +171,7 @@ class Simulation(Carrier):
             )
             for index, text in enumerate(options.byzantine_clients)
         ]
-        self.readers = Readers(options, self._scheduler, self.hosts)
+        self.readers = Readers(options, self._scheduler, self._registry, self.hosts)
         if before is not None:
             self.readers.history = before.readers.history
             self.clients, self.heard = before.clients, before.heard
@@ -282,7 +287,7 @@ class Simulation(Carrier):
         healed_ns = scheduler.now_ns + self.options.fault_phase_ns
         deadline_ns = healed_ns + self.options.liveness_timeout_ns
         scheduler.run_until(scheduler.now_ns + chance.randrange(self.options.fault_phase_ns // 2))
-        while not all(host.core is not None and host.core.is_over and not host.core.repairing for host in self.correct):
+        while not all(host.up and host.rounds.has_ended for host in self.correct):
             if scheduler.now_ns >= deadline_ns:
                 raise Violation(f"the epoch does not end; {self._why_stuck()}", event=self.checker.events, now_ns=0)
             self.clients[0].propose(CommandKind.MEMBERS, symbolic_change(self.members.begun))
@@ -309,13 +314,13 @@ class Simulation(Carrier):
             raise self._violation(f"the epoch ended at {sorted(seq for seq, _ in found)}, or in different states")
         return found.pop()
 
-    def advance_epoch(self, states: Sequence[dict[Seq, SavedState]]) -> Run:
+    def advance_epoch(self, states: Sequence[Saved | None]) -> Run:
         """Run an epoch that follows another epoch, whose replicas left `states`."""
         begins = self.options.parameters.begins
         if self._before is not None:
             self.checker.begin_epoch(self._before.checker, begins)
         for host, saved in zip(self.hosts, states, strict=True):
-            host.begin_epoch(Disk(begins, saved))
+            host.begin_epoch(Disk(saved))
         return self._run()
 
     def watch(self, after_ns: int) -> None:
@@ -393,31 +398,43 @@ class Simulation(Carrier):
             convicted=tuple(cores[0].convictions),
             accused=tuple(sorted({evidence.accused for core in cores for evidence in core.evidence})),
             rejections=self.checker.rejections,
-            coverage=self.checker.coverage.buckets | dict.fromkeys(self.options.behaviours, 1) | self._registry.refused,
+            coverage=self.checker.coverage.buckets | dict.fromkeys(self.options.behaviours, 1),
         )
 
     # --- the carrier
 
-    def to_replica(self, source: Address, target: ReplicaId, message: PeerMessage) -> None:
-        sender, sealed = self.hosts[source].id, self._registry.seal(message)
-        for host in self._instances[target]:
-            self._network.transmit(source, host.address, host.receive, sender, sealed, message=message)
+    def on_started(self, host: Host) -> None:
+        self._dialling.on_started(host)
+        for client in self.clients:
+            host.connect_client(client.key)
 
-    def to_client(self, source: Address, client: bytes, reply: Reply | EarlyReply | Refusal) -> None:
-        if client in self._tenant_addresses:
-            if self.hosts[source].correct:
+    def on_crashed(self, host: Host) -> None:
+        self._dialling.on_crashed(host)
+
+    def to_replica(self, host: Host, transport: SimulatedTransport, frame: Sealed) -> None:
+        """A position on a connection is the time at which the link has sent everything before."""
+        targets, size, now_ns = self._instances[transport.dialled or 0], len(frame), self._scheduler.now_ns
+        if size >= LARGE_BYTES:
+            sent_ns = self._network.sent_ns(host.address, targets[0].address, size)
+            if not transport.in_transit.takes(frame, sent_ns, now_ns):
+                return
+            self._scheduler.at(sent_ns, transport.in_transit.arrived, sent_ns, sent_ns)
+        for target in targets:
+            self._network.transmit(host.address, target.address, target.receive, host, frame, size=size)
+
+    def to_client(self, host: Host, client: ClientKey, frame: Sealed) -> None:
+        if isinstance(frame.message, QueryAnswer):
+            self.readers.on_sent(host.id, frame.message)
+        elif client in self._tenant_addresses:
+            for reply in self._registry.open_replies(host.id, frame) if host.correct else ():
                 self._adversary.receive(client, reply)
-            return
-        known = next((known for known in self.clients if client in known.keys), None)
-        if known is not None:
+        elif known := next((known for known in self.clients if client in known.keys), None):
             address = self._client_address + known.index
-            self._network.transmit(
-                source, address, self._deliver, known, self.hosts[source].id, self._registry.seal(reply)
-            )
+            self._network.transmit(host.address, address, self._deliver, known, host.id, client, frame)
 
-    def _deliver(self, client: SimulatedClient, sender: ReplicaId, sealed: Any) -> None:
-        if not self._is_over:  # the links ended with the epoch
-            client.receive(sender, sealed)
+    def _deliver(self, client: SimulatedClient, sender: ReplicaId, key: ClientKey, frame: Sealed) -> None:
+        if not self._is_over:  # the connections ended with the epoch
+            client.receive(sender, key, frame)
 
     def _from_client(self, index: int, replica: ReplicaId, request: Authenticated[Request]) -> None:
         sender = self.clients[index]
@@ -431,9 +448,12 @@ class Simulation(Carrier):
         self._to_host(self._client_address + index, client, replica, request)
 
     def _to_host(self, source: Address, client: ClientKey, replica: ReplicaId, request: Authenticated[Request]) -> None:
-        sealed = self._registry.seal(request)
+        """A client keeps a connection to every replica."""
+        frame = self._registry.seal(request)
+        for host in self.hosts:
+            host.connect_client(client)
         for host in self._instances[replica]:
-            self._network.transmit(source, host.address, host.receive_request, client, sealed, message=request)
+            self._network.transmit(source, host.address, host.receive_from_client, client, frame, size=len(frame))
 
     # --- helpers
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 from typing import Any, Self, TypeVar, cast
 
+from bft.codec import FrameMessage, Replies
+from bft.codec.frames import frame_type
+from bft.errors import InvalidMessage
 from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision
 from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.messagepack import pack_strict
@@ -37,6 +40,8 @@ from bft.protocol.messages import (
     StateChunk,
     ViewChange,
 )
+from bft.rounds.ports import Opener, Remote
+from bft_crypto.certificates import Role, Subject
 from bft_crypto.digests import tagged
 from bft_crypto.names import OWNER, prefix_of
 
@@ -63,6 +68,25 @@ class Padded(bytes):
         return super().__len__() + self.padding
 
 
+class Sealed(bytes):
+    """A frame, and the message in it.  Without real signatures the frame has no content, only a length."""
+
+    message: Any
+    kind: int
+    size: int
+
+    def __new__(cls, message: FrameMessage, size: int, content: bytes = b"") -> Self:
+        sealed = super().__new__(cls, content)
+        sealed.message, sealed.kind, sealed.size = message, frame_type(message), size
+        return sealed
+
+    def __len__(self) -> int:
+        return self.size
+
+    def __hash__(self) -> int:
+        return hash(self.message)
+
+
 class Registry:
     """All signed statements of one simulation, in place of `bft.codec.auth`.
 
@@ -70,10 +94,10 @@ class Registry:
     keeps every statement alive, so that an identity is never used twice.
     """
 
-    def __init__(self, n: int) -> None:
+    def __init__(self, n: int, *, counts_bytes: bool = False) -> None:
         self.n = n
+        self._counts_bytes = counts_bytes  # otherwise all frames are short
         self.on_signed: OnSigned | None = None
-        self.refused: Counter[str] = Counter()  # refused messages, by reason
         self._minted: dict[SignedMessage, Authenticated[Any]] = {}
         self._genuine: set[int] = set()  # identities of the values of `_minted`
         self._verified: set[int] = set()  # genuine statements whose nested statements are genuine too
@@ -118,24 +142,35 @@ class Registry:
         """The request under a wrong signature."""
         return Authenticated(request, _request_payload(request), b"forged")
 
-    def seal(self, message: PeerMessage | Reply | EarlyReply | Refusal) -> Any:
+    def seal(self, message: FrameMessage) -> Sealed:
         """The message in the form that the network carries."""
+        return Sealed(message, _STATEMENT_BYTES + (wire_bytes(message) if self._counts_bytes else 0))
+
+    def opener(self, receiver: ReplicaId) -> Opener:
+        """What stands for the replica's `Authenticator`."""
+        return self
+
+    def open_peer(self, sender: ReplicaId, frame_type: int, body: Any) -> PeerMessage:
+        message: PeerMessage = body.message
+        if not self.accepts(message):
+            raise InvalidMessage("not authentic")
         return message
 
-    def open(self, receiver: ReplicaId, sender: ReplicaId, sealed: Any) -> PeerMessage | None:
-        """A replica's message as accepted by the receiver; None: refused."""
-        message: PeerMessage = sealed
-        return message if self.accepts(message) else None
+    def open_vote(
+        self, sender: ReplicaId, frame_type: int, body: Any, is_redundant: Callable[[Prepare | Commit], bool]
+    ) -> PeerMessage | None:
+        return None if is_redundant(body.message.message) else self.open_peer(sender, frame_type, body)
 
-    def open_request(self, receiver: ReplicaId, client: ClientKey, sealed: Any) -> Authenticated[Request] | None:
-        """A request from a client's link as accepted by the replica; None: refused."""
-        request: Authenticated[Request] = sealed
-        return request if self.is_genuine(request) else None
+    def open_request(self, client_key: ClientKey, body: Any) -> Authenticated[Request]:
+        """Also takes a request of another client, which a process would refuse."""
+        return cast("Authenticated[Request]", self.open_peer(0, body.kind, body))
 
-    def open_reply(self, sender: ReplicaId, sealed: Any) -> Reply | EarlyReply | Refusal | None:
-        """A replica's message as accepted by a client; None: refused."""
-        reply: Reply | EarlyReply | Refusal = sealed
-        return reply
+    def open_question(self, frame_type: int, body: Any) -> Any:
+        return body.message
+
+    def open_replies(self, sender: ReplicaId, frame: Sealed) -> Sequence[Reply | EarlyReply | Refusal]:
+        """The answers in a replica's frame, as far as a client accepts them."""
+        return frame.message.replies if isinstance(frame.message, Replies) else (frame.message,)
 
     def _well_formed(self, message: SignedMessage) -> bool:
         if isinstance(message, Request):
@@ -189,6 +224,18 @@ def symbolic_authority(member: str = OWNER) -> bytes:
 def symbolic_name(client: ClientKey, member: str = OWNER) -> str:
     """The name in the client's certificate."""
     return f"{prefix_of(member)}client-{client[:4].hex()}"
+
+
+@cache
+def symbolic_replica(replica: ReplicaId) -> Remote:
+    """A replica, as its certificate describes it."""
+    return Remote(Subject(Role.REPLICA, str(replica)), b"replica %d" % replica, symbolic_authority(), 0, replica)
+
+
+def symbolic_client(client: ClientKey, member: str = OWNER) -> Remote:
+    """A client, as its certificate describes it."""
+    subject, serial = Subject(Role.ADMIN, symbolic_name(client, member)), int.from_bytes(client[:_SERIAL_BYTES])
+    return Remote(subject, client, symbolic_authority(member), serial, None)
 
 
 def symbolic_certificate(client: ClientKey, member: str = OWNER, *, is_administrator: bool = True) -> bytes:
@@ -275,7 +322,7 @@ class SymbolicAdmission:
         return None if command.startswith(symbolic_change(self._begun)) else "this is no change of the members"
 
 
-def statements_of(message: PeerMessage) -> Iterable[Authenticated[Any]]:
+def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:
     """The signed statements that a peer message consists of, the outermost level."""
     match message:
         case Authenticated():
@@ -296,7 +343,7 @@ def statements_of(message: PeerMessage) -> Iterable[Authenticated[Any]]:
             return ()
 
 
-def wire_bytes(message: PeerMessage) -> int:
+def wire_bytes(message: FrameMessage) -> int:
     """About as many bytes as the codec would write."""
     nodes = message.nodes if isinstance(message, StateChunk) else ()
     return sum([_statement_bytes(s) for s in statements_of(message)]) + sum([len(node) for _, node in nodes])

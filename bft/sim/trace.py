@@ -49,7 +49,7 @@ class Trace:
         self._tokens: list[bytes] = []  # not hashed yet
         self._show = show
 
-    def add(self, now_ns: int, replica: int, event: Event, effects: list[Effect]) -> None:
+    def add(self, now_ns: int, replica: int, event: Event | None, effects: list[Effect]) -> None:
         tokens = self._tokens
         tokens.append(b"%d" % (now_ns << _REPLICA_BITS | replica))
         if isinstance(event, Received):
@@ -88,7 +88,7 @@ class Trace:
 
 
 # A type is hashed by position in the unions and not by name, so that renaming a class leaves every trace equal.
-_TOKENS = {kind: b"%d" % place for place, kind in enumerate(get_args(Event | Effect | Record | PeerMessage))}
+_TOKENS = {kind: b"%d" % place for place, kind in enumerate(get_args(Event | Effect | Record | PeerMessage | None))}
 
 
 def _message_token(message: PeerMessage) -> bytes:
@@ -97,9 +97,11 @@ def _message_token(message: PeerMessage) -> bytes:
     return message.header.signature if isinstance(message, Proposal) else _TOKENS[type(message)]
 
 
-def describe_event(event: Event) -> str:
+def describe_event(event: Event | None) -> str:
     """One line for people."""
     match event:
+        case None:
+            return "end of the round"
         case Received():
             return f"from {event.sender}: {describe(event.message)}"
         case ClientRequest():

@@ -31,7 +31,7 @@ from bft.codec.auth import KeySigner
 from bft.codec.limits import QUERY_OPERATIONS
 from bft.config import Address, ClusterConfig, load_cluster, load_replica
 from bft.governance.pending_commands import CommandKind, encode_decision
-from bft.net.heartbeat import TICK_S
+from bft.net.connection import TICK_S
 from bft.node import identity as replica_identity
 from bft.protocol.messages import Outcome, Request, RequestKind
 from bft.protocol.parameters import SECOND

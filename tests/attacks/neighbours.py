@@ -15,7 +15,9 @@ from pathlib import Path
 from typing import Any, Final
 
 import bft
-from tests.attacks.hostile import Relayer, Tenant
+from bft.node.run import allow_open_files
+from tests.attacks import below_frames
+from tests.attacks.hostile import LARGE, Relayer, Tenant
 from tests.attacks.table import ATTACKS, Attack
 
 CONCURRENCY: Final = 32  # of an ordinary client
@@ -44,12 +46,20 @@ async def ordinary(directory: Path, attack: Attack, clients: AsyncExitStack) -> 
 
 async def hostile(directory: Path, attack: Attack, tasks: asyncio.TaskGroup) -> list[Work]:
     relayer = Relayer(directory, attack.relays, tasks) if attack.relays else None
-    tenants = [Tenant(directory, name, tasks, relayer) for name in attack.hostile_names]
-    roles = list(zip(tenants, attack.tenants, strict=True))
-    await asyncio.gather(
-        *(tenant.prepare(role, writes=attack.tenants.index(role) == at) for at, (tenant, role) in enumerate(roles))
-    )
-    return [*(partial(tenant.attack, role) for tenant, role in roles), *([relayer.attack] if relayer else [])]
+    roles = list(zip(attack.hostile_names, attack.tenants, strict=True))
+    tenants = [
+        (Tenant(directory, name, tasks, relayer), role) for name, role in roles if role not in below_frames.ROLES
+    ]
+    firsts = {role: tenant for tenant, role in reversed(tenants)}
+    await asyncio.gather(*(tenant.prepare(role, writes=firsts[role] is tenant) for tenant, role in tenants))
+    works: list[Work] = [partial(tenant.attack, role) for tenant, role in tenants]
+    works += [partial(below_frames.tenant, directory, name, role) for name, role in roles if role in below_frames.ROLES]
+    if "unread" in attack.tenants:
+        async with bft.connect(directory, identity=attack.hostile_names[0], timeout=PATIENCE_S) as client:
+            await client.put(b"large0", LARGE)
+    works += [relayer.attack] if relayer else []
+    works += [partial(below_frames.member, directory, attack.member)] if attack.member else []
+    return works + [partial(below_frames.strangers, directory)] * attack.strangers
 
 
 async def main(directory: Path, attack: Attack, kind: str) -> None:
@@ -66,4 +76,5 @@ async def main(directory: Path, attack: Attack, kind: str) -> None:
 
 
 if __name__ == "__main__":
+    allow_open_files()
     asyncio.run(main(Path(sys.argv[1]), ATTACKS[sys.argv[2]], sys.argv[3]))

@@ -5,6 +5,7 @@ as many ordinary tenants.  The exit code is 1 unless in every attack
 - the victim keeps 40 % of the throughput that it has beside the ordinary tenants,
 - the victim's slowest call takes at most three request timeouts,
 - no correct replica ends, or asks to depose a correct primary,
+- no correct replica takes more memory than the manual says,
 - each correct replica returns to 1.5 times its earlier memory within two checkpoints and 20 s.
 
 A faulty primary can attack only until it is deposed, and may take three timeouts from the victim by then.  So its
@@ -17,9 +18,12 @@ ordinary tenants' process used.
 import argparse
 import asyncio
 import signal
+import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
@@ -35,7 +39,7 @@ SHARE_MIN: Final = 0.4
 MEMORY_MAX: Final = 1.5
 WARM_UP_BYTES: Final = 32 << 20
 SAVING_S: Final = 20.0
-ROW: Final = "{:16} {:>6} {:>13} {:>13} {:>7} {:>15}  {}\n"
+ROW: Final = "{:17} {:>6} {:>13} {:>13} {:>8} {:>10} {:>15}  {}\n"
 
 
 class Durations(NamedTuple):
@@ -69,6 +73,7 @@ class Result:
             "share": self.share < SHARE_MIN,
             "slowest call": self.attacked.slowest_s > target.bound_s,
             "view changes": max(self.view_changes, default=0) > bool(target.attack.primary),
+            "peak": self.attacked.peak_bytes > target.memory_bytes,
             "memory": self.growth is not None and self.growth > MEMORY_MAX,
             "a replica ended": self.ended > 0,
         }
@@ -120,6 +125,7 @@ def report(name: str, result: Result, failures: list[str], *, verbose: bool) -> 
         f"{result.share:.0%}",
         f"{'> ' * bool(attacked.unanswered)}{attacked.slowest_s:.2f} s",
         max(result.view_changes, default=0),
+        f"{attacked.peak_bytes >> 20} MiB",
         "-" if result.growth is None else f"{result.growth:.2f} x",
         f"{attacked.neighbours_cpu:.0%} ({ordinary.neighbours_cpu:.0%})",
         f"FAILED: {', '.join(failures)}" if failures else "ok",
@@ -132,26 +138,38 @@ def report(name: str, result: Result, failures: list[str], *, verbose: bool) -> 
     sys.stdout.flush()
 
 
+@contextmanager
+def busy_processes(count: int) -> Iterator[None]:
+    with ExitStack() as stack:
+        for _ in range(count):
+            process = stack.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"]))
+            stack.callback(process.kill)
+        yield
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m tests.attacks.run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("attacks", nargs="*", metavar="ATTACK", help=f"default: all of {', '.join(ATTACKS)}")
-    parser.add_argument("--short", action="store_true", help="about 20 s an attack; memory is not measured")
+    parser.add_argument(
+        "--short", action="store_true", help="about 20 s an attack; the memory afterwards is not measured"
+    )
     parser.add_argument("--verbose", action="store_true", help="also the calls in each second, and why views changed")
+    parser.add_argument("--busy", type=int, default=0, metavar="N", help="starve the machine with N busy processes")
     options = parser.parse_args()
     if unknown := sorted({*options.attacks} - {*ATTACKS}):
         parser.error(f"no such attack: {', '.join(unknown)}; there are {', '.join(ATTACKS)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # replicas are stopped also then
     sys.stdout.write(
-        ROW.format("attack", "share", "slowest call", "view changes", "memory", "attackers' CPU", "verdict")
+        ROW.format("attack", "share", "slowest call", "view changes", "peak", "afterwards", "attackers' CPU", "verdict")
     )
     sys.stdout.flush()
     has_failed = False
     for name in options.attacks or ATTACKS:
         with tempfile.TemporaryDirectory() as directory:
             target = Target(Path(directory, "c"), name)
-            with target.running():
+            with target.running(), busy_processes(options.busy):
                 result = asyncio.run(attack(target, short=options.short))
         failures = result.failures(target)
         report(name, result, failures, verbose=options.verbose)

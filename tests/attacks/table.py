@@ -8,18 +8,22 @@ VICTIM: Final = "victim"  # the certified name of the correct client that is mea
 
 @dataclass(frozen=True, slots=True)
 class Attack:
-    """At most one of `primary`, `backup` and `relays` is set, because four replicas tolerate one faulty replica."""
+    """At most one of `primary`, `backup`, `relays` and `member` is set: four replicas tolerate one faulty replica."""
 
-    tenants: tuple[str, ...] = ()  # for each hostile tenant, a method of `hostile.Tenant`
+    tenants: tuple[
+        str, ...
+    ] = ()  # for each hostile tenant, a method of `hostile.Tenant`, or one of `below_frames.ROLES`
     primary: str = ""  # the behaviour of replica 0, from `replicas.BEHAVIOURS`
     backup: str = ""  # the behaviour of replica 3
     relays: str = ""  # replica 3 does not run, and its key sends the requests that `hostile.RELAYS` makes
+    member: str = ""  # replica 3 does not run, and its member follows this plan of `below_frames.member`
+    strangers: bool = False  # without a certificate, on every port; meanwhile new clients and probes have to get in
     administrators: bool = False  # the victim and its two neighbours have admin certificates
 
     @property
     def faulty(self) -> int | None:
         """The faulty replica."""
-        return 0 if self.primary else 3 if self.backup or self.relays else None
+        return 0 if self.primary else 3 if self.backup or self.relays or self.member else None
 
     @property
     def hostile_names(self) -> list[str]:
@@ -27,11 +31,14 @@ class Attack:
 
     @property
     def ordinary_names(self) -> list[str]:
-        """The tenants that the attackers are compared with; a faulty replica counts as one attacker."""
-        return [f"ordinary-{number}" for number in range(len(self.tenants) + (self.faulty is not None))]
+        """The tenants that the attackers are compared with; a faulty replica counts as one, and so do strangers."""
+        return [
+            f"ordinary-{number}" for number in range(len(self.tenants) + (self.faulty is not None) + self.strangers)
+        ]
 
 
 _MIXED: Final = (*["flood"] * 3, *["registers"] * 2, *["queries"] * 2, "scans", *["watches"] * 2)
+_BELOW: Final = ("records", "unfinished", "unread", "unfinished", "unread") * 2
 
 ATTACKS: Final = {
     # one hostile tenant
@@ -48,6 +55,18 @@ ATTACKS: Final = {
     "results": Attack(("results",)),
     "refused": Attack(("refused",)),
     "administrator": Attack(("administrator",), administrators=True),
+    # below the frame
+    "records": Attack(("records",)),
+    "unfinished": Attack(("unfinished",)),
+    "unread": Attack(("unread",)),
+    "handshakes": Attack(("handshakes",)),
+    "strangers": Attack(strangers=True),
+    "peer-records": Attack(member="records"),
+    "peer-unread": Attack(member="unread"),
+    "forwards": Attack(member="forwards"),
+    "ten-below": Attack(_BELOW),
+    "below-and-member": Attack(_BELOW, member="records", strangers=True),
+    "below-and-primary": Attack(_BELOW, primary="late"),
     # one faulty replica
     "state": Attack(backup="state"),
     "batches": Attack(backup="batches"),

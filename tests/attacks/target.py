@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
+from mmap import PAGESIZE
 from pathlib import Path
 from subprocess import PIPE
 from typing import Any, Final, cast
@@ -36,6 +37,7 @@ class Phase:
     calls: list[int] = field(default_factory=list)  # that ended in each second
     slowest_s: float = 0.0
     unanswered: int = 0  # calls that were given up after the phase
+    peak_bytes: int = 0  # of the largest correct replica
     neighbours_cpu: float = 0.0  # in cores
 
 
@@ -48,6 +50,7 @@ class Target:
         names = [VICTIM, *attack.ordinary_names, *attack.hostile_names]
         self._cluster = create_cluster(directory, MemberPlan(base_port=free_base_port(4)), Terms())
         self.bound_s = BOUND_TIMEOUTS * self._cluster.parameters.request_timeout_ns / SECOND
+        self.memory_bytes = 1 << 30
         for client in names:
             add_client(directory, client, Role.ADMIN if attack.administrators else Role.CLIENT)
         self.replicas = [directory / f"replica-{number}" for number in range(4)]
@@ -129,9 +132,24 @@ class Target:
                 if ended_s < began_s + seconds:
                     phase.calls[int(ended_s - began_s)] += 1
 
+        async def arrive() -> None:
+            """A probe and a new process of the victim, once a second; each counts as a call."""
+            while (called_s := time.monotonic()) < began_s + seconds:
+                await asyncio.to_thread(fetch_json, self._cluster.replicas[1].admin, "/healthz", timeout_s=PATIENCE_S)
+                phase.slowest_s, called_s = max(phase.slowest_s, time.monotonic() - called_s), time.monotonic()
+                async with self.victim() as newcomer:
+                    await newcomer.put(f"{VICTIM}/new".encode(), VALUE)
+                    phase.slowest_s = max(phase.slowest_s, time.monotonic() - called_s)
+                await asyncio.sleep(1)
+
+        async def sample() -> None:
+            while time.monotonic() < began_s + seconds:
+                phase.peak_bytes = max(phase.peak_bytes, *self.memory())
+                await asyncio.sleep(0.1)
+
         async with self.neighbours(phase, hostile=hostile):
             began_s = time.monotonic()
-            await asyncio.gather(*map(work, keys_of(VICTIM)))
+            await asyncio.gather(*map(work, keys_of(VICTIM)), sample(), *([arrive()] if self.attack.strangers else []))
         return phase
 
     def view_changes(self) -> dict[int, set[str]]:
@@ -145,7 +163,7 @@ class Target:
         return causes
 
     def memory(self) -> list[int]:
-        """Anonymous pages of each correct replica; the system drops file-backed pages when memory is short."""
+        """Anonymous bytes of each correct replica; the system drops file-backed pages when memory is short."""
         processes = [launcher.find(replica) for replica in self.correct]
         numbers = [Path(f"/proc/{process.pid}/statm").read_text().split() for process in processes if process]
-        return [int(resident) - int(shared) for _, resident, shared, *_ in numbers]
+        return [(int(resident) - int(shared)) * PAGESIZE for _, resident, shared, *_ in numbers]

@@ -7,6 +7,7 @@ from typing import Any
 
 from bft.client.protocol.collector import ReplyCollector
 from bft.core import effects
+from bft.core.effects import Proposed, Useful
 from bft.core.events import ClientRequest, Event, Instant, Received, SnapshotSaved, Start, Tick, TransferLeadership
 from bft.core.new_view import headers
 from bft.core.quorum import Quorums
@@ -213,7 +214,7 @@ class Stage:
             if isinstance(effect, effects.Broadcast) and isinstance(effect.message, Proposal):
                 batch = effect.message.batch
                 self._batches.setdefault(self.words.name_own(batch), batch)
-        printed = [self.words.effect(effect) for effect in done]
+        printed = [self.words.effect(effect) for effect in done if not isinstance(effect, Useful | Proposed)]
         for effect in done:
             if isinstance(effect, effects.SendReply) and isinstance(effect.reply, EarlyReply):
                 name = self.words.requests[effect.reply.outcome.request_digest]

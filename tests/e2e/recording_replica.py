@@ -13,10 +13,10 @@ from typing import Final
 
 from bft.codec import Limits, MessageType, decode_body
 from bft.core.evidence import conflict
-from bft.net.inbox import Frame
 from bft.node import run
-from bft.node.gate import Gate, Opened
 from bft.protocol.messages import Proposal, Statement
+from bft.rounds.accounts import Connection, Frame
+from bft.rounds.gate import Gate
 
 FRAMES: Final = "frames"
 _HEAD: Final = struct.Struct(">IIB")
@@ -30,11 +30,11 @@ def record_frames(path: Path) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     open_frame = Gate.open
 
-    def record_and_open(gate: Gate, frame: Frame) -> Opened:
-        if frame.source.replica is not None and frame.type in _STATEMENTS:
+    def record_and_open(gate: Gate, connection: Connection, frame: Frame) -> object:
+        if connection.account.replica is not None and frame.type in _STATEMENTS:
             body = bytes(frame.body)
-            os.write(descriptor, _HEAD.pack(len(body), frame.source.replica, frame.type) + body)
-        return open_frame(gate, frame)
+            os.write(descriptor, _HEAD.pack(len(body), connection.account.replica, frame.type) + body)
+        return open_frame(gate, connection, frame)
 
     setattr(Gate, "open", record_and_open)  # noqa: B010 - for the type checker it is another function
 

@@ -21,7 +21,7 @@ import pytest
 from bft.client import Client, connect
 from bft.config import Address
 from bft.kv import Event, EventKind
-from bft.net.heartbeat import SILENT_TICKS_MAX, TICK_S
+from bft.net.connection import SILENT_TICKS_MAX, TICK_S
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.ports import free_base_port

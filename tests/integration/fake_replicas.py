@@ -9,7 +9,9 @@ from msgspec.structs import replace
 
 from bft.codec import Limits, MessageType, Replies, decode_body, encode_frame, encode_payload
 from bft.config import ClusterConfig
-from bft.net.connection import Connection, ConnectionSettings
+from bft.net.connection import ConnectionSettings, TlsConnection
+from bft.net.listener import Listener
+from bft.net.tcp import listen
 from bft.protocol.messages import (
     Authenticated,
     BatchResult,
@@ -83,7 +85,7 @@ class FakeReplicas:
     ) -> None:
         n = len(cluster.replicas)
         self.answers = list(answers or [honest(replica) for replica in range(n)])
-        self.connections: list[list[Connection]] = [[] for _ in range(n)]
+        self.connections: list[list[TlsConnection]] = [[] for _ in range(n)]
         self.executed: dict[tuple[int, int], Outcome] = {}
         self.bundles: list[Request] = []
         self.deaf: set[int] = set()  # replicas that take no request
@@ -92,7 +94,8 @@ class FakeReplicas:
         self._directory = directory
         self._cluster = cluster
         self._homes = homes or range(n)  # whose key and certificate each replica uses
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Listener] = []
+        self._accepted: list[TlsConnection] = []
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -106,12 +109,11 @@ class FakeReplicas:
             await self._listen(replica)
 
     async def stop(self) -> None:
-        connections = [connection for connections in self.connections for connection in connections]
         for server in self._servers:
             server.close()
-        for connection in connections:
+        for connection in self._accepted:
             connection.close()
-        await asyncio.gather(*(connection.lost for connection in connections))
+        await asyncio.sleep(0)
         self._servers.clear()
 
     def close_port(self, replica: int) -> None:
@@ -126,18 +128,15 @@ class FakeReplicas:
             own.subject,
             limits,
             limits.client,
-            waiting_bytes_max=1 << 20,
-            epoch_proofs_since=lambda _: self.proofs[replica],
+            proofs_since=lambda _: self.proofs[replica],
         )
         port = _Port(self, replica, limits)
         address = self._cluster.replicas[replica].client
-        server = await asyncio.get_running_loop().create_server(
-            lambda: Connection(port, settings),
-            address.host,
-            address.port,
-            ssl=own.server_context(),
-            ssl_shutdown_timeout=0.2,
+        server = Listener(
+            listen(address),
+            lambda sock, host: self._accepted.append(TlsConnection(sock, host, own.server_context(), settings, port)),
         )
+        server.start()
         self._servers.append(server)
 
     def on_request(self, replica: int, request: Authenticated[Request]) -> None:
@@ -191,17 +190,18 @@ class _Port:
         self._replica = replica
         self._limits = limits
 
-    def admit(self, connection: Connection) -> None:
-        pass
-
-    def opened(self, connection: Connection) -> None:
+    def on_open(self, connection: TlsConnection) -> None:
         self._replicas.connections[self._replica].append(connection)
 
-    def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
-        for _, body in frames:
-            request = decode_body(MessageType.REQUEST, body, self._limits).unverified
-            self._replicas.on_request(self._replica, request)
+    def on_readable(self, connection: TlsConnection) -> None:
+        while connection.is_readable:
+            for _, body in connection.read():
+                request = decode_body(MessageType.REQUEST, body, self._limits).unverified
+                self._replicas.on_request(self._replica, request)
 
-    def closed(self, connection: Connection, reason: str) -> None:
+    def on_written(self, connection: TlsConnection) -> None:
+        pass
+
+    def on_closed(self, connection: TlsConnection) -> None:
         if connection in self._replicas.connections[self._replica]:
             self._replicas.connections[self._replica].remove(connection)

@@ -196,6 +196,11 @@ async def running_cluster(directory: Path, n: int = 4) -> AsyncIterator[list[Nod
         yield [await stack.enter_async_context(running(replica_config(directory, i))) for i in range(n)]
 
 
+def close_clients(node: Node) -> None:
+    for connection in node.rounds.connections.of_clients:
+        node.rounds.connections.close(connection)
+
+
 async def until_all_executed(nodes: Sequence[Node]) -> None:
     """Wait until all nodes have executed every acknowledged request: a result may come before any node has."""
     seq = max(node.core.last_prepared for node in nodes)

@@ -257,7 +257,7 @@ async def test_a_replica_that_proves_nothing_true_is_passed_over(tmp_path, monke
         liar, state = nodes[0], snapshot_of({application_key(b"ka"): b"lie"})
         lie = StateProof.of(liar.config.cluster, liar.core.stable, state, b"ka").encode()
         lies = Mock(return_value=lie)
-        monkeypatch.setattr(liar.answers, "_proof", lies)
+        monkeypatch.setattr(liar.rounds.answers, "_proof", lies)
         while not lies.called:
             entry = await client.get(b"a", consistency="stale")
             assert entry is not None

@@ -114,7 +114,7 @@ async def test_discovery_keeps_the_known_epochs_if_nobody_answers_and_leaves_no_
 
 async def test_discovery_does_not_wait_for_a_silent_replica_once_a_quorum_is_in_the_known_epoch(rotated, monkeypatch):
     monkeypatch.setattr("bft.client._discovery._WAIT_S", 3600)
-    monkeypatch.setattr("bft.net.tcp.HANDSHAKE_TIMEOUT_S", 3600)
+    monkeypatch.setattr("bft.net.connection.TICK_S", 3600)
     address = rotated.epochs.current.replicas[0].client
     async with rotated.replicas(b"") as replicas, asyncio.timeout(60):
         replicas.close_port(0)

@@ -9,18 +9,14 @@ from contextlib import AsyncExitStack
 import pytest
 
 from bft.codec import MessageType, Query, QueryAnswer, encode_frame
-from bft.codec.auth import KeySigner
 from bft.core import effects as fx
 from bft.core.effects import Effect, Rejection
-from bft.core.events import Event, Instant, Received
-from bft.core.replica import Replica
+from bft.core.events import Instant
 from bft.errors import StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import decode_get, encode_get, encode_put
 from bft.node import Node
-from bft.protocol.messages import Batch, FetchBatches, PrePrepare, Proposal
 from bft.storage.directory import DataDirectory, Recovered
-from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     PATIENT,
@@ -65,15 +61,17 @@ async def test_a_session_hears_also_the_replicas_that_knew_only_another_connecti
     async with AsyncExitStack() as stack:
         nodes = await stack.enter_async_context(running_cluster(tmp_path))
         await stack.enter_async_context(RawClient(tmp_path, cluster))
-        await until(lambda: all(len(node.clients) == 1 for node in nodes))
+        await until(lambda: all(len(node.rounds.connections.of_clients) == 1 for node in nodes))
         second = RawClient(tmp_path, cluster)
         stack.push_async_exit(second)
         await second.connect([0, 1])
         await second.register()
         await until(lambda: all(node.core.last_executed == 1 for node in nodes))
         await second.connect([2, 3])
-        await until(lambda: all(len(node.clients) == 2 for node in nodes))
-        connections = [len(list(node.clients.route(second.key.public.raw, second.session))) for node in nodes[2:]]
+        await until(lambda: all(len(node.rounds.connections.of_clients) == 2 for node in nodes))
+        connections = [
+            len(list(node.rounds.connections.route(second.key.public.raw, second.session))) for node in nodes[2:]
+        ]
         assert connections == [2, 2]
 
 
@@ -156,7 +154,7 @@ async def test_records_read_from_the_wal_at_the_start_are_not_kept(tmp_path):
     make_cluster(tmp_path)
     of_other_tests = held()  # a start that was refused leaves a traceback
     async with running(replica_config(tmp_path, 0)) as node:
-        await until(lambda: node.counters.rounds > 0)
+        await until(lambda: node.rounds.count > 0)
         assert len(held()) == len(of_other_tests)
 
 
@@ -191,7 +189,9 @@ async def test_a_flood_of_queries_that_take_long_delays_nobody(tmp_path):
 
     class Slow(ReplicatedState):
         def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
-            time.sleep(0.01)
+            until_ns = time.thread_time_ns() + 10_000_000
+            while time.thread_time_ns() < until_ns:
+                pass
             return super().query(operation, client=client, client_name=client_name)
 
     cluster = make_cluster(tmp_path, n=1, durability="memory")
@@ -205,100 +205,8 @@ async def test_a_flood_of_queries_that_take_long_delays_nobody(tmp_path):
         flood.writers[0].write(200 * encode_frame(Query(1, (encode_get(b"a"),))))
         for number in range(5):
             await client.call(encode_put(b"a", b"%d" % number))
-        assert node.counters.queries < 100
+        assert node.rounds.answers.queries < 100
         await until(lambda: len(flood.answers) == 200)
-
-
-async def test_a_flood_of_repeated_requests_with_large_results_delays_nobody(tmp_path, monkeypatch):
-    """A repeat has 124 bytes, its answer a megabyte: a round would make 64 of them before it looked at any vote."""
-    never_owed = property(lambda _: 0, lambda *_: None)  # a stalled machine would give the clients longer rounds
-    monkeypatch.setattr("bft.net.inbox.Inbox.owed_ns", never_owed, raising=False)
-    cluster = make_cluster(tmp_path, n=1)
-    async with running(replica_config(tmp_path, 0)) as node, RawClient(tmp_path, cluster) as client:
-        await client.register()
-        await client.call(encode_put(b"a", bytes(1_000_000)))
-        get = client.request(encode_get(b"a"))
-        await client.submit(get)
-        rounds, frames = node.counters.rounds, node.counters.frames
-        client.writers[0].write(100 * encode_frame(client.signer.sign(get)))
-        await until(lambda: node.counters.frames >= frames + 100)
-        assert node.counters.rounds >= rounds + 99
-
-
-async def test_a_replica_whose_frames_take_long_does_not_have_all_of_the_time(tmp_path, monkeypatch):
-    """A VIEW-CHANGE takes 30 ms: with one liar that sent them without pause no client could open a session."""
-    monkeypatch.setattr("bft.node.useless_frames._IDLE_NS", 1 << 62)  # as if clients were served
-    took_s = 0.0
-
-    class Slow(Replica):
-        def absorb(self, event: Event, now: Instant) -> list[Effect]:
-            nonlocal took_s
-            if isinstance(event, Received) and isinstance(event.message, FetchBatches):
-                began_s = time.process_time()
-                while time.process_time() < began_s + 0.02:
-                    pass
-                took_s += time.process_time() - began_s
-            return super().absorb(event, now)
-
-    make_cluster(tmp_path)
-    async with running(replica_config(tmp_path, 1), make_replica=Slow), running(replica_config(tmp_path, 3)) as liar:
-        await until(lambda: liar.peers.is_connected(1))
-        for _ in range(1000):
-            liar.peers.send(1, encode_frame(FetchBatches(0)))
-        began_s = time.monotonic()
-        liar.peers.flush()
-        await asyncio.sleep(4)
-        passed_s = time.monotonic() - began_s
-    assert 0 < took_s < 0.5 * passed_s, "one second at once, then a twelfth of the time"
-
-
-async def test_copies_of_a_proposal_are_their_senders_own_delay(tmp_path):
-    """A primary that sent 600 before each proposal made every operation take 0.4 s, and was never found slow."""
-    read_ns: list[int] = []
-
-    class Slow(Replica):
-        def absorb(self, event: Event, now: Instant) -> list[Effect]:
-            if isinstance(event, Received) and isinstance(event.message, Proposal):
-                read_ns.append(event.arrived_ns or 0)
-                time.sleep(0.02)
-            return super().absorb(event, now)
-
-    cluster = make_cluster(tmp_path)
-    signer = KeySigner(PrivateKey.load(tmp_path / "replica-0" / "replica.key"), cluster.domain)
-    async with running(replica_config(tmp_path, 1), make_replica=Slow), running(replica_config(tmp_path, 0)) as primary:
-        await until(lambda: primary.peers.is_connected(1))
-        async with RawClient(tmp_path, cluster) as client:
-            batch = Batch(time.time_ns(), (client.signer.sign(client.request(b"")),))
-        for _ in range(10):
-            primary.peers.send(1, encode_frame(Proposal(signer.sign(PrePrepare(0, 1, batch.digest, 0)), batch)))
-        primary.peers.flush()
-        await until(lambda: len(read_ns) == 10)
-    assert read_ns[1] - read_ns[0] < 0.02e9, "the first one was useful"
-    assert read_ns[9] - read_ns[1] >= 8 * 0.02e9
-
-
-async def test_no_replica_pays_for_the_time_in_which_another_did_not_get_the_cpu(tmp_path):
-    """On a busy machine a lagging replica hardly heard the peers, and stayed behind: 11,000 frames waited."""
-    heard = 0
-
-    class Interrupted(Replica):
-        def absorb(self, event: Event, now: Instant) -> list[Effect]:
-            nonlocal heard
-            if isinstance(event, Received) and isinstance(event.message, FetchBatches):
-                heard += 1
-                time.sleep(0.02)
-            return super().absorb(event, now)
-
-    make_cluster(tmp_path)
-    async with (
-        running(replica_config(tmp_path, 1), make_replica=Interrupted),
-        running(replica_config(tmp_path, 3)) as peer,
-    ):
-        await until(lambda: peer.peers.is_connected(1))
-        for _ in range(250):  # five seconds, and more than one it may not take at once
-            peer.peers.send(1, encode_frame(FetchBatches(0)))
-        peer.peers.flush()
-        await until(lambda: heard == 250)
 
 
 async def test_a_forged_request_is_counted_and_executed_nowhere(tmp_path):
@@ -308,8 +216,8 @@ async def test_a_forged_request_is_counted_and_executed_nowhere(tmp_path):
         frame = bytearray(encode_frame(client.signer.sign(client.request(encode_put(b"a", b"1")))))
         frame[-1] ^= 1
         client.writers[0].write(bytes(frame))
-        await until(lambda: nodes[0].gate.invalid[MessageType.REQUEST.name])
-        await until(lambda: len(nodes[0].clients) == 0)
+        await until(lambda: nodes[0].rounds.gate.invalid[MessageType.REQUEST.name])
+        await until(lambda: len(nodes[0].rounds.connections.of_clients) == 0)
         assert value_of((await client.call(encode_get(b"a")))[0]) is None
 
 

@@ -24,7 +24,7 @@ from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate
 from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, replica_config, running, running_cluster
+from tests.integration.harness import close_clients, make_cluster, replica_config, running, running_cluster
 
 POLL_S = 0.01
 
@@ -110,7 +110,7 @@ async def test_a_wrong_file_is_reported_once_and_harms_not_even_new_connections(
         WRONG[wrong](tmp_path)
         await until(lambda: any(record.name == "bft.client" for record in caplog.records))
         await asyncio.sleep(5 * POLL_S)
-        node.clients.close()
+        close_clients(node)
         await client.get(b"key", consistency="ordered")
         assert client.status().session == session
     assert [record.levelno for record in caplog.records if record.name == "bft.client"] == [logging.WARNING]
@@ -192,21 +192,21 @@ async def test_a_replica_shows_a_new_certificate_for_its_key_and_keeps_it_if_the
     config = replica_config(tmp_path, 0)
     key, authority = PrivateKey.load(config.key).public, CertificateAuthority.load(tmp_path / "ca")
 
-    async def shown() -> bytes:
+    async def shown() -> int:
         async with connected(cluster, 0, load_identity(tmp_path / "clients" / "admin")) as admin:
             await admin.ask(Inspect(0))
-            return admin.connection.certificate.pem
+            return admin.connection.remote.serial
 
     async with running(config):
         config.certificate.write_bytes(new := authority.issue_replica(key))
-        assert await shown() == new
+        assert await shown() == Certificate.from_pem(new).serial
         for wrong in (new[:200], CertificateAuthority.load(foreign_ca(tmp_path)).issue_replica(key)):
             config.certificate.write_bytes(wrong)
-            assert await shown() == new
+            assert await shown() == Certificate.from_pem(new).serial
         other = PrivateKey.generate()
         config.certificate.write_bytes(authority.issue_replica(other.public))
         config.key.write_bytes(other.to_pem())
-        assert await shown() == new
+        assert await shown() == Certificate.from_pem(new).serial
 
 
 async def test_a_replica_with_a_half_written_certificate_begins_an_epoch_and_admits_the_new_ca(tmp_path):

@@ -9,7 +9,7 @@ import pytest
 import bft
 from bft.cli import main
 from bft.client.admin import Admin, StateReader
-from bft.codec import Query, Watch, encode_body, encode_frame
+from bft.codec import Query, Watch, encode_frame
 from bft.errors import ExitCode
 from bft.kv import encode_get
 from bft.ops import observation
@@ -62,7 +62,7 @@ async def test_a_revoked_client_loses_everything_and_the_others_nothing(tmp_path
         entry = await bob.get(b"a", consistency="linearizable")
         assert entry is not None
         assert entry.value == b"1"
-        await until(lambda: all(len(node.clients) == 1 for node in nodes))
+        await until(lambda: all(len(node.rounds.connections.of_clients) == 1 for node in nodes))
     async with running_cluster(tmp_path):
         async with bft.connect(tmp_path, identity="bob", timeout=60) as bob:
             await bob.put(b"b", b"2")
@@ -145,7 +145,7 @@ async def test_an_administrator_that_revokes_itself_learns_of_the_revocation(tmp
 async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_later_write(
     tmp_path, monkeypatch, question
 ):
-    monkeypatch.setattr("bft.net.inbox.TURNS_NS", 1 << 60)
+    monkeypatch.setattr("bft.rounds.turns.PEER_NS", 1 << 60)
     cluster = make_cluster(tmp_path, durability="memory")
     add_client(tmp_path, "alice")
     async with (
@@ -157,13 +157,13 @@ async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_
         await until_all_executed(nodes)
         laggard = nodes[3]
         await until(lambda: laggard.core.readable)
-        laggard._outgoing._waiting_bytes += 1 << 40  # the node runs no round, as behind a slow disk
+        run, laggard.rounds.run = laggard.rounds.run, lambda: None  # type: ignore[method-assign]  # as behind a slow disk
         await Admin(client).revoke(sign(tmp_path, "alice"))
         await client.put(b"a", b"secret")
         alice.writers[3].write(encode_frame(question))
-        await until(lambda: any(f.type == encode_body(question)[0] for s in laggard._inbox._clients for f in s.frames))
-        laggard._outgoing._waiting_bytes -= 1 << 40
-        laggard._schedule.wake()
+        await until(lambda: "alice" in [account.name for account in laggard.rounds.accounts.ready_tenants])
+        laggard.rounds.run = run  # type: ignore[method-assign]
+        laggard.wake()
         await asyncio.wait(alice.tasks)  # all replicas have closed her connections
     assert not any(b"secret" in encode_frame(answer) for answer in alice.answers)
 

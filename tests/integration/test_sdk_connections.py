@@ -109,7 +109,7 @@ async def test_a_faulty_backup_is_not_waited_for(tmp_path, cluster, behaviour):
 async def test_replicas_that_are_long_in_saying_a_result_are_not_asked_for_it_again_and_again(
     tmp_path, cluster, monkeypatch
 ):
-    monkeypatch.setattr("bft.net.heartbeat.TICK_S", 3600)  # these replicas would put a HEARTBEAT between the halves
+    monkeypatch.setattr("bft.net.connection.TICK_S", 3600)  # these replicas would put a HEARTBEAT between the halves
     unsaid: dict[int, bytes] = {}
 
     def slow(replica: int) -> Answer:

@@ -17,7 +17,7 @@ from bft.client import _dispatcher as dispatcher
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.core import effects as fx
 from bft.core.pending_requests import PendingRequests
-from bft.net import clients
+from bft.rounds import connections
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     PATIENT,
@@ -92,11 +92,11 @@ async def test_two_sessions_of_one_identity_and_one_of_another_do_not_disturb_ea
 
 
 async def test_an_identity_with_too_many_connections_is_told_so_and_gets_in_when_one_ends(tmp_path, monkeypatch):
-    monkeypatch.setattr(clients, "CONNECTIONS_PER_CLIENT_MAX", 1)
+    monkeypatch.setattr(connections, "CONNECTIONS_PER_CLIENT_MAX", 1)
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes:
         async with client_of(tmp_path):
-            await until(lambda: all(len(node.clients) == 1 for node in nodes))
+            await until(lambda: all(len(node.rounds.connections.of_clients) == 1 for node in nodes))
             await assert_no_quorum(tmp_path, r"of 4 .*: this identity has as many conn")
             next_one = asyncio.ensure_future(client_of(tmp_path).__aenter__())
             await asyncio.sleep(0.1)

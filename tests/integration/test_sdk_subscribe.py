@@ -55,7 +55,7 @@ async def test_a_subscription_begins_now_and_a_late_one_pages_past_other_topics_
         await client.call(b"emit" + b" other" * 600 + b" a=before")
         async with aclosing(client.subscribe(b"a")) as events:
             event = asyncio.ensure_future(anext(events))
-            await until(lambda: all(len(node.answers.watches) == 1 for node in nodes))
+            await until(lambda: all(node.rounds.answers.watches == 1 for node in nodes))
             await client.call(b"emit other a=after")
             assert (await event).data == b"after"
         async with aclosing(client.subscribe(b"a", since=1)) as events:

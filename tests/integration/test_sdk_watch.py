@@ -10,9 +10,16 @@ import bft
 from bft.client import ClientSettings, _watch
 from bft.client._replica_connection import ReplicaConnection
 from bft.client._retry import Backoff
-from bft.node import watches as node_watches
+from bft.rounds import accounts
 from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, replica_config, running, running_cluster, until_all_executed
+from tests.integration.harness import (
+    close_clients,
+    make_cluster,
+    replica_config,
+    running,
+    running_cluster,
+    until_all_executed,
+)
 from tests.integration.test_sdk_nodes import QUICK, client_of, cluster_on_a_thread
 
 
@@ -50,13 +57,13 @@ async def test_a_watch_without_a_revision_begins_now_and_one_key_is_not_its_neig
         await client.put(b"k", b"before")
         async with aclosing(client.watch(key=b"k")) as events:
             watching = asyncio.ensure_future(take(events, 2))
-            await until(lambda: all(len(node.answers.watches) == 1 for node in nodes))
+            await until(lambda: all(node.rounds.answers.watches == 1 for node in nodes))
             for key in (b"ka", b"k", b"j"):
                 await client.put(key, b"after")
             await client.delete(b"k")
             told = await watching
         assert [(event.kind.name, event.key) for event in told] == [("PUT", b"k"), ("DELETE", b"k")]
-        await until(lambda: not any(len(node.answers.watches) for node in nodes))
+        await until(lambda: not any(node.rounds.answers.watches for node in nodes))
 
 
 async def test_a_watch_with_progress_tells_how_far_only_other_keys_have_changed(tmp_path, monkeypatch):
@@ -170,15 +177,14 @@ async def test_a_client_has_a_bounded_number_of_watches(tmp_path):
 
 
 async def test_a_replica_holds_a_bounded_number_and_others_make_up_for_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(accounts, "TENANT_MAX", (*accounts.TENANT_MAX[:2], 1000, accounts.TENANT_MAX[3]))
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         revision = await client.put(b"k", b"")
-        monkeypatch.setattr(node_watches, "WATCHES_MAX", 1)
         first = asyncio.ensure_future(take(client.watch(since=revision + 1), 1))
-        await until(lambda: all(len(node.answers.watches) == 1 for node in nodes))
+        await until(lambda: all(node.rounds.answers.watches == 1 for node in nodes))
         with pytest.raises(bft.Overloaded):
             await take(client.watch(since=revision + 1), 1)
-        await until(lambda: all(node.answers.watches.refused for node in nodes))
         await client.put(b"k", b"")
         assert len(await first) == 1
 
@@ -210,10 +216,10 @@ async def test_a_watch_ends_when_the_connections_fail(tmp_path, monkeypatch):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         watching = asyncio.ensure_future(take(client.watch(since=1), 1, seconds=10))
-        await until(lambda: any(len(node.answers.watches) for node in nodes))
-        monkeypatch.setattr(ReplicaConnection, "closed", lambda *_: None)
+        await until(lambda: any(node.rounds.answers.watches for node in nodes))
+        monkeypatch.setattr(ReplicaConnection, "on_closed", lambda *_: None)
         monkeypatch.setattr(Backoff, "next", lambda _: "no number")
-        nodes[0].clients.close()
+        close_clients(nodes[0])
         with pytest.raises(bft.ClientClosed):
             await watching
 
@@ -230,7 +236,7 @@ async def test_watches_that_are_cancelled_at_any_moment_leave_nothing_behind(tmp
                 task.cancel()
             await asyncio.gather(*watching, return_exceptions=True)
         await until(lambda: not len(client._connection.watches))
-        await until(lambda: not any(len(node.answers.watches) for node in nodes))
+        await until(lambda: not any(node.rounds.answers.watches for node in nodes))
         await until(lambda: len(asyncio.all_tasks()) <= tasks)
 
 

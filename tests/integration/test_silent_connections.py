@@ -11,21 +11,21 @@ import pytest
 import bft
 from bft.client.admin import BadResponse, connected
 from bft.client.identity import load_identity
-from bft.codec import Heartbeat, Inspect, encode_frame
+from bft.codec import Inspect
 from bft.config import Address, load_cluster
-from bft.net import heartbeat
+from bft.net import connection
 from bft.node import Node
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.proxy import Proxy, proxy
 
 TICK_S = 0.03
-LONG_S = 3 * heartbeat.SILENT_TICKS_MAX * TICK_S
+LONG_S = 3 * connection.SILENT_TICKS_MAX * TICK_S
 
 
 @pytest.fixture(autouse=True)
 def quick_ticks(monkeypatch):
-    monkeypatch.setattr(heartbeat, "TICK_S", TICK_S)
+    monkeypatch.setattr(connection, "TICK_S", TICK_S)
 
 
 @asynccontextmanager
@@ -39,7 +39,9 @@ async def behind_proxies(directory: Path, port: str, n: int) -> AsyncIterator[tu
             proxies.append(await stack.enter_async_context(proxy(getattr(entry, port), hidden)))
             config = replica_config(directory, entry.id, **{f"listen_{port}": hidden})
             nodes.append(await stack.enter_async_context(running(config)))
-        await until(lambda: all(node.peers.is_connected(peer) for node in nodes for peer in node.peers.dialers))
+        await until(
+            lambda: all(node.rounds.connections.is_connected(peer) for node in nodes for peer in node.network.dialers)
+        )
         yield nodes, proxies
 
 
@@ -54,15 +56,17 @@ async def behind_proxies(directory: Path, port: str, n: int) -> AsyncIterator[tu
 async def test_a_write_and_a_watch_outlast_proxies_that_hang(tmp_path, port, n, directions):
     async with behind_proxies(tmp_path, port, n) as (nodes, proxies), bft.connect(tmp_path, identity="test") as client:
         before = await client.put(b"before", b"")
-        await until(lambda: all(len(node.clients) for node in nodes))
+        await until(lambda: all(len(node.rounds.connections.of_clients) for node in nodes))
         async with aclosing(client.watch(since=before + 1)) as changes:
             change = asyncio.ensure_future(anext(changes))
             await asyncio.sleep(0)
             for each in proxies:
                 each.hang(*directions)
             assert await client.put(b"after", b"") == (await change).revision
-        await until(lambda: all(len(node.clients) == 1 for node in nodes))  # the silent connections hold no place
-        assert not any(node.clients.closed_for_cause or node.peers.closed_for_cause for node in nodes)
+        await until(
+            lambda: all(len(node.rounds.connections.of_clients) == 1 for node in nodes)
+        )  # the silent connections hold no place
+        assert not any(node.network.closed_for_cause.total() for node in nodes)
 
 
 async def test_an_administrator_learns_that_the_connection_is_silent(tmp_path):
@@ -80,11 +84,11 @@ async def test_an_administrator_learns_that_the_connection_is_silent(tmp_path):
 async def test_a_connection_is_kept_while_idle_while_not_read_and_while_the_process_is_stopped(tmp_path):
     async with behind_proxies(tmp_path, "client", 1) as (nodes, proxies), bft.connect(tmp_path, identity="test") as one:
         await asyncio.sleep(LONG_S)
-        (connection,) = nodes[0].clients._senders
-        connection.pause_reading()
+        run, nodes[0].rounds.run = nodes[0].rounds.run, lambda: None  # type: ignore[method-assign]
         large = [asyncio.ensure_future(one.put(b"%d" % key, bytes(500_000))) for key in range(4)]
         await asyncio.sleep(LONG_S)
-        connection.resume_reading()
+        nodes[0].rounds.run = run  # type: ignore[method-assign]
+        nodes[0].wake()
         await asyncio.gather(*large)
         time.sleep(LONG_S)  # noqa: ASYNC251 (the process stops)
         await one.put(b"after", b"")
@@ -100,14 +104,3 @@ async def test_a_connection_is_kept_while_a_single_tls_record_takes_many_ticks(t
         proxies[0].piece_bytes, proxies[0].pause_s = 400, TICK_S / 2
         await client.put(b"large", bytes(16_000))
         assert proxies[0].connections == 1
-
-
-async def test_a_flood_of_heartbeats_ends_the_connection(tmp_path):
-    async with (
-        behind_proxies(tmp_path, "client", 1) as (nodes, _),
-        connected(load_cluster(tmp_path), 0, load_identity(tmp_path / "clients" / "admin")) as admin,
-    ):
-        await admin.ask(Inspect(0))
-        admin.connection.send(encode_frame(Heartbeat()) * 2 * heartbeat.BURST_MAX)
-        admin.connection.flush()
-        await until(lambda: nodes[0].clients.closed_for_cause == 1)

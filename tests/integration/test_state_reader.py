@@ -107,4 +107,4 @@ async def test_only_an_administrator_is_served(tmp_path):
         who = identity_of(tmp_path, "test")
         with pytest.raises(NotAuthorised, match="not an administrator's"):
             await StateReader(cluster, who, open_certificate, lambda *_: None).read()
-        await until(lambda: nodes[0].gate.invalid["FETCH_STATE"] > 0)
+        await until(lambda: nodes[0].rounds.gate.invalid["FETCH_STATE"] > 0)

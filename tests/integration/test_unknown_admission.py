@@ -54,7 +54,7 @@ async def assert_serves_only_the_status(directory, node: Node) -> None:
                 await connection.ask(question)
     with pytest.raises(BadResponse, match=UNKNOWN):
         await inspect(cluster, node.core.id, identity_of(directory, "test"))
-    assert node.clients.closed_for_cause == 0
+    assert node.network.closed_for_cause["client"] == 0
 
 
 @pytest.fixture
@@ -104,7 +104,7 @@ async def test_a_replica_that_lost_its_disk_serves_no_client_and_routes_no_reply
         async with connected(cluster, 3, identity_of(tmp_path, "thief")) as connection:
             await connection.ask(Inspect(0))
             key = PrivateKey.load(tmp_path / "clients" / "thief" / "client.key").public.raw
-            assert not node.clients.route(key, 1)
+            assert not node.rounds.connections.route(key, 1)
 
 
 async def test_a_replica_that_begins_a_repair_closes_the_connections_of_all_clients(tmp_path, cluster, monkeypatch):
@@ -114,8 +114,7 @@ async def test_a_replica_that_begins_a_repair_closes_the_connections_of_all_clie
             await client.call(encode_get(b"secret"))
         await until(lambda: node.status()["snapshot_seq"] >= 4)
         monkeypatch.setattr(node.core, "_finish_transfer", lambda: None)  # no peer sends the state
-        node._local.append(StateDamaged())
-        node._schedule.wake()
+        node.rounds.post(StateDamaged())
         await asyncio.wait_for(client.tasks[3], 30)
         assert [refusal.reason for refusal in client.refusals] == [UNKNOWN]
         await assert_serves_only_the_status(tmp_path, node)

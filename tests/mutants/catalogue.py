@@ -67,7 +67,16 @@ _SCRUB = "bft/state/scrub.py"
 _STATE_SYNC = "bft/state/transfer.py"
 _STORE = "bft/state/store.py"
 _BLOCK_FILE = "bft/storage/block_file.py"
-_SNAPSHOT_WRITER = "bft/node/snapshots.py"
+_SAVES = "bft/rounds/saves.py"
+_ACCOUNTS = "bft/rounds/accounts.py"
+_ANSWERS = "bft/rounds/answers.py"
+_CONNECTIONS = "bft/rounds/connections.py"
+_GREETING = "bft/rounds/greeting.py"
+_OUTGOING = "bft/rounds/outgoing.py"
+_ROUNDS = "bft/rounds/rounds.py"
+_STRANGERS = "bft/rounds/strangers.py"
+_TURNS = "bft/rounds/turns.py"
+_CONNECTION = "bft/net/connection.py"
 
 MUTANTS = (
     Mutant("a quorum is f + 1", _QUORUM, "quorum=(n + f + 2) // 2", "quorum=f + 1"),
@@ -1103,7 +1112,7 @@ MUTANTS = (
     ),
     Mutant(
         "reads: a query does not wait for the prepared batches",
-        "bft/node/answers.py",
+        _ANSWERS,
         "until = self._core.last_prepared",
         "until = self._core.last_executed",
     ),
@@ -1642,15 +1651,15 @@ MUTANTS = (
     ),
     Mutant(
         "late votes: the node waits for no record",
-        "bft/node/node.py",
-        "round_.is_urgent |= not is_late",
-        "round_.is_urgent |= False",
+        _OUTGOING,
+        "self._is_urgent |= not is_late",
+        "self._is_urgent |= False",
     ),
     Mutant(
         "late votes: the node notes no orderly stop",
-        "bft/node/node.py",
-        "Round([self.data.encode(self.core.last_record())], is_urgent=True)",
-        "Round()",
+        _OUTGOING,
+        "self.persist(last, is_late=False)",
+        "pass",
     ),
     Mutant("state: the scrub misses a lost block", _SCRUB, " + self._require(names_in(block))", ""),
     Mutant("state: blocks are deleted during a state transfer", _BLOCKS, "if not self.keeps_all:", "if True:"),
@@ -1676,9 +1685,213 @@ MUTANTS = (
     ),
     Mutant(
         "state: the replica does not wait for a snapshot that lags",
-        _SNAPSHOT_WRITER,
-        "self._wal_bytes() - self._wal_bytes_then > _LAG_BYTES_MAX",
+        _SAVES,
+        "self._disk.wal_bytes - self._wal_bytes > LAG_BYTES_MAX",
         "False",
     ),
-    Mutant("state: the replica waits for a snapshot on a full disk", _SNAPSHOT_WRITER, " or self._is_disk_full:", ":"),
+    Mutant("state: the replica waits for a snapshot on a full disk", _SAVES, " and not self._is_disk_full", ""),
+    # the process around the core
+    Mutant(
+        "early replies: a dry run shows a key in the instant of its expiry",
+        _EXECUTOR,
+        "self.due_ns <= time_ns",
+        "self.due_ns < time_ns",
+    ),
+    Mutant(
+        "rounds: only the last record decides whether a round waits",
+        _OUTGOING,
+        "self._is_urgent |= not is_late",
+        "self._is_urgent = not is_late",
+    ),
+    Mutant(
+        "rounds: a round without records overtakes the rounds that wait",
+        _OUTGOING,
+        "            if self._waiting:\n",
+        "            if False:\n",
+    ),
+    Mutant("rounds: one sync releases all rounds", _OUTGOING, " and self._waiting[0].awaited <= self._synced", ""),
+    Mutant("rounds: any number of rounds wait for the disk", _OUTGOING, "len(self._waiting) > SYNCS_MAX", "False"),
+    Mutant(
+        "rounds: the answer to a query does not wait for the disk",
+        _ANSWERS,
+        "self._outgoing.answer(connection, QueryAnswer",
+        "self._outgoing.answer_at_once(connection, QueryAnswer",
+    ),
+    Mutant(
+        "rounds: the newest checkpoint counts as durable",
+        _SAVES,
+        "self._commit or (None, 0), None",
+        "(self._written, 0), None",
+    ),
+    Mutant(
+        "rounds: a state that is not the certified one is saved",
+        _SAVES,
+        " and self._state.root_at(stable.seq) == stable.root",
+        "",
+    ),
+    Mutant(
+        "rounds: a full disk is tried again without a pause",
+        _SAVES,
+        "(self._written is None or self._is_disk_full)",
+        "self._written is None",
+    ),
+    Mutant(
+        "rounds: a revoked client's new question is answered",
+        _ROUNDS,
+        "            self._check_admission()\n            if connection.is_open:",
+        "            if connection.is_open:",
+    ),
+    Mutant(
+        "rounds: a replica that does not know who is admitted answers",
+        _ROUNDS,
+        "if is_unknown and frame.type",
+        "if False and frame.type",
+    ),
+    Mutant(
+        "rounds: the core is not told who is throttled",
+        _ROUNDS,
+        "self._local.append(Throttled(self._throttled))",
+        "pass",
+    ),
+    Mutant(
+        "rounds: a tenant does not pay for its requests' surplus", _ROUNDS, "self._charge(effect.surpluses)", "pass"
+    ),
+    Mutant(
+        "greeting: a dialler greets whoever answers",
+        _GREETING,
+        "            return []\n        if refusal and not",
+        "            return [self._own]\n        if refusal and not",
+    ),
+    Mutant(
+        "greeting: a dialler takes any replica for the one that it dialled",
+        _GREETING,
+        " and remote.replica != self._dialled",
+        " and remote.replica is None",
+    ),
+    Mutant(
+        "greeting: a HELLO opens a connection whose certificate was refused",
+        _GREETING,
+        "if self.refusal or self._remote is None",
+        "if self._remote is None",
+    ),
+    Mutant(
+        "greeting: a HELLO may name anybody",
+        _GREETING,
+        "(hello.role, hello.name) != (subject.role, subject.name)",
+        "False",
+    ),
+    Mutant("connections: a peer's old connection stays", _CONNECTIONS, "self.close(side[peer], REPLACED)", "pass"),
+    Mutant(
+        "connections: a revoked client keeps its connection",
+        _CONNECTIONS,
+        "        for connection in self.of_clients:\n",
+        "        for connection in ():\n",
+    ),
+    Mutant(
+        "connections: a key has any number of connections",
+        _CONNECTIONS,
+        "len(client.connections) >= CONNECTIONS_PER_CLIENT_MAX",
+        "False",
+    ),
+    Mutant("accounts: an account has no limit", _ACCOUNTS, "if wanted > account.limits[resource]", "if False"),
+    Mutant(
+        "accounts: all tenants together have no limit",
+        _ACCOUNTS,
+        "while account.replica is None and",
+        "while False and",
+    ),
+    Mutant(
+        "accounts: a tenant evicts one that holds no more",
+        _ACCOUNTS,
+        "largest.used[resource] <= wanted",
+        "largest.used[resource] < wanted",
+    ),
+    Mutant(
+        "accounts: each name of a member has an account",
+        _ACCOUNTS,
+        "tenant_of(remote.subject.name)",
+        "remote.subject.name",
+    ),
+    Mutant("accounts: freed room wakes no connection", _ACCOUNTS, "if account.blocked and size", "if False and size"),
+    Mutant("accounts: a frame's bytes are not reserved", _TURNS, "size = transport.unfinished_bytes", "size = 0"),
+    Mutant(
+        "accounts: a connection that cannot be written is answered",
+        _TURNS,
+        "connection.used[OUTGOING] > UNWRITABLE_BYTES or ",
+        "",
+    ),
+    Mutant(
+        "accounts: frames are queued beyond the limit",
+        _OUTGOING,
+        "if not self._accounts.has_room(connection.account, OUTGOING)",
+        "if False",
+    ),
+    Mutant(
+        "accounts: questions wait beyond the limit",
+        _ANSWERS,
+        "if not self._accounts.has_room(connection.account, WAITING, size)",
+        "if False",
+    ),
+    Mutant(
+        "turns: a turn reads all that has arrived",
+        _TURNS,
+        "while transport.is_readable and self._now_ns < until_ns",
+        "while transport.is_readable",
+    ),
+    Mutant(
+        "turns: a peer pays nothing for reading", _TURNS, "            return reading_ns\n", "            return 0\n"
+    ),
+    Mutant("turns: a useful frame pays for any padding", _TURNS, "max(0, reading_ns - _USEFUL_READING_NS)", "0"),
+    Mutant("turns: the primary is throttled", _TURNS, "if account.replica != primary", "if True"),
+    Mutant(
+        "turns: a share is one of the clock, however starved the replica",
+        _TURNS,
+        "shares.on_work(self._now_ns - began_ns, cpu_ns - began_cpu_ns)",
+        "pass",
+    ),
+    Mutant("strangers: the oldest is evicted, whatever its network", _STRANGERS, "counts[places[each][0]], ", ""),
+    Mutant("strangers: a silent socket evicts a handshake", _STRANGERS, ", each.is_silent))", "))"),
+    Mutant("strangers: they take any part of the time", _STRANGERS, "part=_PART", "part=1"),
+    Mutant(
+        "net: a read decrypts all that has arrived",
+        _CONNECTION,
+        "self._settings.piece_bytes if self.is_open",
+        "1 << 30 if self.is_open",
+    ),
+    Mutant(
+        "net: a connection that is not open may send any amount",
+        _CONNECTION,
+        "self._received_bytes > GREETING_BYTES_MAX",
+        "False",
+    ),
+    Mutant(
+        "net: unread input keeps a connection that takes nothing",
+        _CONNECTION,
+        " and self._acknowledged_bytes != before",
+        "",
+    ),
+    Mutant(
+        "net: the whole queue is encrypted for an end that does not read",
+        _CONNECTION,
+        "not (sock.unsent or sock.is_broken)",
+        "not sock.is_broken",
+    ),
+    Mutant(
+        "net: an HTTP request may have a longer head",
+        "bft/net/http.py",
+        "elif len(self._head) == HEAD_BYTES_MAX",
+        "elif False",
+    ),
+    Mutant(
+        "codec: a frame may be longer than its type allows", "bft/codec/splitter.py", "if length > bound", "if False"
+    ),
+    Mutant(
+        "codec: one read returns any number of frames", "bft/codec/splitter.py", "if len(frames) == most", "if False"
+    ),
+    Mutant(
+        "codec: a client sends requests in another client's name",
+        "bft/codec/auth.py",
+        "decoded.unverified.message.client != client_key",
+        "False",
+    ),
 )

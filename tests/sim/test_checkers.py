@@ -1,9 +1,11 @@
 """The checkers, fed with forbidden behaviour: each reports a violation."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from bft.codec import Replies
 from bft.core.effects import (
     Accepted,
     BecameStable,
@@ -70,7 +72,14 @@ class World:
         state = SimpleNamespace(applied=[], root_at=lambda _: None, damaged=False)
         executor = SimpleNamespace(last_executed=0)  # test_members.py has the checks of governance
         return SimpleNamespace(
-            id=replica, correct=True, core=core, state=state, executor=executor, incarnation=1, is_outdated=False
+            disk=SimpleNamespace(saved_seq=4),
+            id=replica,
+            correct=True,
+            core=core,
+            state=state,
+            executor=executor,
+            incarnation=1,
+            is_outdated=False,
         )
 
     def step(self, replica, *effects, last_executed=0):
@@ -317,7 +326,7 @@ def test_a_batch_that_one_replica_executed_and_lost_in_a_crash_did_not_happen(wo
 def test_a_batch_of_which_a_client_was_told_outlives_the_crash(world):
     """In seed 1211 the only correct replica that had executed a batch answered, and crashed."""
     world.execute(0, 1, Batch(1, ()), b"one")
-    world.checker.on_answered(world.hosts[0], 1)
+    world.checker.on_sent(world.hosts[0], Replies((Mock(outcome=Mock(seq=1)),)))
     world.checker.on_crash(world.hosts[0])
     with pytest.raises(Violation, match="executed"):
         world.execute(1, 1, Batch(2, ()), b"two")

@@ -2,10 +2,10 @@
 
 import pytest
 
-from bft.core.effects import Prepared, SendReply
+from bft.core.effects import Prepared
 from bft.core.late_votes import LateVotes
 from bft.protocol.messages import EarlyReply
-from bft.sim.hosts import Host
+from bft.sim.checkers import Checker
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import scenario
@@ -36,15 +36,13 @@ def test_power_losses_strike_right_after_late_votes(monkeypatch):
 
 def test_an_early_reply_leaves_a_simulated_replica_only_with_the_certificate_on_disk(monkeypatch):
     on_disk = []
-    send = Host._send
 
-    def watch(host, effect):
-        if isinstance(effect, SendReply) and isinstance(effect.reply, EarlyReply):
+    def watch(_, host, message):
+        if isinstance(message, EarlyReply):
             prepared = [r.certificate for r in host.disk.copy().records if isinstance(r, Prepared)]
-            on_disk.append((effect.reply.view, effect.reply.outcome.seq) in [(c.view, c.seq) for c in prepared])
-        send(host, effect)
+            on_disk.append((message.view, message.outcome.seq) in [(c.view, c.seq) for c in prepared])
 
-    monkeypatch.setattr(Host, "_send", watch)
+    monkeypatch.setattr(Checker, "on_sent", watch)
     scenario(clients=1, in_flight=1, requests=5)
     assert set(on_disk) == {True}
 

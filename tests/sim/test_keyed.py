@@ -28,7 +28,7 @@ def test_a_byzantine_primary_stops_nothing_when_what_it_sends_are_bytes(behaviou
 @pytest.mark.sim
 def test_forged_certificates_are_refused_at_the_gate():
     run = scenario(keyed=True, byzantine=((0, "forged_certificates"),), clients=1, requests=12, crashes=3, partitions=2)
-    assert run.coverage.get("refused at the gate", 0) > 0
+    assert run.rejections["not authentic"] > 0
 
 
 @pytest.mark.sim

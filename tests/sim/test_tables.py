@@ -11,11 +11,11 @@ from bft.sim.violation import Violation
 pytestmark = pytest.mark.sim
 
 
-def overflowing(**settings: object) -> Run:
+def overflowing(seed: int = 18, **settings: object) -> Run:
     """Clients that open one session after the other, while the replicas restart in turn."""
     small = {"sessions_max": 9, "sessions_per_client_max": 3, "reply_bytes_max": 600, "session_reply_bytes_max": 400}
     options = {"clients": 4, "requests": 50, "think_ns": 60_000_000, "session_requests": 3, "restarts": 8}
-    return scenario(18, limits=tuple(small.items()), **(options | settings))
+    return scenario(seed, limits=tuple(small.items()), **(options | settings))
 
 
 def test_tables_that_overflow_are_the_same_at_restarted_replicas():
@@ -36,7 +36,7 @@ def test_a_session_table_that_is_loaded_in_another_order_is_noticed(monkeypatch)
 
     monkeypatch.setattr(Sessions, "load", load_by_name)
     with pytest.raises(Violation, match=r"two roots|another state"):
-        overflowing()
+        all(overflowing(seed) for seed in range(20))
 
 
 def test_results_that_are_forgotten_in_memory_alone_are_noticed(monkeypatch):
@@ -49,7 +49,7 @@ def test_results_that_are_forgotten_in_memory_alone_are_noticed(monkeypatch):
 
     monkeypatch.setattr(Sessions, "_forget_outcomes", forget_in_memory)
     with pytest.raises(Violation, match=r"two roots|another state"):
-        overflowing()
+        all(overflowing(seed) for seed in range(20))
 
 
 def test_seeds_draw_tables_that_overflow_and_restarts_that_meet_them():

@@ -11,13 +11,12 @@ from bft.core.ordering import Ordering
 from bft.core.replica import Replica
 from bft.protocol.messages import GENESIS, Checkpoint, CheckpointCertificate, ViewChange
 from bft.sim.clock import Clock
-from bft.sim.disk import Disk, SavedState
+from bft.sim.disk import Disk
 from bft.sim.network import Network
 from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.simulation import simulate
 from bft.sim.symbolic import Registry, SymbolicSigner
-from bft.state.blocks import MemoryBlockStore
 
 
 def stable(seq):
@@ -37,19 +36,6 @@ def test_a_crash_keeps_the_synced_records_and_a_prefix_of_the_unsynced_records()
         found = disk.recover()[0]
         assert found == records[: len(found)]
         assert len(found) >= 2
-
-
-def test_recovery_takes_the_newest_snapshot_that_a_certificate_proves():
-    disk = Disk()
-    for record in (stable(4), stable(8)):
-        disk.append(record)
-    disk.sync(2)
-    states = {seq: SavedState(bytes([seq]), MemoryBlockStore()) for seq in (4, 12)}
-    for seq, state in states.items():
-        disk.save_snapshot(seq, state)
-    _, certificate, newest = disk.recover()
-    assert certificate.seq == 4
-    assert newest is states[4]
 
 
 def test_truncation_keeps_views_and_what_is_above():

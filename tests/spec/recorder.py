@@ -10,7 +10,7 @@ import json
 import sys
 from collections import defaultdict
 from dataclasses import asdict, dataclass, replace
-from typing import Any
+from typing import Any, cast
 from unittest.mock import patch
 
 from bft.client.protocol.collector import AcceptedOutcome
@@ -25,14 +25,11 @@ from bft.protocol.messages import (
     Digest,
     EarlyReply,
     NewView,
-    PeerMessage,
     Prepare,
     PreparedCertificate,
     PrePrepare,
     Proposal,
-    Refusal,
     ReplicaId,
-    Reply,
     ReplyStatus,
     Request,
     Seq,
@@ -41,7 +38,6 @@ from bft.protocol.messages import (
 )
 from bft.sim.accountability import AccountabilityChecker
 from bft.sim.hosts import Host
-from bft.sim.network import Address
 from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import Simulation
@@ -102,7 +98,7 @@ class Recorder(AccountabilityChecker):
 
     # --- which batch a result is of
 
-    def on_step(self, host: Host, event: Event, done: list[effects.Effect]) -> None:
+    def on_step(self, host: Host, event: Event | None, done: list[effects.Effect]) -> None:
         host.state.applied.clear()
         for effect in done if host.correct else ():
             match effect:
@@ -118,10 +114,6 @@ class Recorder(AccountabilityChecker):
         for request in batch.requests:
             self._held[replica, seq, request.digest] = batch.digest
             self._holders[seq, request.digest].add(self._batch(seq, batch.digest))
-
-    def on_early_reply(self, host: Host, reply: EarlyReply) -> None:
-        if host.correct:
-            self._step_once("ReplyEarly", host.id, self._foretold[host.id, reply])
 
     def on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
         outcome = accepted.outcome
@@ -183,7 +175,9 @@ class Recorder(AccountabilityChecker):
 
     # --- the network
 
-    def on_sent(self, host: Host, message: PeerMessage) -> None:
+    def on_sent(self, host: Host, message: Any) -> None:
+        if isinstance(message, EarlyReply) and host.correct:
+            self._step_once("ReplyEarly", host.id, self._foretold[host.id, message])
         signed = message.header if isinstance(message, Proposal) else message
         statement = signed.message if isinstance(signed, Authenticated) else None
         if not host.correct or not isinstance(
@@ -199,24 +193,15 @@ class Recorder(AccountabilityChecker):
             self.step("SendUnwritten", host.id, f'"{type(statement).__name__}"')
 
 
-class _RecordedSimulation(Simulation):
-    checker: Recorder
-
-    def to_client(self, source: Address, client: bytes, reply: Reply | EarlyReply | Refusal) -> None:
-        if isinstance(reply, EarlyReply):
-            self.checker.on_early_reply(self.hosts[source], reply)
-        super().to_client(source, client, reply)
-
-
 def record(seed: int) -> Recording:
     """Every run has power losses and orderly stops; every fourth has seven replicas."""
     drawn = SimOptions.draw(seed, 4 if seed % 4 else 7, [family for family in Family if family not in _LEFT_OUT])
     shorter = replace(drawn, requests=drawn.requests // _SHORTER, think_ns=drawn.think_ns * _SHORTER)
     options = replace(shorter, crashes=max(drawn.crashes, 3), planned_stops=max(drawn.planned_stops, 2), within_f=False)
     with patch("bft.sim.simulation.AccountabilityChecker", Recorder):
-        simulation = _RecordedSimulation(options)
+        simulation = Simulation(options)
     simulation.watch(_HEALED_NS)
-    recorder = simulation.checker
+    recorder = cast("Recorder", simulation.checker)
     recorder.step("End")
     constants = {
         "N": options.n,

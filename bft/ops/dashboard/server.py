@@ -10,11 +10,13 @@ from typing import Any, Final
 from bft.config import Address
 from bft.errors import EnvironmentFailure
 from bft.net.http import Document, HttpServer, Page
+from bft.net.schedule import Schedule
 from bft.net.tcp import explain
 from bft.ops.dashboard.figures import Figures
 from bft.ops.directory import ClusterDirectory
 from bft.ops.health import describe
 from bft.ops.observation import Observer
+from bft.rounds.strangers import Strangers
 
 _FRESH_S: Final = 0.9  # the page asks each second
 _FILES: Final = {
@@ -31,16 +33,21 @@ async def serve(cluster: ClusterDirectory, address: Address, *, ready: Callable[
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    server = HttpServer(_pages(_Condition(cluster)), _POLICY)
+    schedule = Schedule(lambda: strangers.serve())  # noqa: PLW0108 (each needs the other)
+    strangers: Strangers = Strangers(time, schedule.wake)
+    server = HttpServer(_pages(_Condition(cluster)), strangers, _POLICY)
     try:
         port = server.start(address).port
     except OSError as error:
         raise EnvironmentFailure(f"{address}: {explain(error)}: choose another --port or --listen") from error
+    serving = asyncio.ensure_future(schedule.serve())
     try:
         ready(Address(address.host, port))
         await stop.wait()
     finally:
+        serving.cancel()
         await server.stop()
+        strangers.close()
 
 
 class _Condition:
@@ -65,11 +72,7 @@ class _Condition:
 def _pages(condition: _Condition) -> dict[str, Page]:
     def of_file(name: str, kind: str) -> Page:
         document = Document(f"{kind}; charset=utf-8", (Path(__file__).parent / name).read_bytes())
-
-        async def page() -> Document:
-            return document
-
-        return page
+        return lambda: document
 
     async def cluster() -> Document:
         return Document.of(await condition.document())

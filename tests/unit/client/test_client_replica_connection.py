@@ -1,64 +1,52 @@
-"""A client handles the frames of each connection in turns."""
+"""A client reads each connection in turns."""
 
 import asyncio
-from typing import cast
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
 
-from bft.client._replica_connection import TURN_BYTES, TURN_FRAMES, FairReader, Frames
-from bft.net.connection import Connection
-
-
-class FakeConnection:
-    def __init__(self) -> None:
-        self.is_open = True
-        self.reading = True
-
-    def pause_reading(self) -> None:
-        self.reading = False
-
-    def resume_reading(self) -> None:
-        self.reading = True
+from bft.client import _replica_connection
+from bft.client._replica_connection import TURN_S, ReplicaConnection
+from bft.errors import InvalidMessage
+from bft.net.connection import Frames, Traffic
 
 
-def reader() -> tuple[FairReader, FakeConnection, Frames]:
-    connection = FakeConnection()
-    handled: Frames = []
-    return FairReader(cast("Connection", connection), handled.extend, senders=4), connection, handled
+class Flooded:
+    """A connection with a hundred pieces, each of which takes a tenth of a turn by the test's clock."""
+
+    def __init__(self, monkeypatch) -> None:
+        self.left, self.now_s, self.reason = 100, 0.0, ""
+        self.handled: Frames = []
+        monkeypatch.setattr(_replica_connection, "time", SimpleNamespace(monotonic=lambda: self.now_s))
+        self.owner = Mock(on_frames=lambda _, frames: self.handled.extend(frames))
+        settings: Any = SimpleNamespace(traffic=Traffic(), limits=SimpleNamespace(n=4))
+        self.reader: Any = ReplicaConnection(Mock(replicas=[Mock()]), 0, list, settings, self.owner)
+
+    @property
+    def is_readable(self) -> bool:
+        return self.left > 0 and not self.reason
+
+    def read(self) -> Frames:
+        self.left, self.now_s = self.left - 1, self.now_s + TURN_S / 9.5
+        return [(32, b"%d" % self.left)]
+
+    def close(self, reason: str) -> None:
+        self.reason = reason
 
 
-FLOOD: Frames = [(32, b"%d" % number) for number in range(5 * TURN_FRAMES)]
-
-
-async def test_a_connection_that_is_flooded_is_handled_in_turns_and_not_read_meanwhile():
-    frames, connection, handled = reader()
-    frames.add(FLOOD)
-    assert handled == FLOOD[:TURN_FRAMES]
-    assert not connection.reading
-
-
-async def test_all_that_a_connection_brought_is_handled_in_its_order_and_then_it_is_read_again():
-    frames, connection, handled = reader()
-    frames.add(FLOOD)
-    frames.add([(33, b"last")])
+async def test_a_flooded_connection_is_read_for_a_turn_and_the_rest_in_order_later(monkeypatch):
+    flooded = Flooded(monkeypatch)
+    flooded.reader.on_readable(flooded)
+    await asyncio.sleep(0)
+    assert len(flooded.handled) == 10
     async with asyncio.timeout(20):
-        while not connection.reading:  # noqa: ASYNC110 (nobody signals it)
-            await asyncio.sleep(0)
-    assert handled == [*FLOOD, (33, b"last")]
+        while flooded.left:  # noqa: ASYNC110 (nobody signals it)
+            await asyncio.sleep(0.01)
+    assert flooded.handled == [(32, b"%d" % number) for number in reversed(range(100))]
 
 
-async def test_nothing_is_handled_of_a_connection_after_its_end():
-    frames, connection, handled = reader()
-    frames.add(FLOOD)
-    connection.is_open = False
-    await asyncio.sleep(0.05)
-    assert len(handled) == TURN_FRAMES
-
-
-async def test_long_frames_are_fewer_at_a_time_and_one_that_is_longer_than_a_turn_has_a_turn_of_its_own():
-    frames, _, handled = reader()
-    long, longest = (32, bytes(TURN_BYTES // 2)), (32, bytes(2 * TURN_BYTES))
-    frames.add([longest, long, long, long])
-    assert handled == [longest]
-    async with asyncio.timeout(20):
-        while len(handled) == 1:  # noqa: ASYNC110 (nobody signals it)
-            await asyncio.sleep(0)
-    assert handled == [longest, long, long]
+async def test_a_frame_that_no_correct_replica_sends_closes_the_connection(monkeypatch):
+    flooded = Flooded(monkeypatch)
+    flooded.owner.on_frames = Mock(side_effect=InvalidMessage("nonsense"))
+    flooded.reader.on_readable(flooded)
+    assert (flooded.reason, flooded.left) == ("nonsense", 99)

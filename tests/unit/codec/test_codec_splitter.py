@@ -4,7 +4,7 @@ import tracemalloc
 
 import pytest
 
-from bft.codec import PROTOCOL_VERSION, FrameSplitter, Limits, MessageType, encode_frame
+from bft.codec import PROTOCOL_VERSION, FrameSplitter, Heartbeat, Limits, MessageType, encode_frame
 from bft.errors import InvalidMessage
 from bft.protocol.messages import FetchBatches, Status
 from bft.protocol.parameters import Parameters
@@ -105,9 +105,9 @@ class CountingSplitter(FrameSplitter):
         super().__init__(bounds)
         self.looks = 0
 
-    def _split(self, stream):
+    def _split(self, stream, most):
         self.looks += 1
-        return super()._split(stream)
+        return super()._split(stream, most)
 
 
 def test_a_large_frame_that_drips_in_is_looked_at_a_bounded_number_of_times():
@@ -133,3 +133,11 @@ def test_memory_stays_near_the_size_of_what_arrived():
         tracemalloc.stop()
     assert splitter.buffered == 100_006
     assert peak < 400_000
+
+
+def test_the_frames_beyond_the_most_wait_for_the_next_call():
+    splitter = FrameSplitter({MessageType.HEARTBEAT: 3})
+    counts = [len(splitter.feed(encode_frame(Heartbeat()) * 5, 2))]
+    while splitter.has_more:
+        counts.append(len(splitter.feed(b"", 2)))
+    assert counts == [2, 2, 1]

@@ -7,6 +7,7 @@ import pytest
 from bft.codec import Limits
 from bft.codec.auth import Authenticator, KeySigner
 from bft.codec.frames import encode_body
+from bft.core.effects import USEFUL
 from bft.core.events import Received
 from bft.protocol.messages import (
     Authenticated,
@@ -99,11 +100,7 @@ def test_the_leaf_of_an_outcome_is_the_tagged_digest_of_its_parts(results):
 
 
 def counted(stage: Stage, sender: int, *messages: PeerMessage) -> list[bool]:
-    found = []
-    for message in messages:
-        stage.replica.absorb(Received(sender, message), stage.now)
-        found.append(stage.replica.is_counted)
-    return found
+    return [USEFUL in stage.replica.absorb(Received(sender, message), stage.now) for message in messages]
 
 
 def test_a_vote_counts_once_and_not_while_it_is_early():

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from bft.core.effects import Broadcast, Executed, Rejection, Send
-from bft.core.events import ClientGone, ClientRequest, Instant, Received, Tick
+from bft.core.effects import Broadcast, Executed, Proposed, Rejection, Send
+from bft.core.events import ClientGone, ClientRequest, Instant, Received, Throttled, Tick
 from bft.core.ports import Upgrade
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import FIRST
@@ -92,11 +92,9 @@ def test_a_new_primary_proposes_the_requests_that_it_timed_as_a_backup() -> None
 
 def test_a_primary_serves_a_throttled_tenant_when_the_throttling_ends() -> None:
     primary = with_tenants(0)
-    primary.replica.shares.charge("light", MS, now_ns=0)
-    primary.replica.shares.charge(symbolic_name(key_of(0)), 50 * MS, now_ns=0)
+    primary.step(Throttled(frozenset({symbolic_name(key_of(0))})))
     assert proposed(ask(primary, request_of(0, 1))) == []
-    until_ns = primary.replica.shares.throttled_until_ns(symbolic_name(key_of(0)))
-    assert proposed(primary.wait(until_ns))[:1] == [request_of(0, 1)]
+    assert proposed(primary.step(Throttled(frozenset()))) == [request_of(0, 1)]
 
 
 # --- from peers
@@ -131,11 +129,9 @@ def test_relays_under_made_up_keys_get_no_tenant_throttled() -> None:
     """Each key counted as one more light tenant, and two tenants that were served in turn kept 2 %."""
     primary = Stage(n=4, me=0)
     primary.wait(SECOND)
-    for key in range(100):
-        primary.receive(3, register(client=key_of(key)))
-    for name in ("a", "b"):
-        primary.replica.shares.charge(name, 20 * MS, now_ns=SECOND)
-    assert max(map(primary.replica.shares.throttled_until_ns, ("a", "b"))) <= SECOND
+    happened = [effect for key in range(100) for effect in primary.receive(3, register(client=key_of(key)))]
+    assert proposed(happened)
+    assert not [effect for effect in happened if isinstance(effect, Proposed)]
 
 
 def test_a_primary_takes_a_relay_though_the_tenants_quota_is_full() -> None:

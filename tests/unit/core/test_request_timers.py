@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from bft.core.effects import Send
+from bft.core.events import Throttled
 from bft.protocol.messages import EARLY_OPERATIONS_MAX, Authenticated, Batch, Request
 from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import Stage, left, sent
@@ -97,9 +98,7 @@ def test_a_replay_of_an_old_expensive_request_does_not_make_the_tenants_requests
 
 
 def test_a_throttled_tenant_earns_the_primary_no_more_time(backup: Stage) -> None:
-    backup.replica.shares.charge("light", MS, now_ns=0)
-    backup.replica.shares.charge("client-00000000", SECOND, now_ns=0)
-    assert backup.replica.shares.throttled_until_ns("client-00000000") > 0
+    backup.step(Throttled(frozenset({"client-00000000"})))
     ask(backup, request_of(0, 1))
     assert left(backup.wait(TIMEOUT_NS)) == [1]
 

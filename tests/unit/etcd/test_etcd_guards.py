@@ -60,11 +60,11 @@ async def test_silent_strangers_hold_few_handshakes_and_make_room_for_another_ad
                 return reader, writer
 
             strangers = [(await connect())[0] for _ in range(4)]
-            assert await strangers[-1].read() == b""
+            assert await strangers[0].read() == b""
             reader, writer = await connect(ssl=context, local_addr=("127.0.0.2", 0))
             writer.write(b"GET /livez HTTP/1.1\r\nHost: gateway\r\n\r\n")
             assert b"200" in await reader.readline()
-            assert await strangers[0].read() == b""
+            assert await strangers[1].read() == b""
 
 
 async def test_a_client_can_finish_sending_a_body_that_was_refused_unread():

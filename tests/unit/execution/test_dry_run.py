@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -123,3 +124,14 @@ def test_a_dry_run_ends_before_a_result_that_fits_no_early_reply():
 
 def test_a_dry_run_ends_before_an_expensive_operation():
     assert foretold_of(PUT, EXPENSIVE, PUT) == 1
+
+
+@pytest.mark.parametrize(("before_ns", "is_foretold"), [(1, True), (0, False)])
+def test_no_result_is_foretold_from_the_very_instant_in_which_a_key_expires(before_ns: int, is_foretold: bool) -> None:
+    """Otherwise an early reply would show a key that the execution finds expired."""
+    executor = BatchExecutor(Parameters(n=4), SymbolicAdmission(), ReplicatedState(kv.KeyValue()))
+    executor.execute(Batch(BEGIN_NS, (register(), operation(1, kv.encode_put(b"a", b"1", 1)))))
+    assert executor.due_ns is not None
+    batch = Batch(executor.due_ns - before_ns, (operation(2, kv.encode_get(b"a")),))
+    foretold = executor.dry_run(batch)
+    assert foretold == executor.execute(batch).outcomes[:is_foretold]

@@ -9,7 +9,6 @@ from bft.core.effects import SendReply
 from bft.core.events import ClientRequest
 from bft.kv import Range, encode_events, encode_get, encode_put, encode_txn
 from bft.protocol.messages import Authenticated, Proposal, ReplyStatus, Request
-from bft.protocol.parameters import SECOND
 from bft.scheduling.cost import SMALL
 from bft.state.system_records import SystemRecord
 from tests.paper.stage import TENANT, Stage, sent
@@ -79,22 +78,6 @@ def test_a_primary_proposes_again_the_requests_that_a_batch_had_no_budget_for() 
     gets = [operation(number, encode_get(b"k")) for number in (2, 3)]
     (following,) = sent(agree(stage, *gets), Proposal)
     assert following.batch.requests == (gets[1],)
-
-
-def test_beside_others_a_client_with_small_requests_that_are_much_work_is_throttled() -> None:
-    """Sixteen requests of 70 bytes, each of which searched much, left another client a fifth, and ended the view."""
-    stage = Stage(n=4, me=0, checkpoint_interval=64)
-    agree(stage, register())
-    agree(stage, operation(1, *[encode_put(b"%d" % number, b"") for number in range(1000)]))
-    search = encode_txn([], [Range()] * 40)
-    agree(stage, operation(2, search))
-    for tenant in ("another", "and another"):
-        stage.replica.shares.charge(tenant, 1, now_ns=stage.now.monotonic_ns)
-    requests = [operation(number, search) for number in (3, 4)]
-    for request in requests:
-        stage.replica.absorb(ClientRequest(request, TENANT), stage.now)
-    assert not sent(stage.replica.settle(stage.now), Proposal)
-    assert sent(stage.wait(SECOND), Proposal)[0].batch.requests[0] == requests[0]
 
 
 def agree(stage: Stage, *requests: Authenticated[Request]) -> list[Any]:

@@ -1,19 +1,32 @@
 """Dialling peers that do not behave."""
 
 import asyncio
+from pathlib import Path
+from unittest.mock import Mock
 
+from bft.codec import Limits
 from bft.config import Address
-from bft.net.dialer import BACKOFF_MIN_S
-from bft.net.inbox import Inbox
-from tests.integration.harness import make_cluster, replica_identity
+from bft.net.connection import ConnectionSettings
+from bft.net.dialer import BACKOFF_MIN_S, Dialer
+from bft.net.warning_log import WarningLog
+from tests.integration.harness import make_cluster, replica_config, replica_identity
 from tests.integration.rude_server import rude_server
-from tests.unit.net.test_connection import hello_of, peer_network
+from tests.unit.net.test_connection import hello_of
+
+
+def dialer_of(directory: Path) -> Dialer:
+    """Of replica 0, for replica 1."""
+    cluster, own = replica_config(directory, 0).cluster, replica_identity(directory, 0)
+    limits = Limits.of(cluster.parameters)
+    settings = ConnectionSettings(cluster, own.subject, limits, limits.peer)
+    handler = Mock(on_readable=lambda connection: connection.close())
+    return Dialer(1, cluster.replicas[1].peer, own.client_contexts, settings, handler, WarningLog())
 
 
 async def test_a_peer_that_resets_after_its_handshake_does_not_end_the_dialling(tmp_path):
     cluster = make_cluster(tmp_path)
     context = replica_identity(tmp_path, 1).server_context()
-    dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
+    dialer = dialer_of(tmp_path)
     with rude_server(cluster.replicas[1].peer, context) as server:
         dialling = asyncio.create_task(dialer.run())
         try:
@@ -30,7 +43,7 @@ async def test_a_peer_that_resets_after_its_handshake_does_not_end_the_dialling(
 async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_the_peer_dials_us(tmp_path):
     """`asyncio.wait_for` of Python 3.11 swallowed this cancellation, and the replica never stopped."""
     make_cluster(tmp_path)
-    dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
+    dialer = dialer_of(tmp_path)
     dialer._backoff_s = 100.0  # once it was refused
     dialling = asyncio.create_task(dialer.run())
     await asyncio.sleep(0.5)
@@ -44,7 +57,7 @@ async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(
     """Each connection costs a handshake and a line in the log."""
     cluster = make_cluster(tmp_path)
     context = replica_identity(tmp_path, 1).server_context()
-    dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
+    dialer = dialer_of(tmp_path)
     connections = 0
 
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -68,6 +81,6 @@ async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(
 async def test_a_host_that_the_resolver_cannot_encode_does_not_end_the_dialling(tmp_path):
     """A reconfiguration can name such a host, and every replica would dial the host."""
     make_cluster(tmp_path)
-    dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
+    dialer = dialer_of(tmp_path)
     dialer._address = Address.parse("a..b:1")
     assert "unexpected Unicode" in await dialer._dial_once()

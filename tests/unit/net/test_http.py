@@ -3,17 +3,20 @@
 import asyncio
 import socket
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from http.client import HTTPConnection
+from itertools import count
 from typing import NamedTuple
 
 import pytest
 
 from bft.config import Address
 from bft.net import http
-from bft.net.http import Document, HttpServer
+from bft.net.http import Document, HttpServer, Page
+from bft.net.schedule import Schedule
 from bft.ops.observation import fetch_json
+from bft.rounds.strangers import STRANGER_BYTES, STRANGERS_BYTES_MAX, Strangers
 
 
 class Answer(NamedTuple):
@@ -31,12 +34,17 @@ async def bug() -> Document:
 
 
 @asynccontextmanager
-async def served() -> AsyncIterator[Address]:
-    server = HttpServer({"/": greeting, "/bug": bug})
+async def served(pages: Mapping[str, Page] | None = None, obstacle: str = "") -> AsyncIterator[Address]:
+    schedule = Schedule(lambda: strangers.serve())  # noqa: PLW0108
+    strangers: Strangers = Strangers(time, schedule.wake)
+    server = HttpServer(pages or {"/": greeting, "/bug": bug}, strangers, obstacle=lambda: obstacle)
+    serving = asyncio.ensure_future(schedule.serve())
     try:
         yield server.start(Address("127.0.0.1", 0))
     finally:
+        serving.cancel()
         await server.stop()
+        strangers.close()
 
 
 async def ask(address: Address, path: str, method: str = "GET") -> Answer:
@@ -75,7 +83,7 @@ async def test_strangers_that_say_nothing_do_not_keep_monitoring_out():
     async with served() as address:
         silent = [
             await asyncio.to_thread(socket.create_connection, (address.host, address.port))
-            for _ in range(http.CONNECTIONS_MAX + 1)
+            for _ in range(STRANGERS_BYTES_MAX // STRANGER_BYTES + 1)
         ]
         try:
             assert (await ask(address, "/")).status == 200
@@ -86,20 +94,8 @@ async def test_strangers_that_say_nothing_do_not_keep_monitoring_out():
                 connection.close()
 
 
-async def test_a_thread_that_the_system_refuses_costs_one_connection(monkeypatch):
-    def refuse(**_: object) -> None:
-        raise RuntimeError("can't start new thread")
-
-    async with served() as address:
-        with monkeypatch.context() as full:
-            full.setattr(http, "Thread", refuse)
-            with pytest.raises(ConnectionError):
-                await ask(address, "/")
-        assert (await ask(address, "/")).status == 200
-
-
 async def test_a_connection_that_sends_byte_by_byte_ends_at_its_deadline(monkeypatch):
-    monkeypatch.setattr(http, "_DEADLINE_S", 0.2)
+    monkeypatch.setattr(http, "DEADLINE_S", 0.2)
 
     def trickle(address: Address) -> None:
         with socket.create_connection((address.host, address.port), timeout=30) as connection:
@@ -114,9 +110,28 @@ async def test_a_connection_that_sends_byte_by_byte_ends_at_its_deadline(monkeyp
 
 async def test_a_thread_says_why_the_event_loop_does_not_answer(monkeypatch):
     monkeypatch.setattr(http, "PATIENCE_S", 0.01)
-    server = HttpServer({"/": greeting}, obstacle=lambda: "waits for its disk")
-    try:
+    async with served(obstacle="waits for its disk") as address:
         with pytest.raises(OSError, match="waits for its disk"):
-            fetch_json(server.start(Address("127.0.0.1", 0)), "/", timeout_s=30)  # blocks the loop
-    finally:
-        await server.stop()
+            fetch_json(address, "/", timeout_s=30)  # blocks the loop
+
+
+async def test_a_request_with_long_headers_is_refused_after_a_few_kilobytes():
+    """Thirty requests with 6 MB of headers each took a gigabyte."""
+    async with served() as address:
+        reader, writer = await asyncio.open_connection(address.host, address.port)
+        writer.write(b"GET / HTTP/1.1\r\nx: ".ljust(http.HEAD_BYTES_MAX, b"a"))
+        assert (await reader.read()).startswith(b"HTTP/1.0 431 ")
+        writer.close()
+
+
+async def test_callers_that_wait_together_share_a_page_and_a_later_caller_gets_a_new_one():
+    numbers = count()
+    async with served({"/": lambda: Document.of(next(numbers))}) as address:
+        crowd = [await asyncio.open_connection(address.host, address.port) for _ in range(20)]
+        await ask(address, "/missing")  # so that all are accepted
+        for _, writer in crowd:
+            writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        assert {(await reader.read())[-1:] for reader, _ in crowd} == {b"0"}
+        assert (await ask(address, "/")).body == b"1"
+        for _, writer in crowd:
+            writer.close()

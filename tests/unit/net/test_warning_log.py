@@ -35,3 +35,11 @@ def test_a_host_that_fails_in_ever_new_ways_fills_no_disk(clock):
         clock[0] += REPEAT_S
         warning_log.warn("host", "failed", reason="new")
     assert lines[-1]["reason"] == "new"
+
+
+def test_ever_new_hosts_fill_no_disk():
+    warning_log = WarningLog()
+    with capture_logs() as lines:
+        for number in range(10_000):
+            warning_log.warn(f"host {number}", "failed", host=number)
+    assert len(lines) < 100

@@ -8,7 +8,6 @@ from bft.protocol.messages import Authenticated, Request
 from bft.protocol.parameters import MS, SECOND, Parameters
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SMALL, ExpectedCosts, declared
-from bft.scheduling.fair_share import FairShare
 from bft.scheduling.request_pool import RequestPool
 from tests.unit.core.requests import operation
 
@@ -24,9 +23,9 @@ class Primary:
     """A batcher and the parts that the batcher reads; requests go by their names."""
 
     def __init__(self, **overrides: Any) -> None:
-        self.pool, self.shares = RequestPool(), FairShare()
+        self.pool, self.throttled = RequestPool(), set[str]()
         self.expected = ExpectedCosts(TIMEOUT_NS, lambda message: chr(message.client[0]))
-        self.batcher = Batcher(Parameters(n=4, **overrides), self.pool, self.shares, self.expected)
+        self.batcher = Batcher(Parameters(n=4, **overrides), self.pool, self.throttled, self.expected)
 
     def ask(self, names: str, *, size: int = 1) -> None:
         for name in names.split():
@@ -37,7 +36,7 @@ class Primary:
         return self.batcher.on_relay(by, request(name, size), now_ns)
 
     def take(self, bytes_max: int = 1 << 20, *, now_ns: int = 0) -> str:
-        taken = [each.message for each in self.batcher.take(bytes_max, now_ns)]
+        taken = [each.message for each, _, _ in self.batcher.take(bytes_max, now_ns)]
         return " ".join(f"{chr(each.client[0])}{each.number}" for each in taken)
 
     def execute(self, names: str, *, left_out: str = "") -> None:
@@ -45,11 +44,6 @@ class Primary:
         for request_id in done:
             self.pool.remove(request_id)
         self.batcher.on_executed(done, done + [request(name).message.id for name in left_out.split()])
-
-    def throttle(self, tenant: str) -> int:
-        self.shares.charge("light", MS, now_ns=0)
-        self.shares.charge(tenant, 50 * MS, now_ns=0)
-        return self.shares.throttled_until_ns(tenant)
 
 
 @pytest.fixture
@@ -84,23 +78,12 @@ def test_a_batch_declares_at_most_half_the_cost_that_execution_allows() -> None:
 
 
 def test_a_throttled_tenant_waits_and_holds_up_nobody(primary: Primary) -> None:
-    until_ns = primary.throttle("a")
+    primary.throttled.add("a")
     primary.ask("a1 b1")
-    assert (primary.batcher.ready_count(0), primary.batcher.ready_ns(0)) == (1, until_ns)
+    assert primary.batcher.ready_count(0) == 1
     assert primary.take() == "b1"
-    assert primary.take(now_ns=until_ns) == "a1"
-
-
-def test_beside_a_light_tenant_a_batch_holds_few_of_a_tenants_long_requests(primary: Primary) -> None:
-    primary.ask("a1")
-    primary.ask("b1 b2 b3 b4 b5 b6", size=150_000)
-    assert primary.take().startswith("a1 b1")
-    assert len(primary.pool.queues["b"]) >= 3
-
-
-def test_a_tenant_alone_fills_the_batch(primary: Primary) -> None:
-    primary.ask("b1 b2 b3 b4", size=150_000)
-    assert primary.take(now_ns=SECOND) == "b1 b2 b3 b4"
+    primary.throttled.clear()
+    assert primary.take() == "a1"
 
 
 # --- relays
@@ -122,7 +105,7 @@ def test_one_backups_burst_does_not_delay_the_relay_of_another_backup(primary: P
 
 
 def test_a_relay_is_proposed_though_its_tenant_is_throttled(primary: Primary) -> None:
-    primary.throttle("a")
+    primary.throttled.add("a")
     primary.ask("a1 a2")
     primary.relay("a1")
     assert primary.take() == "a1"

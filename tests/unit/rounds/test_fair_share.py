@@ -3,7 +3,7 @@
 import pytest
 
 from bft.protocol.parameters import MS, SECOND
-from bft.scheduling.fair_share import QUIET_NS, THROTTLE_MAX_NS, FairShare
+from bft.rounds.fair_share import QUIET_NS, THROTTLE_MAX_NS, FairShare
 
 LIGHT = (1, 1)
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from bft.node.schedule import Schedule
+from bft.net.schedule import Schedule
 
 
 class Rounds:

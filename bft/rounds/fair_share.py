@@ -29,6 +29,7 @@ THROTTLE_MAX_NS: Final = 15 * SECOND
 QUIET_NS: Final = 30 * MS  # from an answer until a busy client asks for the next thing
 _HEAVY_PART: Final = 5
 _COMMIT_MAX_NS: Final = 250 * MS
+_MEASURED_NS: Final = 100 * MS  # the slowdown is that of about so much CPU time
 
 
 class HeavyTenant(Struct, gc=False):
@@ -39,7 +40,7 @@ class HeavyTenant(Struct, gc=False):
 
 
 class FairShare:
-    """Of one replica's time.  All times are monotonic, in nanoseconds."""
+    """Of one replica's CPU time.  All times are monotonic, in nanoseconds."""
 
     def __init__(self, waiting: Container[Tenant] = ()) -> None:
         """``waiting``: a live view of the tenants with requests that are not executed yet."""
@@ -50,7 +51,16 @@ class FairShare:
         self._heavy: dict[Tenant, HeavyTenant] = {}
         self._lightest: tuple[Tenant, int, int] = ("", 0, -SECOND)  # of the active: its turn, and when it asked
         self._commit_ns = 0  # of recent batches, from the proposal to the execution
-        self.slowdown = 1.0  # the time that work takes here, over its CPU time: the core may be shared
+        self._worked_ns = self._cpu_ns = _MEASURED_NS // 2  # of recent work: by the clock, and in CPU time
+        self._slowdown = 1.0
+
+    def on_work(self, took_ns: int, cpu_ns: int) -> None:
+        """Learn how much of a core the replica gets, because pauses have to grow when other processes take the core."""
+        self._worked_ns += min(took_ns, cpu_ns + _MEASURED_NS)  # more means that the process was stopped
+        self._cpu_ns += cpu_ns
+        if self._cpu_ns > _MEASURED_NS:
+            self._worked_ns, self._cpu_ns = self._worked_ns // 2, self._cpu_ns // 2
+        self._slowdown = max(1.0, self._worked_ns / self._cpu_ns)
 
     def on_executed(self, commit_ns: int, now_ns: int) -> None:
         """A batch was executed, ``commit_ns`` after its proposal."""
@@ -67,7 +77,7 @@ class FairShare:
         """A batch was executed, or there was time for four full turns of each tenant."""
         self._tenants, self._took_ns = max(1, len(self._took_ns)), {}
         self._turn_began_ns = now_ns
-        self._turn_ends_ns = now_ns + int(4 * TURN_NS * self._tenants * self.slowdown)
+        self._turn_ends_ns = now_ns + int(4 * TURN_NS * self._tenants * self._slowdown)
         if self._heavy:
             recent_ns = now_ns - 2 * self._quiet_ns
             self._heavy = {tenant: heavy for tenant, heavy in self._heavy.items() if heavy.until_ns > recent_ns}
@@ -86,7 +96,7 @@ class FairShare:
             heavy = self._heavy.setdefault(tenant, HeavyTenant())
             heavy.turn_ns = max(turn_ns, heavy.turn_ns - took_ns // 4)
             unpaid_ns = took_ns if turn_ns - took_ns > TURN_NS else turn_ns
-            pause_ns = int(unpaid_ns * self.slowdown) * _HEAVY_PART * len(self._heavy)
+            pause_ns = int(unpaid_ns * self._slowdown) * _HEAVY_PART * len(self._heavy)
             heavy.until_ns = min(from_ns + pause_ns, now_ns + THROTTLE_MAX_NS)
         if asked:
             own_ns = self._heavy[tenant].turn_ns if tenant in self._heavy else 0
@@ -103,6 +113,10 @@ class FairShare:
         """More than one tenant was served lately."""
         return self._tenants > 1 or len(self._took_ns) > 1
 
+    def throttled(self, now_ns: int) -> dict[Tenant, int]:
+        """The tenants that are throttled now, and until when."""
+        return {tenant: until_ns for tenant in self._heavy if (until_ns := self.throttled_until_ns(tenant)) > now_ns}
+
     def throttled_until_ns(self, tenant: Tenant) -> int:
         """When the tenant may be served again, unless a lighter tenant asks meanwhile; in the past if not throttled."""
         heavy = self._heavy.get(tenant)
@@ -112,4 +126,4 @@ class FairShare:
         if lightest in self._waiting:
             return heavy.until_ns
         # The lighter tenant may itself be waiting behind the heavy tenant's work.
-        return min(heavy.until_ns, asked_ns + self._quiet_ns + int(2 * heavy.turn_ns * self.slowdown))
+        return min(heavy.until_ns, asked_ns + self._quiet_ns + int(2 * heavy.turn_ns * self._slowdown))

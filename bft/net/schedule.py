@@ -1,4 +1,4 @@
-"""When the next round of a replica runs."""
+"""When the next round of a replica, or the strangers' next turns, run."""
 
 import asyncio
 import time

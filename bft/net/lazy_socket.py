@@ -1,0 +1,94 @@
+"""A socket on the event loop that reads only when its owner asks.
+
+asyncio's transports read and decrypt whatever has arrived, on all connections, before anything else runs, and buffer
+any amount for writing.  Here the kernel keeps the unread bytes, and the owner decides whose turn it is.
+"""
+
+import asyncio
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+_DISCARDED_BYTES: Final = 64 << 10
+
+
+class LazySocket:
+    """Calls `on_readable` when `is_readable` becomes true, and `on_writable` when all unsent bytes have left."""
+
+    def __init__(self, sock: socket.socket, on_readable: Callable[[], None], on_writable: Callable[[], None]) -> None:
+        self.socket: Final = sock
+        self._descriptor: Final = sock.fileno()
+        self._loop: Final = asyncio.get_running_loop()
+        self._on_readable = on_readable
+        self._on_writable = on_writable
+        self._is_watched = True
+        self.is_readable = False  # stays true at the end
+        self.has_ended = False  # nothing more will arrive
+        self.is_broken = False  # nothing more can be sent
+        self.unsent: bytes | memoryview = b""
+        self._loop.add_reader(self._descriptor, self._notice_input)
+
+    def receive(self, most: int) -> bytes:
+        """Up to so many bytes; none if none have arrived.
+
+        Reads on until the kernel has no more, because uvloop reports a reset only once, though data may come first:
+        findings/uvloop-reader-after-reset.sh.
+        """
+        data = b""
+        try:
+            while len(data) < most and not self.has_ended:
+                more = self.socket.recv(most - len(data))
+                data, self.has_ended = data + more, not more
+        except BlockingIOError:
+            self.is_readable = False
+            if not self._is_watched:
+                self._is_watched = True
+                self._loop.add_reader(self._descriptor, self._notice_input)
+        except OSError:
+            self.has_ended = True
+        return data
+
+    def write(self, data: bytes) -> None:
+        """Send what the kernel takes, and the rest later."""
+        if self.unsent:
+            self.unsent = bytes(self.unsent) + data
+        elif rest := self._send(data):
+            self.unsent = rest
+            self._loop.add_writer(self._descriptor, self._notice_room)
+
+    def close(self) -> None:
+        """Unread input would make the kernel reset the connection, and drop the last bytes that were written."""
+        self._on_readable = self._on_writable = lambda: None
+        if not self._loop.is_closed():
+            self._loop.remove_reader(self._descriptor)
+            self._loop.remove_writer(self._descriptor)
+        with suppress(OSError):
+            self.socket.recv(_DISCARDED_BYTES)
+        self.socket.close()
+        self.is_readable, self.has_ended, self.is_broken, self.unsent = False, True, True, b""
+
+    def _send(self, data: bytes | memoryview) -> bytes | memoryview:
+        """Returns what the kernel did not take.  An error ends no reading: the other end may have said why it left."""
+        try:
+            sent = self.socket.send(data)
+        except BlockingIOError:
+            return data
+        except OSError:
+            self.is_broken = True
+            return b""
+        return memoryview(data)[sent:] if sent < len(data) else b""
+
+    def _notice_input(self) -> None:
+        if self.is_readable:  # the owner has not read since the last time
+            self._is_watched = False
+            self._loop.remove_reader(self._descriptor)
+        else:
+            self.is_readable = True
+            self._on_readable()
+
+    def _notice_room(self) -> None:
+        self.unsent = self._send(self.unsent)
+        if not self.unsent:
+            self._loop.remove_writer(self._descriptor)
+            self._on_writable()

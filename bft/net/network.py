@@ -1,0 +1,151 @@
+"""A replica's side of the network in one epoch: two ports, a dialler for each peer, and the strangers' turns."""
+
+import asyncio
+import socket
+import ssl
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final, NoReturn, Protocol
+
+from bft.codec import Limits
+from bft.config import ReplicaConfig
+from bft.core.effects import Rejection
+from bft.net.connection import RECORD_BYTES, SILENT, ConnectionHandler, ConnectionSettings, TlsConnection
+from bft.net.dialer import Dialer
+from bft.net.listener import Listener
+from bft.net.schedule import Schedule
+from bft.net.tcp import cannot_listen, keep_little_unsent, listen
+from bft.net.warning_log import WarningLog
+from bft.rounds import connections, strangers
+from bft.rounds.ports import Remote
+from bft.rounds.strangers import Strangers, network_of
+from bft_crypto.certificates import Subject
+from bft_crypto.keys import PrivateKey
+from bft_crypto.names import tenant_of
+
+_NO_FAULT: Final = frozenset({SILENT, connections.REPLACED, connections.EVICTED, *Rejection})  # of the other end
+
+
+class Credentials(Protocol):
+    """A replica's certificate and key."""
+
+    @property
+    def subject(self) -> Subject: ...
+
+    @property
+    def key(self) -> PrivateKey: ...
+
+    def server_context(self) -> ssl.SSLContext: ...
+
+    def client_contexts(self) -> Sequence[ssl.SSLContext]: ...
+
+
+class Network:
+    """Gives the open connections to `handler`, and logs and counts the connections that fail."""
+
+    def __init__(
+        self,
+        config: ReplicaConfig,
+        credentials: Credentials,
+        handler: ConnectionHandler,
+        *,
+        peer_refusal: Callable[[Remote], str],
+        client_refusal: Callable[[Remote], str],
+        proofs_since: Callable[[int], bytes],
+        follow: Callable[[bytes], None],
+    ) -> None:
+        """The last four are as in `ConnectionSettings`."""
+        cluster, limits = config.cluster, Limits.of(config.cluster.parameters)
+        self._addresses = {"peer": config.listen_peer, "client": config.listen_client}
+        self._credentials = credentials
+        self._handler = handler
+        self._warning_log = WarningLog()
+        self._schedule = Schedule(lambda: self.strangers.serve())  # noqa: PLW0108 (each needs the other)
+        self.strangers: Final[Strangers] = Strangers(time, self._schedule.wake)
+        common = partial(
+            ConnectionSettings,
+            cluster,
+            credentials.subject,
+            limits,
+            proofs_since=proofs_since,
+            strangers=self.strangers,
+        )
+        self.settings: Final = {
+            "peer": common(limits.peer, refusal=peer_refusal),
+            "client": common(limits.client, refusal=client_refusal, piece_bytes=RECORD_BYTES),
+        }
+        self.listeners: Final[dict[str, Listener]] = {}  # by port, from `bind` on
+        self.closed_for_cause: Final = Counter(peer=0, client=0)  # for input that nobody of this version sends
+        dialling = replace(self.settings["peer"], follow=follow)
+        self.dialers: Final = {
+            peer.id: Dialer(peer.id, peer.peer, credentials.client_contexts, dialling, handler, self._warning_log)
+            for peer in cluster.replicas
+            if peer.public_key != credentials.key.public.raw
+        }
+
+    def bind(self, inherited: dict[str, socket.socket] | None = None) -> None:
+        """Listen on both ports.  Raises EnvironmentFailure.  `inherited` listen there already: see `detach`."""
+        for port, address in self._addresses.items():
+            try:
+                listening = inherited[port] if inherited else listen(address)
+            except OSError as error:
+                raise cannot_listen(port, address, error) from error
+            self.listeners[port] = Listener(listening, partial(self._accept, port))
+
+    def detach(self) -> dict[str, socket.socket]:
+        """Sockets that go on listening after `close`; new connections wait there for the next network."""
+        return {port: listener.socket.dup() for port, listener in self.listeners.items()}
+
+    async def serve(self) -> NoReturn:
+        """Accept and dial until cancelled."""
+        if not self.listeners:
+            self.bind()
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for listener in self.listeners.values():
+                    listener.start()
+                for dialer in self.dialers.values():
+                    tasks.create_task(dialer.run())
+                tasks.create_task(self._schedule.serve())
+        finally:
+            self.close()
+        raise AssertionError("these tasks run until they are cancelled")
+
+    def close(self) -> None:
+        """Close the ports and the connections that are not open; idempotent."""
+        for listener in self.listeners.values():
+            listener.close()
+        self.strangers.close()
+
+    def _accept(self, port: str, sock: socket.socket, host: str) -> None:
+        if port == "client":
+            keep_little_unsent(sock)
+        connection = TlsConnection(sock, host, self._credentials.server_context(), self.settings[port], self._handler)
+        connection.begun.add_done_callback(lambda _: self._on_begun(port, host, connection))
+
+    def _on_begun(self, port: str, host: str, connection: TlsConnection) -> None:
+        if connection.was_open:
+            connection.lost.add_done_callback(lambda _: self._on_lost(port, connection))
+            if connection.remote.replica in self.dialers:
+                self.dialers[connection.remote.replica].hurry()
+        elif connection.reason == strangers.EVICTED:
+            self.listeners[port].refused[connection.reason] += 1
+        elif connection.reason:
+            is_tls = not connection.has_shaken_hands
+            self.listeners[port].refused["TLS handshake" if is_tls else "identity"] += 1
+            event = "TLS handshake failed" if is_tls else "connection refused"
+            self._warning_log.warn(f"{port} {network_of(host)}", event, port=port, host=host, reason=connection.reason)
+
+    def _on_lost(self, port: str, connection: TlsConnection) -> None:
+        if reason := connection.reason:
+            self.closed_for_cause[port] += reason not in _NO_FAULT
+            name, peer = connection.remote.subject.name, connection.remote.replica
+            if peer is None:
+                self._warning_log.warn(
+                    f"client {tenant_of(name)}", "client connection closed", client=name, reason=reason
+                )
+            else:
+                self._warning_log.warn(f"inbound {peer}", "connection closed", peer=peer, reason=reason)

@@ -1,0 +1,113 @@
+"""The data directory as the rounds' `Disk`: threads write, and the results come back on the event loop."""
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, NoReturn
+
+import structlog
+
+from bft.core.effects import Record
+from bft.node.spare_time import SpareTime
+from bft.protocol.messages import CheckpointCertificate, Seq
+from bft.rounds.saves import Saves
+from bft.storage.directory import DataDirectory
+from bft.storage.disk_space import DiskFull
+from bft.storage.snapshot import SnapshotStore
+
+_log = structlog.get_logger()
+
+
+class DataDisk:
+    """`on_synced` gets the number of each durable write to the WAL; `on_truncated` is called after each cut."""
+
+    def __init__(self, data: DataDirectory, on_synced: Callable[[int], None], on_truncated: Callable[[], None]) -> None:
+        self._data: Final = data
+        self._on_synced = on_synced
+        self._on_truncated = on_truncated
+        self._spare_time = SpareTime()
+        self._last_write: asyncio.Future[None] | None = None
+        self._is_commit_due = asyncio.Event()
+        self._saved: Seq | None = None  # the checkpoint that the next commit has, if it has a new one
+
+    @property
+    def wal_bytes(self) -> int:
+        return self._data.wal.bytes_written
+
+    @property
+    def is_low(self) -> bool:
+        return self._data.is_short_of_space
+
+    # --- the WAL
+
+    def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
+        """Raises StorageFailure."""
+        entries = [self._data.encode(record) for record in records]
+        written = self._data.wal.append(entries, spare_ns=self._spare_time.expected_ns() if is_idle else 0)
+        if written.done():
+            written.result()
+            self._on_synced(number)
+        else:
+            self._last_write = written
+            written.add_done_callback(partial(self._on_written, number))
+
+    def _on_written(self, number: int, written: "asyncio.Future[None]") -> None:
+        if written.exception() is None and not self._data.wal.failed.done():
+            self._on_synced(number)
+
+    def truncate(self, seq: Seq) -> None:
+        self._data.truncate(seq)
+        self._on_truncated()
+
+    async def drain(self) -> None:
+        """Wait for the writes so far.  Raises StorageFailure."""
+        if self._last_write is not None:
+            await asyncio.shield(self._last_write)
+
+    async def fail_with_wal(self) -> NoReturn:
+        """Raise the StorageFailure of the WAL, which may fail while nobody waits for it."""
+        raise await asyncio.shield(self._data.wal.failed)
+
+    # --- the saved state
+
+    def save(self, certificate: CheckpointCertificate, name: bytes) -> None:
+        if self._data.snapshots is not None:
+            self._data.snapshots.save(certificate, name)
+            self._saved = certificate.seq
+
+    def commit(self) -> None:
+        self._is_commit_due.set()
+
+    async def run_commits(self, saves: Saves) -> NoReturn:
+        """Commit whenever `saves` asks, until cancelled. Raises StorageFailure or StateDamage."""
+        store = self._data.snapshots
+        while True:
+            await self._is_commit_due.wait()
+            self._is_commit_due.clear()
+            seq, began = self._saved, time.monotonic()
+            try:
+                await _commit_all(store)
+            except DiskFull as error:
+                _log.warning("no snapshot saved, and the WAL grows: delete data, or free disk space", error=str(error))
+                saves.on_disk_full()
+                continue
+            if store is not None and seq is not None:
+                self._saved = None if self._saved == seq else self._saved
+                store.on_durable()
+                _log.debug("snapshot saved", seq=seq, seconds=round(time.monotonic() - began, 3))
+            saves.on_committed()
+
+
+async def _commit_all(store: SnapshotStore | None) -> None:
+    """Return once all writes so far are durable."""
+    if store is None:
+        return
+    blocks = store.blocks
+    enough = blocks.commits_until_saved
+    while blocks.commits < enough and (commit := blocks.begin_commit()) is not None:
+        with suppress(Exception):  # `end_commit` raises the failure, in our words
+            await asyncio.shield(asyncio.wrap_future(commit))
+        if blocks.is_under_way(commit):  # otherwise a write has ended the commit meanwhile
+            blocks.end_commit()

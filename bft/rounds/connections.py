@@ -1,0 +1,182 @@
+"""The open connections of a replica: which are admitted, which replaces which, and where an answer goes.
+
+Each replica dials every peer and sends only on the dialled connections.  So two replicas that dial each other at once
+need not agree on a connection, and a replica can still receive from a peer that it cannot dial.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Mapping
+from typing import Final
+
+from bft.codec import Limits
+from bft.core.effects import Rejection
+from bft.core.events import ClientGone, Connected, Event
+from bft.governance.ports import RevokedCertificates
+from bft.protocol.messages import ClientKey, Refusal, ReplicaId
+from bft.rounds.accounts import OUTGOING, Accounts, Connection
+from bft.rounds.ports import Ports, Remote, Transport
+from bft_crypto.certificates import Role
+
+CONNECTIONS_PER_CLIENT_MAX: Final = 64  # the default session limit: a connection for each process of a pool
+REPLACED: Final = "the peer connected again"
+EVICTED: Final = "evicted: the replica is at a limit, and this tenant held most"
+_SESSIONS_PER_CLIENT_MAX: Final = 256  # answers to further sessions go to all connections of the client
+
+
+class _Client:
+    """A client's key, with all its connections."""
+
+    __slots__ = ("connections", "sessions")
+
+    def __init__(self) -> None:
+        self.connections: list[Connection] = []
+        self.sessions: OrderedDict[int, Connection] = OrderedDict()  # where each session last sent from
+
+
+class Connections:
+    """The handler of every transport whose greeting succeeded.
+
+    While the replica does not know who is admitted, it serves only the status, and only to administrators that its last
+    state admits.
+    """
+
+    def __init__(self, own: ReplicaId, limits: Limits, ports: Ports, post: Callable[[Event], None]) -> None:
+        """`post` takes events for the core."""
+        self._clock = ports.clock
+        self._encode = ports.encode
+        self._post = post
+        peers = [peer for peer in range(limits.n) if peer != own]
+        self.accounts: Final = Accounts(peers, limits, ports, lambda each: self.close(each, EVICTED))
+        self.inbound: Final[dict[ReplicaId, Connection]] = {}
+        self.outbound: Final[dict[ReplicaId, Connection]] = {}
+        self._open: dict[Transport, Connection] = {}
+        self._clients: dict[ClientKey, _Client] = {}
+        self._revoked: Mapping[bytes, RevokedCertificates] = {}
+        self.knows_admission = True
+
+    @property
+    def of_clients(self) -> list[Connection]:
+        """All connections of clients and administrators."""
+        return [connection for client in self._clients.values() for connection in client.connections]
+
+    def is_connected(self, peer: ReplicaId) -> bool:
+        """Whether there are connections in both directions."""
+        return peer in self.inbound and peer in self.outbound
+
+    # --- called by the transports
+
+    def on_open(self, transport: Transport) -> None:
+        peer = transport.remote.replica
+        if peer is None:
+            self._open_client(transport)
+            return
+        side = self.inbound if transport.dialled is None else self.outbound
+        if peer in side:
+            self.close(side[peer], REPLACED)
+        if connection := self.accounts.open(transport):
+            side[peer] = self._open[transport] = connection
+        if self.is_connected(peer):
+            self._post(Connected(peer))
+
+    def on_readable(self, transport: Transport) -> None:
+        if connection := self._open.get(transport):
+            connection.readable_ns = self._clock.monotonic_ns()
+            self.accounts.make_ready(connection)
+
+    def on_written(self, transport: Transport) -> None:
+        """The transport's unsent bytes have changed."""
+        if (connection := self._open.get(transport)) and (grown := transport.unsent_bytes - connection.unsent_bytes):
+            connection.unsent_bytes += grown
+            self.accounts.add(connection, OUTGOING, grown)
+
+    def on_closed(self, transport: Transport) -> None:
+        """Forget the connection with its unhandled frames; idempotent."""
+        connection = self._open.pop(transport, None)
+        if connection is None:
+            return
+        self.accounts.close(connection)
+        remote = connection.remote
+        if remote.replica is not None:
+            del (self.inbound if transport.dialled is None else self.outbound)[remote.replica]
+            return
+        client = self._clients[remote.key]
+        client.connections.remove(connection)
+        for session in [session for session, at in client.sessions.items() if at is connection]:
+            del client.sessions[session]
+        if not client.connections:
+            del self._clients[remote.key]
+            self._post(ClientGone(remote.key, connection.account.name))
+
+    # --- admission
+
+    def _open_client(self, transport: Transport) -> None:
+        remote = transport.remote
+        client = self._clients.get(remote.key) or _Client()
+        if reason := self._refusal(remote):
+            self.refuse(transport, reason)
+        elif len(client.connections) >= CONNECTIONS_PER_CLIENT_MAX:
+            self.refuse(transport, Rejection.CLIENT_CONNECTIONS)
+        elif (connection := self.accounts.open(transport)) is None:
+            self.refuse(transport, Rejection.ALL_CONNECTIONS)
+        else:
+            client.connections.append(connection)
+            self._clients[remote.key], self._open[transport] = client, connection
+
+    def admit_by(self, revoked: Mapping[bytes, RevokedCertificates], *, is_known: bool) -> None:
+        """From now on, refuse the certificates that their own CA revoked; `revoked` is by the CA's key.
+
+        Open connections with such a certificate are told the reason and closed.  When the replica ceases to know who is
+        admitted (`is_known`), all connections of clients are closed, so that no watch or backup goes on.
+        """
+        if revoked is self._revoked and is_known == self.knows_admission:
+            return
+        self._revoked, self.knows_admission = revoked, is_known
+        for connection in self.of_clients:
+            if reason := self._refusal(connection.remote) if is_known else Rejection.ADMISSION_UNKNOWN:
+                self.refuse(connection.transport, reason)
+
+    def _refusal(self, remote: Remote) -> Rejection | None:
+        """Why a client with this valid certificate is refused, or None."""
+        listed = self._revoked.get(remote.authority)
+        is_revoked = listed is not None and remote.serial in listed.serials
+        if not self.knows_admission:  # a client would take the other reason as final
+            return None if remote.subject.role is Role.ADMIN and not is_revoked else Rejection.ADMISSION_UNKNOWN
+        return Rejection.REVOKED if is_revoked else None
+
+    def refuse(self, transport: Transport, reason: Rejection) -> None:
+        """Close a client's connection, after a REFUSAL that names no request."""
+        transport.send(self._encode(Refusal(0, 0, reason)))
+        transport.close(reason)
+        self.on_closed(transport)
+
+    def close(self, connection: Connection, reason: str = "") -> None:
+        connection.transport.close(reason)
+        self.on_closed(connection.transport)
+
+    def close_all(self) -> None:
+        for connection in tuple(self._open.values()):
+            self.close(connection)
+
+    # --- where answers go
+
+    def remember(self, session: int, connection: Connection) -> None:
+        """Route the session's answers to `connection` from now on."""
+        sessions = self._clients[connection.remote.key].sessions
+        if sessions.get(session) is not connection:
+            sessions[session] = connection
+            if len(sessions) > _SESSIONS_PER_CLIENT_MAX:
+                sessions.popitem(last=False)
+
+    def on_registered(self, client: ClientKey, nonce: int, session: int) -> None:
+        """Route a new session's answers to the connection that sent the registration, if this replica received it."""
+        known = self._clients.get(client)
+        if known is not None and (connection := known.sessions.get(nonce)):
+            self.remember(session, connection)
+
+    def route(self, client: ClientKey, session: int) -> Collection[Connection]:
+        """Where an answer goes: to the connection that the session used last, or to all connections of the client."""
+        known = self._clients.get(client)
+        if known is None or not self.knows_admission:
+            return ()
+        connection = known.sessions.get(session)
+        return known.connections if connection is None else (connection,)

@@ -1,0 +1,110 @@
+"""Turns frames into events and questions: decodes the frames and verifies the signatures."""
+
+from collections import Counter
+from typing import Final, TypeAlias
+from weakref import WeakValueDictionary
+
+from bft.codec import Inspect, MessageType, Prove, Query, Watch
+from bft.core.events import ClientRequest, Received
+from bft.core.replica import Replica
+from bft.errors import InvalidMessage, rejection_reason
+from bft.protocol.messages import (
+    Authenticated,
+    Batches,
+    Bodies,
+    ClientKey,
+    FetchState,
+    ReplicaId,
+    ReplyStable,
+    Request,
+    RequestKind,
+    StateChunk,
+)
+from bft.rounds.accounts import Connection, Frame
+from bft.rounds.connections import Connections
+from bft.rounds.ports import Opener
+from bft_crypto.certificates import Role
+
+_VOTES: Final = frozenset({MessageType.PREPARE, MessageType.COMMIT})
+_ANSWERS: Final[dict[int, type]] = {  # large, and useful only if this replica asked
+    MessageType.BATCHES: Batches,
+    MessageType.BODIES: Bodies,
+    MessageType.STATE_CHUNK: StateChunk,
+    MessageType.REPLY_STABLE: ReplyStable,
+}
+_ADMIN_ONLY: Final[dict[int, str]] = {MessageType.INSPECT: "the status", MessageType.FETCH_STATE: "the whole state"}
+_QUESTIONS: Final = frozenset({MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, *_ADMIN_ONLY})
+_LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
+_NAMES: Final = {int(kind): kind.name for kind in MessageType}
+
+Question: TypeAlias = Query | Watch | Prove | Inspect | FetchState
+
+
+class Gate:
+    """Authenticates frames. A refused frame is counted, and the connection is closed.
+
+    Open a frame only after the core consumed the previous frame, which decides whether a vote is redundant.
+    """
+
+    def __init__(self, opener: Opener, connections: Connections, core: Replica) -> None:
+        self._opener = opener
+        self._connections = connections
+        self._core = core
+        # Large requests that are still referenced, by client and hash of the frame.
+        self._large: WeakValueDictionary[tuple[ClientKey, int], Authenticated[Request]] = WeakValueDictionary()
+        self.invalid: Counter[str] = Counter()  # frames that were refused, by type
+        self.received: Counter[str] = Counter()  # frames that came, by type
+        self.redundant = 0  # votes after the quorum was complete, and answers to no question
+
+    def open(self, connection: Connection, frame: Frame) -> Received | ClientRequest | Question | None:
+        """The content of the frame; None if the frame is refused or redundant."""
+        name, sender = _NAMES[frame.type], connection.account.replica
+        self.received[name] += 1
+        try:
+            return (
+                self._open_client(connection, frame) if sender is None else self._open_peer(connection, frame, sender)
+            )
+        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
+            self.invalid[name] += 1
+            self._connections.close(connection, f"{name}: {rejection_reason(error)}")
+            return None
+
+    def _open_peer(self, connection: Connection, frame: Frame, sender: ReplicaId) -> Received | None:
+        if connection.transport.dialled is not None:
+            raise InvalidMessage("a frame on a connection that only sends")
+        if frame.type in _VOTES:
+            message = self._opener.open_vote(sender, frame.type, frame.body, self._core.is_redundant)
+        elif frame.type in _ANSWERS and not self._core.expects(sender, _ANSWERS[frame.type]):
+            message = None
+        else:
+            message = self._opener.open_peer(sender, frame.type, frame.body)
+        if message is None:
+            self.redundant += 1
+            return None
+        return Received(sender, message, frame.arrived_ns + connection.account.charged_ns, frame.receiving_ns)
+
+    def _open_client(self, connection: Connection, frame: Frame) -> ClientRequest | Question:
+        if frame.type == MessageType.REQUEST:
+            request = self._open_request(connection.remote.key, frame.body)
+            message = request.message
+            self._connections.remember(
+                message.number if message.kind is RequestKind.REGISTER else message.session, connection
+            )
+            return ClientRequest(request, connection.account.name)
+        if frame.type not in _QUESTIONS:
+            raise InvalidMessage("a client sends requests, queries and watches")
+        if frame.type in _ADMIN_ONLY and connection.remote.subject.role is not Role.ADMIN:
+            raise InvalidMessage(f"only an administrator reads {_ADMIN_ONLY[frame.type]}")
+        question: Question = self._opener.open_question(frame.type, frame.body)
+        return question
+
+    def _open_request(self, client: ClientKey, body: bytes) -> Authenticated[Request]:
+        """A client may retransmit a request until answered; while a large request waits, copies are not decoded."""
+        if len(body) < _LARGE_BYTES:
+            return self._opener.open_request(client, body)
+        # The hash is salted anew in each process.  A collision would harm only the client that made both frames.
+        key = client, hash(body)
+        request = self._large.get(key)
+        if request is None:
+            request = self._large[key] = self._opener.open_request(client, body)
+        return request

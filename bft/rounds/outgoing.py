@@ -1,0 +1,204 @@
+"""Persist before sending: a round's messages leave after the round's records, and all earlier records, are on disk.
+
+Only late records (`Persist.is_late`) are not waited for: those are written with the next record that is not late.
+The disk writes a round while the core processes the next rounds.  Messages keep the order of the core's effects, and
+count towards their receiver's account from the moment they are encoded.
+"""
+
+from collections import Counter, deque
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from msgspec import Struct, field
+
+from bft.codec import FrameMessage, Replies
+from bft.core.effects import Record, SendReply
+from bft.protocol.messages import ClientKey, EarlyReply, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
+from bft.rounds.accounts import OUTGOING, TENANT_MAX, Connection
+from bft.rounds.connections import Connections
+from bft.rounds.ports import Ports
+
+SYNCS_MAX: Final = 4  # if more rounds wait for the disk, the core waits too
+LATE_MAX: Final = 256
+_LARGE_BYTES: Final = 4096  # larger results travel alone, so that a frame of many replies stays bounded
+# A connection that holds more gets no reply, so that one stuck process leaves its tenant room.  The client asks again.
+_REPLIES_BYTES_MAX: Final = TENANT_MAX[OUTGOING] // 2
+
+
+class _Held(Struct):
+    """The frames of one round, encoded already, so that encoding overlaps the disk's work."""
+
+    frames: list[tuple[Connection, bytes]] = field(default_factory=list)
+    executed: Seq = 0  # the last batch that the round executed; 0: none
+    awaited: int = 0  # the number of the write to the WAL after which the frames may leave
+
+
+class Outgoing:
+    """The records and messages of the present round, and the rounds that wait for the disk."""
+
+    def __init__(self, connections: Connections, ports: Ports) -> None:
+        self._connections = connections
+        self._accounts = connections.accounts
+        self._disk = ports.disk
+        self._encode = ports.encode
+        self._process = ports.process
+        self._records: list[Record] = []  # not written yet, in order, so that a COMMIT on disk has its batch on disk
+        self._is_urgent = False  # one of the records is not late
+        self._is_quiet = True  # no urgent record came since the last tick
+        self._truncated: Seq | None = None
+        self._present = _Held()
+        self._waiting: deque[_Held] = deque()
+        self._written = self._synced = 0  # numbers of writes to the WAL
+        self._unflushed: dict[Connection, None] = {}
+        self.encoded_bytes = 0  # of all frames so far
+        self.dropped: Counter[ReplicaId] = Counter()  # frames for a peer that is away or does not read
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    @property
+    def is_full(self) -> bool:
+        """So much waits for the disk that no further round may run."""
+        return len(self._waiting) > SYNCS_MAX
+
+    # --- the present round
+
+    def persist(self, record: Record, *, is_late: bool) -> None:
+        self._records.append(record)
+        self._is_urgent |= not is_late
+
+    def truncate(self, seq: Seq) -> None:
+        """Cut the WAL after this round's records, which may have the certificate that allows the cut."""
+        self._truncated = seq
+
+    def on_executed(self, seq: Seq) -> None:
+        self._present.executed = seq
+
+    def send(self, peers: Iterable[ReplicaId], message: PeerMessage) -> None:
+        """Add a message to peers.  Without a connection or room it is dropped; the protocol retransmits."""
+        frame, outbound = self._frame(message), self._connections.outbound
+        for peer in peers:
+            if not (peer in outbound and self._hold(outbound[peer], frame)):
+                self.dropped[peer] += 1
+
+    def answer(self, connection: Connection, message: FrameMessage) -> None:
+        """Add the answer to a question."""
+        self._hold(connection, self._frame(message))
+
+    def answer_at_once(self, connection: Connection, message: FrameMessage) -> None:
+        """As `answer`, for a message that depends on no record."""
+        connection.transport.send(self._frame(message))
+        self._connections.on_written(connection.transport)
+        self._unflushed[connection] = None
+
+    def reply(self, answers: Iterable[SendReply]) -> None:
+        """Add answers for connected clients; a session's answers under one signature and name share a frame."""
+        together: dict[tuple[ClientKey, int, str, bytes], list[Reply]] = {}
+        route = self._connections.route
+        for answer in answers:
+            client, reply = answer.client, answer.reply
+            if isinstance(reply, Refusal):
+                self._reply(route(client, reply.session or reply.number), reply)
+                continue
+            outcome = reply.outcome
+            session = outcome.session or outcome.number
+            if isinstance(reply, EarlyReply):
+                self._reply(route(client, session), reply)
+                continue
+            if not outcome.session and outcome.status is ReplyStatus.EXECUTED and outcome.results:
+                self._connections.on_registered(client, session, int.from_bytes(outcome.results[0]))
+            if outcome.result_bytes > _LARGE_BYTES:
+                self._reply(route(client, session), Replies((reply,)))
+            else:
+                together.setdefault((client, session, outcome.name, reply.result.signature), []).append(reply)
+        for (client, session, _, _), replies in together.items():
+            self._reply(route(client, session), Replies(tuple(replies)))
+
+    def _reply(self, connections: Collection[Connection], message: FrameMessage) -> None:
+        frame = None
+        for connection in connections:
+            if connection.used[OUTGOING] <= _REPLIES_BYTES_MAX:
+                self._hold(connection, frame := frame or self._frame(message))
+
+    def _frame(self, message: FrameMessage) -> bytes:
+        frame = self._encode(message)
+        self.encoded_bytes += len(frame)
+        return frame
+
+    def _hold(self, connection: Connection, frame: bytes) -> bool:
+        if not self._accounts.has_room(connection.account, OUTGOING):
+            return False
+        self._accounts.add(connection, OUTGOING, len(frame))
+        self._present.frames.append((connection, frame))
+        return True
+
+    # --- the disk
+
+    def submit(self, *, is_idle: bool = False) -> None:
+        """End the round: its messages leave once its records are on disk.  `is_idle`: see `Disk.append`."""
+        self._flush()
+        held = self._present
+        if self._is_urgent:
+            self._present, self._is_urgent, self._is_quiet = _Held(), False, False
+            held.awaited = self._written + 1
+            self._waiting.append(held)
+            self._write(is_idle=is_idle)
+        elif held.frames or held.executed:
+            self._present = _Held()
+            if self._waiting:
+                last = self._waiting[-1]
+                last.frames += held.frames
+                last.executed = held.executed or last.executed
+            else:
+                self._release(held)
+                self._flush()
+        if len(self._records) > LATE_MAX:
+            self._write()
+        if self._truncated is not None:
+            self._disk.truncate(self._truncated)
+            self._truncated = None
+
+    def on_tick(self) -> None:
+        """Write the late records, unless urgent records keep coming: a separate sync would delay the next vote.
+
+        The last late record of a burst waits for the second tick: up to 1.2 s with the default status intervals.
+        """
+        if self._is_quiet and self._records and not self._is_urgent:
+            self._write()
+        self._is_quiet = True
+
+    def stop(self, last: Record) -> None:
+        """Write the last record.  The frames of a round that an error has interrupted never leave."""
+        self._present = _Held()
+        self.persist(last, is_late=False)
+        self.submit()
+
+    def _write(self, *, is_idle: bool = False) -> None:
+        records, self._records = self._records, []
+        self._written += 1
+        self._disk.append(records, self._written, is_idle=is_idle)
+
+    def on_synced(self, number: int) -> None:
+        """The writes to the WAL up to this number are durable."""
+        was_full, self._synced = self.is_full, max(self._synced, number)
+        while self._waiting and self._waiting[0].awaited <= self._synced:
+            self._release(self._waiting.popleft())
+        self._flush()
+        if was_full:
+            self._process.wake()
+
+    def _release(self, held: _Held) -> None:
+        for connection, frame in held.frames:
+            if connection.is_open:
+                connection.transport.send(frame)
+                connection.unsent_bytes += len(frame)
+                self._unflushed[connection] = None
+        if held.executed:
+            self._process.on_replied(held.executed)
+
+    def _flush(self) -> None:
+        if self._unflushed:
+            unflushed, self._unflushed = self._unflushed, {}
+            for connection in unflushed:
+                connection.transport.flush()
+                self._connections.on_written(connection.transport)

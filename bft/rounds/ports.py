@@ -1,0 +1,164 @@
+"""What the rounds ask of their surroundings: clocks, connections and a disk.  `bft.node` and `bft.sim` provide them."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from bft.codec import FrameMessage
+from bft.core.effects import Effect, Record
+from bft.core.events import Event
+from bft.protocol.messages import (
+    Authenticated,
+    CheckpointCertificate,
+    ClientKey,
+    Commit,
+    PeerMessage,
+    Prepare,
+    ReplicaId,
+    Request,
+    Seq,
+)
+from bft.state.snapshot import Snapshot
+from bft_crypto.certificates import Subject
+
+
+class Clock(Protocol):
+    """The clocks of the module `time`."""
+
+    def monotonic_ns(self) -> int: ...
+
+    def time_ns(self) -> int: ...
+
+    def thread_time_ns(self) -> int: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Remote:
+    """The other end of a connection, as the verified certificate describes it."""
+
+    subject: Subject
+    key: bytes
+    authority: bytes  # the key of the CA
+    serial: int
+    replica: ReplicaId | None  # for which the members pinned the key
+
+
+class Transport(Protocol):
+    """An open connection.  It reads only when it is told to, so that the reader knows whom to charge."""
+
+    @property
+    def remote(self) -> Remote: ...
+
+    @property
+    def dialled(self) -> ReplicaId | None:
+        """The replica that this end dialled; None if the other end dialled."""
+        ...
+
+    @property
+    def is_readable(self) -> bool:
+        """Whether `read` may find something.  The handler is told when that becomes true."""
+        ...
+
+    @property
+    def unfinished_bytes(self) -> int:
+        """The whole length of the frame that has begun to come in; 0 between frames."""
+        ...
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The bytes that `send` took and the system has not.  The handler is told when they leave after `flush`."""
+        ...
+
+    def read(self) -> list[tuple[int, bytes]]:
+        """Decrypt one piece of bounded size; returns type and body of the frames that are complete now."""
+        ...
+
+    def send(self, frame: bytes) -> None:
+        """Queue a frame for `flush`."""
+        ...
+
+    def flush(self) -> None: ...
+
+    def close(self, reason: str = "") -> None:
+        """Close at once.  Only the frames that the system takes now are still sent."""
+        ...
+
+
+class Opener(Protocol):
+    """Decodes frames and verifies their signatures: see `bft.codec.auth.Authenticator`.  Raises for a bad frame."""
+
+    def open_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage: ...
+
+    def open_vote(
+        self, sender: ReplicaId, frame_type: int, body: bytes, is_redundant: Callable[[Prepare | Commit], bool]
+    ) -> PeerMessage | None: ...
+
+    def open_request(self, client_key: ClientKey, body: bytes) -> Authenticated[Request]: ...
+
+    def open_question(self, frame_type: int, body: bytes) -> Any: ...
+
+
+class Disk(Protocol):
+    """The WAL and the saved state.  A failure of the disk ends the replica, and nothing is reported any more."""
+
+    @property
+    def wal_bytes(self) -> int:
+        """The bytes that the WAL has written so far."""
+        ...
+
+    @property
+    def is_low(self) -> bool: ...
+
+    def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
+        """Write to the WAL, and call `Outgoing.on_synced(number)` when these and all earlier records are durable.
+
+        `is_idle`: the replica has nothing else to do, so the call may wait for the disk.
+        """
+        ...
+
+    def truncate(self, seq: Seq) -> None:
+        """Once the records so far are durable, the WAL may drop those that the state of checkpoint `seq` covers."""
+        ...
+
+    def save(self, certificate: CheckpointCertificate, name: bytes) -> None:
+        """Make the snapshot with this name the saved state, from the next `commit` on."""
+        ...
+
+    def commit(self) -> None:
+        """Make the state's writes so far durable; then call `Saves.on_committed`, or `Saves.on_disk_full`."""
+        ...
+
+
+class Process(Protocol):
+    """The process around the rounds."""
+
+    def wake(self) -> None:
+        """Call `Rounds.run` soon."""
+        ...
+
+    def on_step(self, event: Event | None, effects: list[Effect]) -> None:
+        """The core has consumed an event, or has settled (None)."""
+        ...
+
+    def on_replied(self, seq: Seq) -> None:
+        """The replies to the batches up to `seq` have left."""
+        ...
+
+    def status(self) -> Any:
+        """The status for administrators, fit for JSON."""
+        ...
+
+    def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
+        """An encoded `StateProof`."""
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ports:
+    """All surroundings of one replica."""
+
+    process: Process
+    clock: Clock
+    disk: Disk
+    opener: Opener
+    encode: Callable[[FrameMessage], bytes]

@@ -1,0 +1,252 @@
+"""A replica between its connections and its disk.  One *round* reads, lets the core settle, writes and sends.
+
+1. The peers and the tenants get their turns (`turns`).  Each frame passes the `gate`, and goes to the core or to
+   `answers`.
+2. The core gets the replica's own events, settles, and looks at its timers.
+3. The round's records go to the WAL, and the round's messages wait for them (`outgoing`).
+4. A stable checkpoint goes to the disk (`saves`).
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from bft.codec import Limits, MessageType
+from bft.core import effects as fx
+from bft.core.effects import Effect, Record, Rejection
+from bft.core.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
+from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
+from bft.protocol.messages import CheckpointCertificate, Refusal
+from bft.protocol.parameters import MS, Parameters
+from bft.rounds.accounts import Connection, Frame
+from bft.rounds.answers import Answers
+from bft.rounds.connections import Connections
+from bft.rounds.fair_share import FairShare
+from bft.rounds.gate import Gate
+from bft.rounds.outgoing import Outgoing
+from bft.rounds.ports import Ports
+from bft.rounds.saves import Saves
+from bft.rounds.turns import Turns, Work
+from bft.scheduling.cost import UNIT_NS, Tenant
+
+SWEEP_NS: Final = 250 * MS  # between two looks at the watches that expire, and at the connections that wait for room
+_SMALL_BYTES: Final = 4096
+_PROGRESS: Final = frozenset({fx.Useful, fx.Executed, fx.CatchingUp})  # a peer's frame with such an effect was useful
+
+
+class Rounds:
+    """One replica in one epoch.  Call `recover` if the disk has anything, then `start`, then `run` whenever it is due.
+
+    Transports report to `connections`, and the disk reports to `outgoing` and `saves`.  Every method may raise what the
+    core, the state or the disk raises; the replica then stops.
+    """
+
+    def __init__(self, core: Replica, executor: BatchExecutor, parameters: Parameters, ports: Ports) -> None:
+        self._core = core
+        self._executor = executor
+        self._state = state = executor.state
+        self._process = ports.process
+        self._clock = ports.clock
+        self._disk = ports.disk
+        self._local: list[Event] = []  # the replica's own events, for the next round
+        self._is_lost = False  # the saved state lacks blocks
+        self._now = Instant(0, 0)  # when the round began
+        self._throttled: frozenset[Tenant] = frozenset()  # as the core was told
+        self._sweep_ns = 0  # monotonic
+        self.count = 0  # of the rounds so far
+        self.connections: Final = Connections(core.id, Limits.of(parameters), ports, self.post)
+        self.accounts: Final = self.connections.accounts
+        self.shares: Final = FairShare(core.waiting_tenants)
+        self.gate: Final = Gate(ports.opener, self.connections, core)
+        self.outgoing: Final = Outgoing(self.connections, ports)
+        self.saves: Final = Saves(state, ports, self.post)
+        self.answers: Final = Answers(
+            core, state, parameters, accounts=self.accounts, outgoing=self.outgoing, process=ports.process
+        )
+        self._turns = Turns(self.accounts, self.shares, self.outgoing, ports.clock, self)
+
+    # --- start and stop
+
+    def recover(
+        self,
+        records: Iterable[Record],
+        saved: CheckpointCertificate,
+        *,
+        is_salvaged: bool = False,
+        is_lost: bool = False,
+    ) -> None:
+        """Continue from the saved state, which the replicated state holds unless it `is_lost`, and from the WAL."""
+        self._is_lost = is_lost
+        self.saves.on_recovered(saved)
+        if is_salvaged and not is_lost:
+            self.saves.want(saved.seq)  # the save ends the healing
+        self._core.recover(records, saved, is_lost=is_lost)
+
+    def start(self, start: Start) -> None:
+        """The first round, before any connection is open."""
+        self.saves.on_stable(self._core.stable)  # a new replica also saves the initial state of its first epoch
+        self.step(*((start, StateDamaged()) if self._is_lost else (start,)))
+
+    def step(self, *events: Event) -> None:
+        """A round for events that have to precede every frame."""
+        self._now = self._read_clock()
+        for event in events:
+            self._gather(event, self._core.step(event, self._now))
+        self._submit()
+        self._process.wake()
+
+    def post(self, event: Event) -> None:
+        """Have the next round pass an event to the core."""
+        self._local.append(event)
+        self._process.wake()
+
+    @property
+    def blocks_shutdown(self) -> bool:
+        """Whether a planned stop has to wait: this replica leads, and the connected peers alone are a quorum."""
+        connected = sum(map(self.connections.is_connected, self.accounts.peers))
+        return self._core.blocks_shutdown and connected >= self._core.quorums.quorum
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the next epoch may begin: the last checkpoint of this epoch is certified and on disk."""
+        core = self._core
+        return core.is_over and not core.repairing and self.saves.durable >= core.stable.seq >= core.last_executed
+
+    def stop(self) -> None:
+        """Stop in order: write the last record.  The earlier rounds' messages still leave, but no round may follow."""
+        self.outgoing.stop(self._core.last_record())
+
+    # --- one round
+
+    def run(self) -> int | None:
+        """Run a round; returns when the next one is due, monotonic: 0 at once, None after `Process.wake`."""
+        self._state.require_intact()  # the status reads the state between the rounds
+        if self.outgoing.is_full or self.saves.lags:
+            return self.saves.commit_if_due(self._clock.monotonic_ns())  # the disk wakes the process
+        self.count += 1
+        self._now = self._read_clock()
+        core = self._core
+        self._turns.serve(core.primary, self._now.monotonic_ns, is_behind=core.last_executed < core.stable.seq)
+        self._settle()
+        self._submit()
+        return self._plan_next(self._clock.monotonic_ns())
+
+    def _read_clock(self) -> Instant:
+        return Instant(self._clock.monotonic_ns(), self._clock.time_ns())
+
+    def _settle(self) -> None:
+        core, now, began_ns = self._core, self._now, self._clock.monotonic_ns()
+        if (throttled := self.shares.throttled(began_ns).keys()) != self._throttled:
+            self._throttled = frozenset(throttled)
+            self._local.append(Throttled(self._throttled))
+        while self._local:
+            event = self._local.pop(0)
+            self._gather(event, core.absorb(event, now))
+        if effects := core.settle(now):
+            self._gather(None, effects)
+        if (due_ns := core.next_deadline_ns) is not None and due_ns <= began_ns:
+            tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns))
+            self._gather(tick, core.step(tick, self._read_clock()))
+            self.outgoing.on_tick()
+
+    def _submit(self) -> None:
+        self._state.require_intact()
+        self.outgoing.submit(is_idle=not (self.accounts.ready_peers or self.accounts.ready_tenants))
+        self._check_admission()
+
+    def _check_admission(self) -> None:
+        """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
+        self.connections.admit_by(self._executor.admin_commands.revocations.lists, is_known=self._core.knows_admission)
+
+    def _plan_next(self, now_ns: int) -> int | None:
+        due = [self._core.next_deadline_ns, self.saves.commit_if_due(now_ns)]
+        if self.answers.waiting or self.accounts.is_any_blocked:
+            if sweep := self._sweep_ns <= now_ns:
+                self._sweep_ns = now_ns + SWEEP_NS
+                self.accounts.retry_blocked()
+            self.answers.announce(now_ns, sweep=sweep)
+            due.append(self._sweep_ns)
+        due += [self._turns.due_ns, *[self.shares.throttled_until_ns(tenant) for tenant in self._throttled]]
+        due_ns = min([each for each in due if each is not None], default=None)
+        return 0 if due_ns is not None and due_ns <= now_ns else due_ns
+
+    # --- the work of a turn
+
+    def on_frame(self, connection: Connection, frame: Frame) -> Work:
+        """Handle a frame.  The effects are encoded at once, so that the time for an answer counts for the question."""
+        is_unknown = not self.connections.knows_admission and connection.account.replica is None
+        if is_unknown and frame.type != MessageType.INSPECT:
+            self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
+            return Work.ASKED
+        opened = self.gate.open(connection, frame)
+        if isinstance(opened, Received):
+            effects = self._core.absorb(opened, self._now)
+            self._gather(opened, effects)
+            return Work.ASKED if _PROGRESS.isdisjoint(map(type, effects)) else Work.USEFUL
+        if isinstance(opened, ClientRequest):
+            effects = self._refuse_if_disk_is_low(opened) or self._core.absorb(opened, self._now)
+            self._gather(opened, effects)
+            return Work.ASKED if effects else Work.USEFUL  # an effect is a refusal, or a repeated result
+        if opened is not None:
+            self._check_admission()
+            if connection.is_open:
+                self.answers.on_question(connection, opened, self._now)
+        return Work.ASKED
+
+    def answer_waiting(self, connection: Connection) -> Work | None:
+        if connection not in self.answers.waiting:
+            return None
+        self._check_admission()
+        if connection.is_open and self.answers.answer_query(connection):
+            return Work.ASKED
+        return (
+            Work.WATCHED if connection.is_open and self.answers.poll_watch(connection, self._now.monotonic_ns) else None
+        )
+
+    def _refuse_if_disk_is_low(self, event: ClientRequest) -> list[Effect]:
+        request = event.request.message
+        if len(event.request.payload) <= _SMALL_BYTES or not self._disk.is_low or self._core.has_executed(request):
+            return []
+        return [
+            fx.Rejected(request.client, type(request).__name__, Rejection.DISK_FULL),
+            fx.SendReply(request.client, Refusal(request.session, request.number, Rejection.DISK_FULL)),
+        ]
+
+    # --- effects
+
+    def _gather(self, event: Event | None, effects: list[Effect]) -> None:  # noqa: C901 (one case an effect)
+        """Add the effects' records and messages to the round, and charge the tenants for their requests."""
+        self._process.on_step(event, effects)
+        outgoing = self.outgoing
+        replies: list[fx.SendReply] = []
+        for effect in effects:
+            match effect:
+                case fx.Useful():
+                    pass
+                case fx.SendReply():
+                    replies.append(effect)
+                case fx.Persist(record, is_late):
+                    outgoing.persist(record, is_late=is_late)
+                    if isinstance(record, fx.Stable):
+                        self.saves.on_stable(record.certificate)
+                case fx.Broadcast(message):
+                    outgoing.send(self.accounts.peers, message)
+                case fx.Send(to, message):
+                    outgoing.send((to,), message)
+                case fx.Proposed(costs):
+                    self._charge(costs)
+                case fx.Executed():
+                    outgoing.on_executed(effect.seq)
+                    self._charge(effect.surpluses)
+                    self.shares.on_executed(effect.commit_ns, self._now.monotonic_ns)
+                case fx.SaveSnapshot(seq):
+                    self.saves.want(seq)
+                case fx.TruncateWal(seq):
+                    outgoing.truncate(seq)
+        if replies:
+            outgoing.reply(replies)
+
+    def _charge(self, costs: Iterable[tuple[Tenant, int]]) -> None:
+        """Requests are charged by the cost model, because a batch's CPU time cannot be told apart by tenant."""
+        for tenant, cost in costs:
+            self.shares.charge(tenant, cost * UNIT_NS, now_ns=self._now.monotonic_ns)

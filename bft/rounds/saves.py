@@ -1,0 +1,90 @@
+"""Which state is saved, and when a save counts as durable.  The core cuts the WAL only after that."""
+
+from collections.abc import Callable
+from typing import Final
+
+from bft.core.events import Event, SnapshotSaved
+from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
+from bft.protocol.parameters import SECOND
+from bft.rounds.ports import Ports
+
+LAG_BYTES_MAX: Final = 64 << 20  # that the WAL may grow while a stable checkpoint is not durable
+RETRY_NS: Final = 2 * SECOND  # after this time a full disk may have free space
+_FETCHED_EVERY_NS: Final = SECOND  # a crash loses the blocks that a state transfer received in this time
+
+
+class Saves:
+    """Saves only certified states, so that a replica can recover from whatever it finds."""
+
+    def __init__(self, state: ReplicatedState, ports: Ports, post: Callable[[Event], None]) -> None:
+        self._state = state
+        self._disk = ports.disk
+        self._clock = ports.clock
+        self._wake = ports.process.wake
+        self._post = post
+        self.durable: Seq = 0  # the checkpoint that the next start would find; 0: none
+        self._stable: CheckpointCertificate = GENESIS  # the latest known
+        self._wanted: set[Seq] = set()  # above the stable checkpoint: at most a window's checkpoints
+        self._written: Seq | None = None  # the latest checkpoint that the disk was given, until it is durable
+        self._wal_bytes = 0  # when the first checkpoint that is not durable was given
+        self._commit: tuple[Seq | None, int] | None = None  # under way: `_written` and the WAL's bytes at its beginning
+        self._is_disk_full = False
+        self._next_ns = 0  # monotonic: the earliest commit for fetched blocks, or on a full disk
+
+    def on_recovered(self, certificate: CheckpointCertificate) -> None:
+        """The state that was on the disk at the start."""
+        self.durable, self._stable = certificate.seq, certificate
+
+    @property
+    def lags(self) -> bool:
+        """Whether the replica has to wait for a save, so that the WAL stays bounded.
+
+        On a full disk the replica does not wait, because only further requests can free space.
+        """
+        is_saving = self._written is not None and not self._is_disk_full
+        return is_saving and self._disk.wal_bytes - self._wal_bytes > LAG_BYTES_MAX
+
+    def want(self, seq: Seq) -> None:
+        """Save the state at checkpoint `seq` soon after `seq` is stable, unless a later checkpoint overtakes `seq`."""
+        self._wanted.add(seq)
+        self._save_if_stable()
+
+    def on_stable(self, certificate: CheckpointCertificate) -> None:
+        if certificate.seq > self._stable.seq:
+            self._stable = certificate
+            self._save_if_stable()
+
+    def _save_if_stable(self) -> None:
+        stable = self._stable
+        is_wanted = stable.seq in self._wanted
+        self._wanted = {seq for seq in self._wanted if seq > stable.seq}
+        if is_wanted and self._state.root_at(stable.seq) == stable.root:
+            self._disk.save(stable, self._state.save(stable.seq))
+            if self._written is None:
+                self._wal_bytes = self._disk.wal_bytes
+            self._written = stable.seq
+
+    def commit_if_due(self, now_ns: int) -> int | None:
+        """At the end of a round: begin a commit if one is due; otherwise return when one will be, monotonic."""
+        if self._commit is not None or (self._written is None and not self._state.is_syncing):
+            return None
+        if now_ns < self._next_ns and (self._written is None or self._is_disk_full):
+            return self._next_ns
+        self._commit, self._next_ns = (self._written, self._disk.wal_bytes), now_ns + _FETCHED_EVERY_NS
+        self._disk.commit()
+        return None
+
+    def on_committed(self) -> None:
+        """The commit is durable.  It has only the checkpoint that was written when the commit began."""
+        (seq, wal_bytes), self._commit, self._is_disk_full = self._commit or (None, 0), None, False
+        if seq is not None:
+            self.durable, self._wal_bytes = seq, wal_bytes
+            self._written = None if self._written == seq else self._written
+            self._post(SnapshotSaved(seq))
+        self._wake()
+
+    def on_disk_full(self) -> None:
+        """The commit failed, and its writes wait for the next one."""
+        self._commit, self._is_disk_full, self._next_ns = None, True, self._clock.monotonic_ns() + RETRY_NS
+        self._wake()

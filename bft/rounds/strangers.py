@@ -1,0 +1,118 @@
+"""The one account of all connections that are not open yet, and of those to the monitoring port.
+
+Every connection begins as a stranger, so this account cannot refuse or stop reading for long.  At its limit of memory
+it evicts, and beyond its share of the time it only slows the turns down.  Both go by network and address, so an
+attacker mostly evicts and delays its own connections, however many addresses its network has.
+"""
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from ipaddress import IPv6Address
+from typing import Final, Protocol
+
+from bft.protocol.parameters import MS
+from bft.rounds.allowance import Allowance
+from bft.rounds.ports import Clock
+
+STRANGER_BYTES: Final = 128 << 10  # a TLS handshake, or the head of an HTTP request
+STRANGERS_BYTES_MAX: Final = 256 * STRANGER_BYTES
+EVICTED: Final = "evicted for another stranger"
+_PART: Final = 8  # all strangers together get an eighth of the time
+_TURNS_NS: Final = MS // 2  # at a time, because the replica's rounds wait meanwhile
+
+
+class Stranger(Protocol):
+    """A connection whose other end is not known."""
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether the other end dialled and has sent nothing."""
+        ...
+
+    @property
+    def unsent_bytes(self) -> int: ...
+
+    def advance(self) -> None:
+        """Read one piece of bounded size, and act on it."""
+        ...
+
+    def close(self, reason: str = "") -> None: ...
+
+
+class Strangers:
+    """`wake` has `serve` called soon."""
+
+    def __init__(self, clock: Clock, wake: Callable[[], None], bytes_max: int = STRANGERS_BYTES_MAX) -> None:
+        self._clock = clock
+        self._wake = wake
+        self._bytes_max = bytes_max
+        self._places: dict[Stranger, tuple[str, str]] = {}  # network and address, the oldest first
+        self._counts: Counter[str] = Counter()  # by network, and by address
+        self._ready: OrderedDict[str, dict[Stranger, None]] = OrderedDict()  # by network, in serving order
+        self._allowance = Allowance()
+
+    def __len__(self) -> int:
+        return len(self._places)
+
+    def add(self, stranger: Stranger, address: str) -> None:
+        """Take a new connection, in place of another one if need be."""
+        self._make_room(STRANGER_BYTES)
+        place = self._places[stranger] = network_of(address), address
+        self._counts.update(place)
+
+    def remove(self, stranger: Stranger) -> None:
+        """The connection is open or closed; idempotent."""
+        place = self._places.pop(stranger, None)
+        if place is None:
+            return
+        for counted in place:
+            self._counts[counted] -= 1
+            if not self._counts[counted]:
+                del self._counts[counted]
+        if (ready := self._ready.get(place[0])) is not None:
+            ready.pop(stranger, None)
+            if not ready:
+                del self._ready[place[0]]
+
+    def close(self) -> None:
+        """Close every connection."""
+        for stranger in tuple(self._places):
+            stranger.close()
+
+    def on_readable(self, stranger: Stranger) -> None:
+        self._ready.setdefault(self._places[stranger][0], {})[stranger] = None
+        self._wake()
+
+    def serve(self) -> int | None:
+        """Give some strangers a turn; returns when to come back, monotonic: 0 at once, None after `wake`."""
+        began_ns = now_ns = self._clock.monotonic_ns()
+        while self._ready and self._allowance.throttled_until_ns <= now_ns < began_ns + _TURNS_NS:
+            network, ready = self._ready.popitem(last=False)
+            stranger = next(iter(ready))
+            del ready[stranger]
+            if ready:
+                self._ready[network] = ready
+            stranger.advance()
+            if stranger.unsent_bytes:
+                self._make_room(0)
+            before_ns, now_ns = now_ns, self._clock.monotonic_ns()
+            self._allowance.charge(now_ns - before_ns, part=_PART, now_ns=now_ns)
+        until_ns = self._allowance.throttled_until_ns
+        return None if not self._ready else until_ns if until_ns > now_ns else 0
+
+    def _make_room(self, size: int) -> None:
+        """Evict from the network with most strangers, there from the address with most: a silent one, or the oldest."""
+        places, counts = self._places, self._counts
+        size += sum([STRANGER_BYTES + stranger.unsent_bytes for stranger in places])
+        while places and size > self._bytes_max:
+            evicted = max(places, key=lambda each: (counts[places[each][0]], counts[places[each][1]], each.is_silent))
+            size -= STRANGER_BYTES + evicted.unsent_bytes
+            self.remove(evicted)
+            evicted.close(EVICTED)
+
+
+def network_of(address: str) -> str:
+    """The addresses that one party easily has: a /24 of IPv4, or a /48 of IPv6."""
+    if "." in address or ":" not in address:  # or a host name
+        return f"{address.rpartition('.')[0]}.*"
+    return f"{IPv6Address(address.partition('%')[0]).exploded[:14]}:*"

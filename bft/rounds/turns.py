@@ -1,0 +1,238 @@
+"""What a round reads: first the peers and then the tenants, in turns, each part for a bounded time.
+
+All work for a party happens in the party's turns, from decryption on, and the party pays for them.  A turn is short:
+it reads until a frame is complete and handles one frame, or it answers one question that waited.  Turns alone would not
+be fair, because the answer to a question of 8 bytes can take as long as hundreds of votes.  So a party that has taken
+more than its share of the time is throttled.
+"""
+
+from collections import deque
+from enum import Enum, auto
+from typing import Final, Protocol
+
+from bft.protocol.messages import ReplicaId
+from bft.protocol.parameters import MS, SECOND
+from bft.rounds.accounts import INCOMING, OUTGOING, WAITING, Account, Accounts, Connection, Frame
+from bft.rounds.fair_share import FairShare
+from bft.rounds.outgoing import Outgoing
+from bft.rounds.ports import Clock
+
+PEER_NS: Final = 2 * MS  # a peer's budget in a round; the last turn may exceed a budget
+TENANTS_NS: Final = 10 * MS  # of all tenants together: long enough for a burst of requests to become one batch
+ANSWERING_NS: Final = 2 * MS  # of that, for turns without a new request, which gain nothing from a long round
+LONGER_ALONE: Final = 4  # so that the requests of one busy tenant fill a batch
+READING_NS: Final = MS // 4  # of a turn
+PEERS_PART: Final = 4  # all peers together get a quarter of the time for what brings the protocol nothing
+UNWRITABLE_BYTES: Final = 256 << 10  # with more unsent bytes, a client's connection is not served
+_USEFUL_READING_NS: Final = MS // 10  # a peer pays nothing for reading a useful frame so long
+_SENDING_NS: Final = 5  # a byte of an answer, to encrypt and to copy, which happens after the turn
+_FRAME_BYTES: Final = 128  # of memory, besides the body
+_IDLE_NS: Final = 2 * SECOND
+
+
+class Work(Enum):
+    """What a turn did."""
+
+    USEFUL = auto()  # took a request, or a peer's message that advanced the protocol
+    ASKED = auto()  # anything else that the party asked for just now
+    WATCHED = auto()  # polled a watch
+
+
+class Handler(Protocol):
+    """Does the work of a turn."""
+
+    def on_frame(self, connection: Connection, frame: Frame) -> Work: ...
+
+    def answer_waiting(self, connection: Connection) -> Work | None:
+        """Answer one question that waited; None if none is due."""
+        ...
+
+
+class Turns:
+    """The order and the length of the turns, and who pays for them."""
+
+    def __init__(
+        self, accounts: Accounts, shares: FairShare, outgoing: Outgoing, clock: Clock, handler: Handler
+    ) -> None:
+        self._accounts = accounts
+        self._shares = shares
+        self._outgoing = outgoing
+        self._clock = clock
+        self._handler = handler
+        self._now_ns = 0  # monotonic, as read last
+        self._tenants_served_ns = 0  # when the tenants' last turn ended
+        self._tenants_active_ns = -_IDLE_NS  # likewise, the last turn with more than a HEARTBEAT
+
+    def serve(self, primary: ReplicaId, now_ns: int, *, is_behind: bool) -> None:
+        """Give the turns of one round.  `is_behind`: the replica lacks a stable checkpoint's state."""
+        self._now_ns = now_ns
+        if self._accounts.ready_peers:
+            self._serve_peers(primary, has_tenants=not is_behind and now_ns < self._tenants_active_ns + _IDLE_NS)
+        if self._accounts.ready_tenants:
+            self._serve_tenants()
+
+    @property
+    def due_ns(self) -> int | None:
+        """When the next turn may be given, monotonic; None if nobody has work."""
+        ready = (*self._accounts.ready_peers, *self._accounts.ready_tenants)
+        return min(map(self._throttled_until_ns, ready)) if ready else None
+
+    def backlog_ns(self, peers: int, now_ns: int) -> int:
+        """How long input of so many peers has waited here, apart from delays that the senders caused."""
+        waits_ns = sorted(
+            max(now_ns - _waits_since_ns(connection) for connection in account.ready)
+            for account in self._accounts.ready_peers
+        )
+        return max(0, waits_ns[-peers]) if len(waits_ns) >= peers else 0
+
+    def _throttled_until_ns(self, account: Account) -> int:
+        if account.replica is None:
+            return self._shares.throttled_until_ns(account.name)
+        return account.allowance.throttled_until_ns
+
+    # --- peers
+
+    def _serve_peers(self, primary: ReplicaId, *, has_tenants: bool) -> None:
+        """A peer that is served once may use its whole budget, because a round for each frame would cost more.
+
+        The primary is never throttled: that would delay the whole cluster, which a faulty primary can do anyway.  The
+        shares protect the tenants.  While the replica serves none, each peer may take a quarter, to catch up sooner.
+        """
+        accounts = self._accounts
+        part = PEERS_PART * (len(accounts.peers) if has_tenants else 1)
+        able = deque(
+            [(each, PEER_NS) for each in accounts.ready_peers if self._throttled_until_ns(each) <= self._now_ns]
+        )
+        while able:
+            account, left_ns = able.popleft()
+            began_ns = self._now_ns
+            if wasted_ns := self._peer_turn(_next_connection(account)):
+                account.charged_ns += wasted_ns
+                if account.replica != primary:
+                    account.allowance.charge(wasted_ns, part=part, now_ns=self._now_ns)
+            if account.ready and (left_ns := left_ns - (self._now_ns - began_ns)) > 0:
+                able.append((account, left_ns))
+
+    def _peer_turn(self, connection: Connection) -> int:
+        """Returns the time that the peer pays for.  Reading goes ahead, so that frames show when they arrived."""
+        began_ns, encoded_bytes = self._now_ns, self._outgoing.encoded_bytes
+        has_room = self._read(connection)
+        reading_ns = self._now_ns - began_ns
+        if not connection.frames:
+            self._set_aside(connection, has_room=has_room)
+            return reading_ns
+        work = self._handle(connection)
+        self._set_aside(connection, has_room=True)
+        self._now_ns = self._clock.monotonic_ns()
+        if work is Work.USEFUL:
+            return max(0, reading_ns - _USEFUL_READING_NS)
+        return self._now_ns - began_ns + _SENDING_NS * (self._outgoing.encoded_bytes - encoded_bytes)
+
+    # --- tenants
+
+    def _serve_tenants(self) -> None:
+        """A tenant pays in CPU time: by the clock, any other process could make a light tenant seem heavy.
+
+        The tenants get as much time as other work kept them waiting.  Otherwise a faulty primary with expensive batches
+        could make a correct client's frame wait one long round for each hostile tenant.
+        """
+        ready, shares, clock = self._accounts.ready_tenants, self._shares, self._clock
+        began_ns = self._now_ns
+        since_ns = {each: max(each.ready_ns, self._throttled_until_ns(each)) for each in ready}
+        able = deque([each for each in ready if since_ns[each] <= began_ns])
+        if not able:
+            return
+        owed_ns = began_ns - max(min(since_ns.values()), self._tenants_served_ns)
+        times = 1 if len(ready) > 1 or shares.is_contended else LONGER_ALONE
+        until_ns, answering_ns = began_ns + max(times * TENANTS_NS, owed_ns), max(ANSWERING_NS, owed_ns)
+        began_cpu_ns = cpu_ns = clock.thread_time_ns()
+        while able and self._now_ns < until_ns and answering_ns > 0:
+            account = able.popleft()
+            if not account.ready:  # another tenant's turn has evicted the connection
+                continue
+            ready.move_to_end(account)
+            encoded_bytes = self._outgoing.encoded_bytes
+            work = self._tenant_turn(_next_connection(account))
+            before_ns, cpu_ns, self._now_ns = cpu_ns, clock.thread_time_ns(), clock.monotonic_ns()
+            took_ns = cpu_ns - before_ns + _SENDING_NS * (self._outgoing.encoded_bytes - encoded_bytes)
+            account.charged_ns += took_ns
+            shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (Work.USEFUL, Work.ASKED))
+            self._tenants_active_ns = self._tenants_active_ns if work is None else self._now_ns
+            answering_ns -= 0 if work is Work.USEFUL else took_ns
+            if account.ready and shares.throttled_until_ns(account.name) <= self._now_ns:
+                able.append(account)
+        self._tenants_served_ns = self._now_ns
+        shares.on_work(self._now_ns - began_ns, cpu_ns - began_cpu_ns)
+
+    def _tenant_turn(self, connection: Connection) -> Work | None:
+        """Frames and waiting questions alternate, so that neither starves the other."""
+        accounts = self._accounts
+        if connection.used[OUTGOING] > UNWRITABLE_BYTES or not accounts.has_room(connection.account, OUTGOING):
+            accounts.block(connection)
+            return None
+        has_room = bool(connection.frames) or self._read(connection)
+        is_due = not (connection.frames and connection.is_answering)
+        work = self._handler.answer_waiting(connection) if is_due else None
+        connection.is_answering = work is not None
+        if work is None and connection.frames:
+            work = self._handle(connection)
+        if work is None or not connection.used[WAITING]:
+            self._set_aside(connection, has_room=has_room)
+        return work
+
+    # --- both
+
+    def _read(self, connection: Connection) -> bool:
+        """Read until a frame is complete, or for `READING_NS`; False if the account has no room."""
+        accounts, transport, until_ns = self._accounts, connection.transport, self._now_ns + READING_NS
+        while transport.is_readable and self._now_ns < until_ns:
+            if not connection.reserved_bytes:
+                size = transport.unfinished_bytes
+                if not accounts.has_room(connection.account, INCOMING, size):
+                    return False
+                if size:
+                    connection.reserved_bytes = size
+                    accounts.add(connection, INCOMING, size)
+            frames, arrived_ns, began_ns = transport.read(), connection.readable_ns, connection.frame_began_ns
+            self._now_ns = connection.readable_ns = self._clock.monotonic_ns()
+            unfinished = transport.unfinished_bytes
+            if not frames and unfinished == connection.reserved_bytes > 0:
+                continue
+            connection.frame_began_ns = arrived_ns if unfinished else None
+            size, connection.reserved_bytes = -connection.reserved_bytes, 0
+            receiving_ns, arrived_ns = (
+                0 if began_ns is None else arrived_ns - began_ns,
+                arrived_ns - connection.account.charged_ns,
+            )
+            for kind, body in frames:
+                connection.frames.append(Frame(kind, body, arrived_ns, receiving_ns))
+                size, receiving_ns = size + len(body) + _FRAME_BYTES, 0
+            accounts.add(connection, INCOMING, size)
+            if frames:
+                break
+        return True
+
+    def _handle(self, connection: Connection) -> Work:
+        frame = connection.frames.popleft()
+        self._accounts.add(connection, INCOMING, -len(frame.body) - _FRAME_BYTES)
+        return self._handler.on_frame(connection, frame)
+
+    def _set_aside(self, connection: Connection, *, has_room: bool) -> None:
+        """Give the connection no further turn, unless it has input that can be handled or read."""
+        if connection.frames:
+            return
+        if not has_room:
+            self._accounts.block(connection)
+        elif not connection.transport.is_readable:
+            self._accounts.rest(connection)
+
+
+def _next_connection(account: Account) -> Connection:
+    connection = next(iter(account.ready))
+    account.ready.move_to_end(connection)
+    return connection
+
+
+def _waits_since_ns(connection: Connection) -> int:
+    frames = connection.frames
+    return frames[0].arrived_ns + connection.account.charged_ns if frames else connection.readable_ns

@@ -1,0 +1,43 @@
+"""The simulator runs the rounds of the process, and so finds bugs in them."""
+
+import pytest
+
+from bft.core.events import SnapshotSaved
+from bft.rounds.greeting import Greeting
+from bft.rounds.outgoing import Outgoing
+from bft.rounds.saves import Saves
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import scenario
+from bft.sim.violation import Violation
+
+pytestmark = pytest.mark.sim
+
+
+def test_a_round_that_only_its_last_record_makes_urgent_is_noticed(monkeypatch):
+    def persist(self, record, *, is_late):
+        self._records.append(record)
+        self._is_urgent = not is_late
+
+    monkeypatch.setattr(Outgoing, "persist", persist)
+    with pytest.raises(Violation, match="that its disk does not hold"):
+        scenario(round_events_max=16, round_ns=5 * MS)
+
+
+def test_a_checkpoint_that_is_reported_before_it_is_durable_is_noticed(monkeypatch):
+    on_committed = Saves.on_committed
+
+    def report_the_newest(self):
+        if self._written is not None:
+            self._post(SnapshotSaved(self._written))
+        on_committed(self)
+
+    monkeypatch.setattr(Saves, "on_committed", report_the_newest)
+    with pytest.raises(Violation, match="cuts its WAL"):
+        scenario(snapshot_ns=SECOND)
+
+
+def test_a_dialler_that_greets_whoever_answers_is_noticed(monkeypatch):
+    on_certificate = Greeting.on_certificate
+    monkeypatch.setattr(Greeting, "on_certificate", lambda self, *shown: on_certificate(self, *shown) or [self._own])
+    with pytest.raises(Violation, match="closes the connection that the correct replica"):
+        all(scenario(seed, byzantine=((3, "silent"),), restarts=4) for seed in range(10))

@@ -1,0 +1,275 @@
+"""The rounds of one replica, with a clock, a disk and connections that the test drives by hand."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from bft.codec import FrameMessage, QueryAnswer, Replies, WatchAnswer, encode_frame
+from bft.core.effects import Effect, Record
+from bft.core.events import Event, Start
+from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
+from bft.execution.replicated_state import ReplicatedState
+from bft.kv import KeyValue
+from bft.protocol.messages import (
+    Authenticated,
+    Batch,
+    CheckpointCertificate,
+    Commit,
+    Prepare,
+    PrePrepare,
+    Proposal,
+    Request,
+    RequestKind,
+    Seq,
+)
+from bft.protocol.parameters import SECOND, Parameters
+from bft.rounds.accounts import Account
+from bft.rounds.ports import Ports, Remote
+from bft.rounds.rounds import Rounds
+from bft.sim.scheduler import WALL_EPOCH_NS
+from bft.sim.symbolic import (
+    Registry,
+    Sealed,
+    SymbolicAdmission,
+    SymbolicSigner,
+    symbolic_authority,
+    symbolic_certificate,
+    symbolic_replica,
+)
+from bft_crypto.certificates import Role, Subject
+from bft_crypto.digests import sha256
+
+_BEGINS_NS = 100 * SECOND
+
+
+class Pipe:
+    """A `Transport`.  Each `read` takes one piece that the test has put in."""
+
+    def __init__(self, machine: "Machine", remote: Remote, dialled: int | None = None) -> None:
+        self._machine = machine
+        self.remote, self.dialled = remote, dialled
+        self.pieces: list[tuple[list[Sealed], int, int]] = []  # frames, the unfinished frame's length, time to read
+        self.unfinished_bytes = 0
+        self.is_stuck = False  # the other end reads nothing
+        self.reason: str | None = None  # of the closing
+        self.sent: list[Any] = []
+        self._unsent: list[Any] = []
+
+    @property
+    def is_readable(self) -> bool:
+        return bool(self.pieces) and self.reason is None
+
+    @property
+    def unsent_bytes(self) -> int:
+        return sum(map(len, self._unsent))
+
+    def read(self) -> list[tuple[int, bytes]]:
+        frames, self.unfinished_bytes, took_ns = self.pieces.pop(0)
+        self._machine.work(took_ns)
+        return [(frame.kind, frame) for frame in frames]
+
+    def send(self, frame: bytes) -> None:
+        self._unsent.append(frame)
+
+    def flush(self) -> None:
+        if not self.is_stuck:
+            self.sent += [frame.message for frame in self._unsent]
+            self._unsent.clear()
+
+    def close(self, reason: str = "") -> None:
+        self.flush()
+        self.reason = reason
+
+    # --- the other end
+
+    def say(self, *messages: FrameMessage, unfinished: int = 0, takes_ns: int = 0) -> None:
+        """A piece arrives that completes these messages."""
+        was_readable = self.is_readable
+        self.pieces.append(([seal(message) for message in messages], unfinished, takes_ns))
+        if not was_readable:
+            self._machine.rounds.connections.on_readable(self)
+
+    def drain(self) -> None:
+        """The other end reads again."""
+        self.is_stuck = False
+        self.flush()
+        self._machine.rounds.connections.on_written(self)
+
+    def heard(self, kind: type) -> list[Any]:
+        """The messages of a type that have left, signed or not."""
+        bare = [each.message if isinstance(each, Authenticated) else each for each in self.sent]
+        return [each for each in bare if isinstance(each, kind)]
+
+    @property
+    def nonces(self) -> list[int]:
+        return [each.nonce for each in self.sent if isinstance(each, QueryAnswer | WatchAnswer)]
+
+
+def seal(message: FrameMessage) -> Sealed:
+    return Sealed(message, len(encode_frame(message)))
+
+
+class SlowState(ReplicatedState):
+    """Reads take the time that the test sets."""
+
+    on_read: Callable[[], None]
+
+    def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
+        self.on_read()
+        return super().query(operation, client=client, client_name=client_name)
+
+
+class Machine:
+    """Replica `me` of `n` in view 0, connected to its peers.  The WAL syncs at once unless the disk `is_slow`."""
+
+    is_low = False
+
+    def __init__(self, n: int = 4, me: int = 1, **parameters: Any) -> None:
+        self.now_ns, self.cpu_ns = _BEGINS_NS, 0
+        self.slowdown = 1  # time by the clock over CPU time
+        self.query_ns = self.step_ns = 0  # CPU time of a read, and of an event in the core
+        self.is_slow = False
+        self.wal_bytes = 0
+        self.written: list[list[Record]] = []
+        self.disk_calls: list[tuple[str, Seq]] = []  # all but appends
+        self.events: list[Event] = []
+        self.registry = Registry(n)
+        self.parameters = Parameters(n=n, **parameters)
+        self.state = SlowState(KeyValue())
+        self.state.on_read = lambda: self.work(self.query_ns)
+        self.executor = executor = BatchExecutor(self.parameters, SymbolicAdmission(), self.state)
+        signer = SymbolicSigner(self.registry, me)
+        self.core = Replica(id=me, parameters=self.parameters, signer=signer, executor=executor, state=self.state)
+        ports = Ports(process=self, clock=self, disk=self, opener=self.registry, encode=seal)
+        self.rounds = Rounds(self.core, executor, self.parameters, ports)
+        self.rounds.start(Start())
+        self.inbound = {peer: self.connect(symbolic_replica(peer)) for peer in range(n) if peer != me}
+        self.outbound = {peer: self.connect(symbolic_replica(peer), peer) for peer in self.inbound}
+        self._numbers = iter(range(1, 1 << 30))
+        self.run()
+
+    # --- the ports
+
+    def monotonic_ns(self) -> int:
+        return self.now_ns
+
+    def time_ns(self) -> int:
+        return WALL_EPOCH_NS + self.now_ns
+
+    def thread_time_ns(self) -> int:
+        return self.cpu_ns
+
+    def wake(self) -> None:
+        self.is_woken = True
+
+    def on_step(self, event: Event | None, effects: list[Effect]) -> None:
+        if event is not None:
+            self.events.append(event)
+            self.work(self.step_ns)
+
+    def on_replied(self, seq: Seq) -> None:
+        pass
+
+    def status(self) -> Any:
+        return {"well": True}
+
+    def prove(self, stable: CheckpointCertificate, state: Any, key: bytes) -> bytes:
+        return b"proof"
+
+    def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
+        self.written.append(list(records))
+        if not self.is_slow:
+            self.rounds.outgoing.on_synced(number)
+
+    def truncate(self, seq: Seq) -> None:
+        self.disk_calls.append(("truncate", seq))
+
+    def save(self, certificate: CheckpointCertificate, name: bytes) -> None:
+        self.disk_calls.append(("save", certificate.seq))
+
+    def commit(self) -> None:
+        self.disk_calls.append(("commit", 0))
+
+    # --- driving
+
+    def work(self, cpu_ns: int) -> None:
+        self.cpu_ns += cpu_ns
+        self.now_ns += self.slowdown * cpu_ns
+
+    def sync(self, writes: int | None = None) -> None:
+        """The first so many writes to the WAL are durable; by default all."""
+        self.rounds.outgoing.on_synced(len(self.written) if writes is None else writes)
+
+    def run(self, for_ns: int = 0) -> None:
+        """Run the rounds that are due now and within so much time, and no others."""
+        until_ns = self.now_ns + for_ns
+        for _ in range(1_000_000):
+            self.is_woken = False
+            due_ns = self.rounds.run()
+            if self.now_ns > until_ns + bool(not for_ns) * 3600 * SECOND:
+                return
+            if due_ns != 0 and not self.is_woken:
+                self.now_ns = max(self.now_ns, min(due_ns or until_ns, until_ns))
+                if due_ns is None or due_ns > until_ns:
+                    return
+        raise AssertionError("the rounds never end")
+
+    def connect(self, remote: Remote, dialled: int | None = None) -> Pipe:
+        pipe = Pipe(self, remote, dialled)
+        self.rounds.connections.on_open(pipe)
+        return pipe
+
+    def client(self, name: str = "ada", *, key: str = "", role: Role = Role.CLIENT) -> Pipe:
+        """A new connection; by default the name has one key."""
+        raw = sha256((key or name).encode())
+        return self.connect(Remote(Subject(role, name), raw, symbolic_authority(), int.from_bytes(raw[:20]), None))
+
+    def account(self, tenant: str) -> Account:
+        return self.rounds.accounts.tenants[tenant]
+
+    # --- the other parties' messages
+
+    def request(self, pipe: Pipe, *operations: bytes, session: int = 0) -> Authenticated[Request]:
+        """Without a session, the registration."""
+        key, kind = pipe.remote.key, RequestKind.APPLICATION if session else RequestKind.REGISTER
+        operations = operations or (symbolic_certificate(key),)
+        return self.registry.mint(Request(key, session, next(self._numbers), 0, kind, operations))
+
+    def propose(self, *requests: Authenticated[Request], seq: Seq | None = None) -> Proposal:
+        """Replica 0 proposes the next batch."""
+        batch, seq = (
+            Batch(self.time_ns(), requests, (), WALL_EPOCH_NS + _BEGINS_NS + self.core.last_executed),
+            seq or self.core.last_executed + 1,
+        )
+        proposal = Proposal(self.registry.mint(PrePrepare(0, seq, batch.digest, 0)), batch)
+        self.inbound[0].say(proposal)
+        return proposal
+
+    def prepare(self, proposal: Proposal) -> None:
+        self.inbound[2].say(self.registry.mint(Prepare(proposal.header, 2)))
+
+    def finish(self, proposal: Proposal) -> None:
+        """Two peers send their COMMITs."""
+        header = proposal.header.message
+        for peer in (0, 2):
+            self.inbound[peer].say(self.registry.mint(Commit(0, header.seq, header.digest, peer)))
+
+    def order(self, *requests: Authenticated[Request]) -> None:
+        """The requests are executed in the next batch."""
+        proposal = self.propose(*requests)
+        self.prepare(proposal)
+        self.finish(proposal)
+        self.run()
+
+    def session(self, pipe: Pipe) -> int:
+        """Register the client."""
+        self.order(self.request(pipe))
+        return int.from_bytes(pipe.heard(Replies)[-1].replies[0].outcome.results[0])
+
+    def write(self, *operations: bytes) -> None:
+        """Another client's request is executed."""
+        if not hasattr(self, "_writer"):
+            self._writer = self.client("writer")
+            self._session = self.session(self._writer)
+        self.order(self.request(self._writer, *operations, session=self._session))
+        self.run(SECOND // 5)  # until nobody is throttled

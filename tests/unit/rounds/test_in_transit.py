@@ -1,0 +1,30 @@
+"""A large frame is not queued behind its own copy, and is sent again once that could help."""
+
+from bft.protocol.parameters import MS
+from bft.rounds.in_transit import LARGE_BYTES, PAUSE, REMEMBERED_MAX, InTransit
+
+FRAME = bytes(LARGE_BYTES)
+
+
+def test_a_copy_is_refused_while_the_first_frame_waits_or_travels():
+    connection = InTransit()
+    assert connection.takes(FRAME, 100, 0)
+    connection.arrived(99, 0)
+    assert not connection.takes(bytes(LARGE_BYTES), 200, 60_000 * MS), "equal, and another object"
+    assert connection.takes(FRAME + b"x", 200, 0)
+
+
+def test_a_copy_may_follow_after_a_pause_that_grows_with_the_transit_time():
+    connection = InTransit()
+    connection.takes(FRAME, 100, 0)
+    connection.arrived(100, 100 * MS)
+    assert not connection.takes(FRAME, 200, (100 + PAUSE * 100) * MS - 1)
+    assert connection.takes(FRAME, 200, (100 + PAUSE * 100) * MS)
+
+
+def test_only_the_latest_frames_that_arrived_are_remembered():
+    connection = InTransit()
+    for number in range(REMEMBERED_MAX + 1):
+        connection.takes(FRAME + bytes([number]), number, 0)
+    connection.arrived(REMEMBERED_MAX, MS)
+    assert [connection.takes(FRAME + bytes([number]), 1000, MS) for number in (0, 1)] == [True, False]

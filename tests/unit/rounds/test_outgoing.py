@@ -1,0 +1,201 @@
+"""Nothing leaves before its records are durable, and the WAL is cut only behind a durable state."""
+
+import pytest
+
+from bft.codec import Inspect, Inspection, Query, Replies
+from bft.core.effects import Accepted, Committed, Prepared, Stopped
+from bft.kv import encode_get, encode_put
+from bft.protocol.messages import Checkpoint, Commit, EarlyReply, FetchBatches, Prepare, Status
+from bft.protocol.parameters import SECOND
+from bft.rounds.outgoing import SYNCS_MAX
+from bft.rounds.saves import LAG_BYTES_MAX, RETRY_NS
+from bft_crypto.certificates import Role
+from tests.unit.rounds.machine import Machine, Pipe
+
+
+class Slow(Machine):
+    """A backup that has executed one batch, so that its next PREPARE is late, and whose disk waits for the test."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.ada = self.client()
+        self._ada = self.session(self.ada)
+        self.peer: Pipe = self.outbound[3]
+        self.peer.sent.clear()
+        self.ada.sent.clear()
+        self.is_slow, self.before = True, len(self.written)
+
+    def next_batch(self, seq: int | None = None):
+        return self.propose(self.request(self.ada, encode_put(b"key", b""), session=self._ada), seq=seq)
+
+
+@pytest.fixture
+def slow() -> Slow:
+    return Slow()
+
+
+def test_a_late_vote_leaves_before_its_record_is_written(slow):
+    slow.next_batch()
+    slow.run()
+    assert slow.peer.heard(Prepare)
+    assert len(slow.written) == slow.before
+
+
+def test_a_commit_and_an_early_reply_wait_for_the_disk(slow):
+    slow.prepare(slow.next_batch())
+    slow.run()
+    assert not slow.peer.heard(Commit)
+    assert not slow.ada.sent
+    slow.sync()
+    assert slow.peer.heard(Commit)
+    assert slow.ada.heard(EarlyReply)
+
+
+def test_a_late_record_after_an_urgent_one_does_not_let_the_round_leave(slow):
+    """28 of 148 rounds once sent a COMMIT before its sync, and no test noticed."""
+    proposal = slow.next_batch()
+    slow.prepare(proposal)
+    slow.finish(proposal)
+    slow.rounds.run()
+    assert [type(record) for record in slow.written[-1]] == [Accepted, Prepared, Committed]
+    assert not slow.peer.heard(Commit)
+
+
+def test_a_later_round_without_records_waits_for_the_earlier_rounds(slow):
+    slow.prepare(proposal := slow.next_batch())
+    slow.run()
+    slow.finish(proposal)
+    slow.next_batch(seq=3)
+    slow.run()
+    assert not slow.peer.sent
+    assert not slow.ada.heard(Replies)
+    slow.sync()
+    assert [type(each.message) for each in slow.peer.sent] == [Prepare, Commit, Prepare]
+    assert slow.ada.heard(Replies)
+
+
+def test_a_sync_releases_only_the_rounds_that_it_covers(slow):
+    for seq in (2, 3):
+        slow.prepare(slow.next_batch(seq))
+        slow.run()
+    slow.sync(slow.before + 1)
+    assert [commit.seq for commit in slow.peer.heard(Commit)] == [2]
+
+
+def test_the_answer_to_a_query_waits_for_the_disk_but_the_status_does_not(slow):
+    slow.prepare(proposal := slow.next_batch())
+    slow.finish(proposal)
+    (admin := slow.client("admin", role=Role.ADMIN)).say(Query(1, (encode_get(b"key"),)), Inspect(2))
+    slow.run()
+    assert admin.sent == [Inspection(2, b'{"well": true}')]
+    slow.sync()
+    assert admin.nonces == [1]
+
+
+def test_nothing_more_is_read_while_too_many_rounds_wait_for_the_disk(slow):
+    for _ in range(SYNCS_MAX + 1):
+        slow.prepare(proposal := slow.next_batch())
+        slow.finish(proposal)
+        slow.run()
+    slow.inbound[3].say(FetchBatches(0))
+    slow.run()
+    assert slow.inbound[3].pieces
+    slow.is_woken = False
+    slow.sync()
+    assert slow.is_woken
+
+
+def test_the_last_late_record_is_written_once_the_replica_is_quiet():
+    machine = Machine()
+    machine.prepare(proposal := machine.propose(machine.request(machine.client())))
+    machine.run()
+    machine.finish(proposal)
+    machine.run()
+    assert not isinstance(machine.written[-1][-1], Committed)
+    machine.run(3 * SECOND)
+    assert [type(record) for record in machine.written[-1]] == [Committed]
+
+
+def test_an_orderly_stop_writes_the_late_records_and_then_the_last(slow):
+    slow.next_batch()
+    slow.run()
+    slow.rounds.stop()
+    assert [type(record) for record in slow.written[-1]] == [Accepted, Stopped]
+
+
+def test_frames_for_a_peer_that_is_away_are_dropped_and_counted():
+    machine = Machine()
+    machine.rounds.connections.on_closed(machine.outbound[3])
+    before = machine.rounds.outgoing.dropped[3]
+    machine.run(3 * SECOND)
+    assert machine.rounds.outgoing.dropped[3] - before == len(machine.outbound[2].heard(Status)) > 0
+
+
+# --- saves
+
+
+def reach_checkpoint(machine: Machine, *, root: bytes | None = None) -> None:
+    """Two batches, and the peers' CHECKPOINTs."""
+    for _ in range(2):
+        machine.order(machine.request(machine.client()))
+    seq = machine.core.last_executed
+    for peer, pipe in machine.inbound.items():
+        pipe.say(machine.registry.mint(Checkpoint(seq, root or machine.core.state_root, peer)))
+    machine.run()
+
+
+@pytest.fixture
+def saving() -> Machine:
+    """The commit of checkpoint 2 is under way."""
+    machine = Machine(checkpoint_interval=2, window=8)
+    reach_checkpoint(machine)
+    assert machine.disk_calls == [("save", 2), ("commit", 0)]
+    machine.disk_calls.clear()
+    return machine
+
+
+def test_the_wal_is_cut_once_the_state_is_durable(saving):
+    saving.rounds.saves.on_committed()
+    saving.run()
+    assert saving.disk_calls == [("truncate", 2)]
+
+
+def test_a_commit_makes_only_the_checkpoint_durable_that_was_written_when_it_began(saving):
+    reach_checkpoint(saving)
+    saving.rounds.saves.on_committed()
+    saving.run()
+    assert saving.rounds.saves.durable == 2
+    assert ("truncate", 4) not in saving.disk_calls
+    saving.rounds.saves.on_committed()
+    saving.run()
+    assert saving.disk_calls[-2:] == [("commit", 0), ("truncate", 4)]
+
+
+def test_a_state_that_is_not_the_certified_one_is_not_saved():
+    machine = Machine(checkpoint_interval=2, window=8)
+    reach_checkpoint(machine, root=bytes(32))
+    assert ("save", 2) not in machine.disk_calls
+
+
+def test_a_state_that_met_a_full_disk_is_committed_again_after_a_pause(saving):
+    saving.rounds.saves.on_disk_full()
+    saving.run(RETRY_NS - 1)
+    assert not saving.disk_calls
+    saving.run(1)
+    assert saving.disk_calls == [("commit", 0)]
+
+
+def test_a_replica_waits_when_its_wal_has_grown_much_beyond_a_checkpoint_that_is_not_durable(saving):
+    saving.wal_bytes += LAG_BYTES_MAX + 1
+    saving.order(saving.request(saving.client()))
+    assert saving.core.last_executed == 2
+    saving.rounds.saves.on_committed()
+    saving.run()
+    assert saving.core.last_executed == 3
+
+
+def test_a_replica_does_not_wait_for_a_full_disk_because_only_deletes_free_space(saving):
+    saving.wal_bytes += LAG_BYTES_MAX + 1
+    saving.rounds.saves.on_disk_full()
+    saving.order(saving.request(saving.client()))
+    assert saving.core.last_executed == 3

@@ -1,0 +1,121 @@
+"""Strangers share one small account, which evicts and slows the attacker's own connections."""
+
+from collections.abc import Iterable
+
+import pytest
+
+from bft.protocol.parameters import MS, SECOND
+from bft.rounds.strangers import STRANGER_BYTES, STRANGERS_BYTES_MAX, Strangers, network_of
+
+PLACES = STRANGERS_BYTES_MAX // STRANGER_BYTES
+
+
+class Port:
+    """The strangers, and their clock."""
+
+    def __init__(self) -> None:
+        self.now_ns = 100 * SECOND
+        self.strangers = Strangers(self, lambda: None)
+
+    def monotonic_ns(self) -> int:
+        return self.now_ns
+
+    time_ns = thread_time_ns = monotonic_ns
+
+    def serve(self, for_ns: int) -> None:
+        until_ns = self.now_ns + for_ns
+        while self.now_ns < until_ns and (due_ns := self.strangers.serve()) is not None:
+            self.now_ns = max(self.now_ns, due_ns)
+
+
+class Caller:
+    """Each turn takes a millisecond; a caller that `floods` wants another turn after each."""
+
+    def __init__(self, port: Port, address: str, *, is_silent: bool = True, floods: bool = False) -> None:
+        self._port, self._floods = port, floods
+        self.is_silent, self.is_closed = is_silent, False
+        self.unsent_bytes = self.turns = 0
+        port.strangers.add(self, address)
+        if not is_silent:
+            port.strangers.on_readable(self)
+
+    def advance(self) -> None:
+        self.turns += 1
+        self._port.now_ns += MS
+        if self._floods:
+            self._port.strangers.on_readable(self)
+
+    def close(self, reason: str = "") -> None:
+        self.is_closed = True
+
+
+def crowd(port: Port, addresses: Iterable[str], **options: bool) -> list[Caller]:
+    return [Caller(port, address, **options) for address in addresses]
+
+
+def test_a_newcomer_always_gets_a_place_and_the_oldest_goes():
+    port = Port()
+    callers = crowd(port, [f"10.{number}.0.1" for number in range(256)] + ["11.0.0.1"])
+    assert [caller.is_closed for caller in callers] == [True] + [False] * PLACES
+
+
+@pytest.mark.parametrize(
+    "addresses",
+    [
+        ["10.0.0.2"] * 1000,
+        [f"10.0.1.{number % 256}" for number in range(1000)],
+        [f"2001:db8:1:{number:x}::1" for number in range(1000)],
+    ],
+    ids=["one address of the same network", "a network", "an IPv6 site"],
+)
+def test_an_attacker_that_speaks_evicts_only_its_own_connections(addresses):
+    port = Port()
+    client = Caller(port, "10.0.0.1")
+    crowd(port, addresses, is_silent=False)
+    assert not client.is_closed
+    assert len(port.strangers) == PLACES
+
+
+def test_silent_sockets_of_any_number_of_networks_evict_no_handshake():
+    port = Port()
+    client = Caller(port, "10.0.0.1", is_silent=False)
+    crowd(port, [f"11.{number // 256}.{number % 256}.1" for number in range(1000)])
+    assert not client.is_closed
+
+
+def test_unsent_answers_count_towards_the_limit():
+    port = Port()
+    callers = crowd(port, ["10.0.0.2"] * 100, is_silent=False)
+    for caller in callers:
+        caller.unsent_bytes = 1 << 20
+    port.serve(SECOND)
+    assert 10 < sum(not caller.is_closed for caller in callers) <= STRANGERS_BYTES_MAX >> 20
+
+
+def test_strangers_that_never_stop_get_an_eighth_of_the_time():
+    port = Port()
+    callers = crowd(port, ["10.0.0.2"] * 10, is_silent=False, floods=True)
+    port.serve(10 * SECOND)
+    before = sum(caller.turns for caller in callers)
+    port.serve(8 * SECOND)
+    assert sum(caller.turns for caller in callers) - before == pytest.approx(1000, abs=5)
+
+
+def test_a_caller_of_another_network_waits_for_one_turn_of_a_flood():
+    port = Port()
+    crowd(port, [f"10.0.1.{number}" for number in range(200)], is_silent=False, floods=True)
+    port.serve(10 * SECOND)
+    probe = Caller(port, "10.0.0.1", is_silent=False)
+    port.serve(3 * 8 * MS)
+    assert probe.turns == 1
+
+
+def test_a_stranger_that_has_left_gets_no_turn():
+    port = Port()
+    port.strangers.remove(caller := Caller(port, "10.0.0.1", is_silent=False))
+    assert (port.strangers.serve(), caller.turns, len(port.strangers)) == (None, 0, 0)
+
+
+def test_an_ipv4_address_behind_an_ipv6_socket_and_a_scoped_address_have_their_networks():
+    assert network_of("::ffff:10.0.0.1") == network_of("::ffff:10.0.0.2") != network_of("::ffff:10.0.1.1")
+    assert network_of("fe80::1%eth0") == network_of("fe80::2") != network_of("2001:db8::1")

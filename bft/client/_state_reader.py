@@ -1,6 +1,7 @@
 """Reads the certified state of a cluster for a backup, from one replica at a time, and verifies every node."""
 
 import asyncio
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -10,16 +11,20 @@ from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
+from bft.core.state_transfer import Pace
 from bft.errors import InvalidMessage, NoQuorum, VerificationFailed
 from bft.net.resolver import unanswered
 from bft.net.tcp import explain
 from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
+from bft.protocol.parameters import SECOND
 from bft.state.blocks import Blocks
+from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.state.transfer import TOP, StateSync
 
 _TIME_SLICE_S: Final = 30.0  # then the next replica takes over, so that a slow replica cannot delay the backup
-_TRIES: Final = 3  # failures after which a replica is no longer asked
+_TRIES: Final = 3  # failures in a row, without a node, after which a replica is no longer asked
+_ANSWER_NS: Final = 2 * SECOND  # that an answer should take on a slow link
 _POLLS_MAX: Final = 50  # questions for a checkpoint that is about to become stable
 _STRAGGLERS_S: Final = 1.0
 _POLL_PAUSE_S: Final = 0.2
@@ -40,7 +45,7 @@ class StateReader:
         blocks: Blocks | None = None,
     ) -> None:
         """The state goes into `blocks`; without `blocks`, into memory."""
-        self._blocks = blocks or Blocks()
+        self._remnants = Remnants(blocks or Blocks())
         self._config = config
         self._identity = identity
         self._verify = verify
@@ -48,7 +53,7 @@ class StateReader:
         self._limits = Limits.of(config.parameters)
         self._sync: StateSync | None = None
         self._target: CheckpointCertificate | None = None
-        self._bytes = 0
+        self._nodes = self._bytes = 0  # received, for all targets
         self._denials: dict[int, str] = {}  # by replica
         if config.epoch:
             self._aim_at(CheckpointCertificate((), config.parameters.begins))
@@ -73,13 +78,14 @@ class StateReader:
         left = dict.fromkeys(sorted(replicas, key=reasons.__contains__), _TRIES)  # replicas that just failed are last
         while left:
             for replica in tuple(left):
+                before = self._nodes
                 found = await self._try(replica, reasons, nodes=True)
                 if found is not None:
                     return found
-                if replica in reasons:
-                    left[replica] -= 1
-                    if not left[replica]:
-                        del left[replica]
+                # A correct replica gives a checkpoint up when another backup reads another one.
+                left[replica] = _TRIES if self._nodes > before else left[replica] - (replica in reasons)
+                if not left[replica]:
+                    del left[replica]
         self._check_access()
         hint = "; with --fresh the backup waits for a checkpoint" if _NONE_YET in reasons.values() else ""
         raise NoQuorum(f"no replica gave the state: {by_reason(reasons)}{hint}")
@@ -149,7 +155,7 @@ class StateReader:
 
     def _aim_at(self, certificate: CheckpointCertificate) -> None:
         root, before = certificate.root, self._sync
-        self._sync = StateSync(root, self._blocks) if before is None else before.towards(root)
+        self._sync = StateSync(root, self._remnants) if before is None else before.towards(root)
         self._target = certificate
 
     async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, Snapshot] | None:
@@ -159,23 +165,26 @@ class StateReader:
         sync, target = self._sync, self._target
         if sync is None or target is None:
             raise BadResponse("no checkpoint")
-        while not sync.complete:
-            if loop.time() > until:
-                return None
-            names = sync.missing(self._limits.nodes_max)
+        pace, bytes_max = Pace(), self._config.parameters.transfer_bytes_max
+        while names := tuple(sync.missing(self._limits.nodes_max, min(pace.bytes_max, bytes_max))):
             try:
-                kind, body = await connection.ask(FetchState(target.seq, tuple(names)))
+                if loop.time() > until:
+                    return None
+                began_ns = time.monotonic_ns()
+                kind, body = await connection.ask(FetchState(target.seq, names))
+                took_ns = time.monotonic_ns() - began_ns
                 if kind != MessageType.STATE_CHUNK:
                     raise BadResponse(_NONE_YET)
-                chunk = decode_body(MessageType.STATE_CHUNK, body, self._limits).unverified
-                asked = set(names)
-                accepted = {name for name, node in chunk.nodes if name in asked and sync.accept(name, node)}
+                nodes = decode_body(MessageType.STATE_CHUNK, body, self._limits).unverified.nodes
+                self._nodes += sum([sync.accept(name, node) for name, node in nodes])
             finally:
                 sync.requeue(names)  # only nodes that were not accepted are requested again
-            if not accepted or len(accepted) < len(chunk.nodes):
-                raise BadResponse(
-                    "sent none of the nodes asked for" if not chunk.nodes else "sent nodes that fail verification"
-                )
+            self._remnants.sweep()
+            if not nodes:
+                raise BadResponse("sent none of the nodes asked for")
+            if sync.wants(names[0]) or any(sync.wants(name) for name, _ in nodes):
+                raise BadResponse("sent nodes that fail verification")
+            pace.on_answer(len(body), took_ns, is_whole=len(nodes) >= len(names), aim_ns=_ANSWER_NS)
             self._bytes += len(body)
-            self._progress(replica, *sync.progress, self._bytes)
+            self._progress(replica, self._nodes, sync.progress[1], self._bytes)
         return encode_body(StableCheckpoint(target))[1], sync.result()

@@ -148,8 +148,15 @@ class TransferableState(Protocol):
         """After a repair: the first wrong keys, with the hashes of the values in the old and the new state."""
         ...
 
-    def missing_nodes(self, limit: int) -> list[bytes]:
-        """Names to ask for next, without the names that were handed out already (see ``requeue_nodes``)."""
+    def missing_nodes(self, limit: int, bytes_max: int) -> dict[bytes, int]:
+        """Names to ask for next, each with about its node's length; at least one node fits in ``bytes_max``.
+
+        No name but the top node's is handed out twice (see ``requeue_nodes``).  The call may complete the sync.
+        """
+        ...
+
+    def wants_node(self, name: bytes) -> bool:
+        """Whether a node that was asked for has not come yet, from any peer."""
         ...
 
     def accept_node(self, name: bytes, block: bytes) -> bool:
@@ -158,6 +165,10 @@ class TransferableState(Protocol):
 
     def requeue_nodes(self, names: Sequence[bytes]) -> None:
         """The nodes with ``names`` were asked for and did not come."""
+        ...
+
+    def collect_garbage(self) -> object:
+        """Delete some nodes that the collected nodes replace; to be called after each answer."""
         ...
 
     def sync_complete(self) -> bool: ...

@@ -754,6 +754,7 @@ class Replica:
             self._execution.adopt(target.seq)
         self._clock.on_state()
         self._checkpoints.take(target.seq, target.root)
+        self._state_server.release(target.seq)
         self._pending.on_state()
         self._add_unfinished()
         self._context.guilty.note_recorded(self._executor.convictions)
@@ -857,7 +858,7 @@ class Replica:
         self._suspicion.on_tick(backlog_ns)
         self._leave_view_if_due()
         if self._deadlines.due(Timer.TRANSFER, now_ns):
-            self._catch_up.on_timeout(self.stable, executed=self.last_executed)
+            self._catch_up.on_timeout()
             self._retarget()
         if self._deadlines.due(Timer.AHEAD, now_ns):
             self._release_ahead()

@@ -7,7 +7,8 @@ no new requests, because the status timer drives catch-up.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from bft.core import effects
 from bft.core.context import ReplicaContext
@@ -28,6 +29,10 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import SECOND, Parameters
 
 _SERVE_LEASE_NS = 30 * SECOND  # a checkpoint that a peer is reading is kept so long after the peer's last query
+_SERVE_AGE_MAX_NS = 600 * SECOND  # a replaced checkpoint is kept no longer, so that a reader cannot keep deleted data
+_SILENCE_MAX_NS = _SERVE_LEASE_NS // 3  # then a peer that owes an answer is asked again, whatever its pace
+_TOP = b""  # the name of the top node
+_CHEAP_BYTES_MAX = 32 << 10  # an idle peer is asked at once for the nodes of so small a query to another peer
 _BACKUP = -1  # stands for all administrators that read a backup, in the place of a replica's id
 
 # A checkpoint at a multiple of so many intervals is a milestone.  While a replica is behind, the peers keep the last
@@ -39,13 +44,31 @@ _SOON_INTERVALS = 16  # a state that goes wrong again within so many checkpoint 
 
 
 @dataclass(slots=True)
+class Pace:
+    """How fast a source of a state answers, and so how much to ask for.  A liar sets only its own pace."""
+
+    bytes_max: int = 0  # for the next query
+    slowest_ns: int = 0  # of the recent answers
+    _fastest_ns: int | None = None  # about the round trip
+
+    def on_answer(self, size: int, took_ns: int, *, is_whole: bool, aim_ns: int) -> None:
+        """The next answer should take ``aim_ns`` besides two round trips; after a part, ask for no more than came."""
+        self._fastest_ns = took_ns if self._fastest_ns is None else min(self._fastest_ns, took_ns)
+        self.slowest_ns = max(took_ns, self.slowest_ns * 15 // 16)
+        fitting = size * (aim_ns + 2 * self._fastest_ns) // max(took_ns, 1)
+        self.bytes_max = fitting if is_whole else min(fitting, size)
+
+
+@dataclass(slots=True)
 class StateQuery:
-    """A FETCH-STATE that is not answered yet."""
+    """A FETCH-STATE that is not answered yet.  It is never repeated, because the answer may be on a slow link."""
 
     names: tuple[bytes, ...]
+    size: int  # of the nodes, about
     asked_ns: int  # monotonic
-    is_late: bool = False  # the query timed out and other peers were asked; the answer is still taken
-    is_overtaken: bool = False  # other peers sent some of the nodes meanwhile, so the answer may bring nothing new
+    probed_ns: int  # when the peer was last asked anything, monotonic
+    probes: int = 0  # questions for the top node since
+    is_released: bool = False  # other peers may be asked for the nodes; the answer is still taken
 
 
 @dataclass(slots=True)
@@ -54,8 +77,12 @@ class TransferSource:
 
     status: Status | None = None  # the peer's last STATUS
     batches_requested: bool = False  # the peer was asked for batches and has not answered yet
+    batches_asked_ns: int | None = None  # when, monotonic; None once the answer has come or counts as lost
+    batches_took_ns: int = 0  # the last answer, or the wait for it, since the replica is behind
+    was_useless: bool = False  # the last answer had no batch to execute
     compared: Seq = 0  # the last checkpoint at which the peer was asked why the states differ
-    is_slow: bool = False  # a query to the peer timed out; the peer is spared while more than f other peers are left
+    pace: Pace = field(default_factory=Pace)
+    is_silent: bool = False  # the peer was probed and has not answered since
     is_excluded: bool = False  # the peer lied about the present target, or does not hold the target
 
 
@@ -70,12 +97,12 @@ class CatchUp:
         self._sources = {peer: TransferSource() for peer in others}
         self._queries: dict[ReplicaId, StateQuery] = {}  # by peer: the last query, until the answer comes
         self._unanswered = 0  # queries for batches in a row that brought nothing
+        self._awaited: ReplicaId | None = None  # the peer that was asked for batches last
         self._reported: Seq = 0  # as executed by a correct peer, at the last status timeout; 0 once a fetch helps
         self._turn = 0  # rotates among the peers that hold batches
         self._target: CheckpointCertificate | None = None  # of the state transfer that is under way
         self._target_ns = 0  # when the target was set, monotonic
-        self._asked_ns = 0  # when the target's nodes were last asked for anew, monotonic
-        self._timeouts = 0  # in a row, without a node in between: each doubles the timeout of a query
+        self._timeouts = 0  # targets of this transfer that were left after a timeout: each doubles that timeout
         self._targets_gone = 0  # targets in a row that the peers no longer held
         self._milestone = CheckpointCertificate((), context.parameters.begins)  # the last stable milestone
         self._since_ns = 0  # when the transfer began, across all targets, monotonic
@@ -95,7 +122,13 @@ class CatchUp:
     # --- how far the peers are
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
-        self._sources[sender].status = status
+        """A peer answers in order: a STATUS that comes long after a query for batches shows that the query is lost."""
+        source = self._sources[sender]
+        source.status = status
+        if source.batches_asked_ns is not None:
+            waited_ns = self._context.now_ns - source.batches_asked_ns
+            if waited_ns >= max(self._context.parameters.status_interval_ns, 2 * source.batches_took_ns):
+                source.batches_asked_ns, source.batches_took_ns = None, waited_ns
 
     def _claims(self) -> list[Seq]:
         """How far the peers claim to have executed, the highest claim first."""
@@ -123,6 +156,9 @@ class CatchUp:
         other backups execute a window of expensive batches, for which the next view then has to wait.
         """
         reported, self._reported = self._reported, self._executed_by_correct_peer()
+        if last_executed >= self._reported:  # old times would let a liar hold up the next catch-up
+            for source in self._sources.values():
+                source.batches_took_ns, source.was_useless = 0, False
         return last_executed < reported
 
     def _executed_by_correct_peer(self) -> Seq:
@@ -133,7 +169,10 @@ class CatchUp:
     # --- certified batches
 
     def ask_batches(self, last_executed: Seq, *, state_at: Seq) -> bool:
-        """Ask a peer that claims to hold the next batch, another peer each time.
+        """Ask a peer that claims to hold the next batch, unless an answer may still be on a slow link.
+
+        The f + 1 best peers take turns, and each is given twice as long as answers take.  On fast links that is less
+        than a status interval.
 
         False if no peer claims so, or if every other replica was asked in vain.  ``state_at`` is the stable checkpoint.
         If the checkpoint is ahead of the replica, the replica can transfer the state instead, so f + 1 peers must claim
@@ -146,14 +185,39 @@ class CatchUp:
             and status.last_executed > last_executed
             and status.oldest_batch <= last_executed + 1
         ]
-        needed = self._context.quorums.weak if state_at > last_executed else 1
-        if len(able) < needed or self._unanswered >= self._context.quorums.n - 1:
+        quorums, sources = self._context.quorums, self._sources
+        if len(able) < (quorums.weak if state_at > last_executed else 1):
+            self._unanswered = 0
+            return False
+        free = [peer for peer in able if not self._owes_batches(peer, within_ns=_SILENCE_MAX_NS)]
+        best = sorted(free, key=lambda peer: (sources[peer].was_useless, sources[peer].batches_took_ns))[: quorums.weak]
+        if not best:
+            return True
+        peer = best[(self._turn + 1) % len(best)]
+        took_ns = self._usual_ns(peer, lambda source: source.batches_took_ns)
+        if self._awaited is not None and self._owes_batches(self._awaited, within_ns=min(2 * took_ns, _SILENCE_MAX_NS)):
+            return True
+        if self._unanswered >= quorums.n - 1:
             self._unanswered = 0
             return False
         self._turn += 1
         self._unanswered += 1
-        self._ask_batches(able[self._turn % len(able)], after=last_executed)
+        self._awaited, sources[peer].batches_asked_ns = peer, self._context.now_ns
+        self._ask_batches(peer, after=last_executed)
         return True
+
+    def _owes_batches(self, peer: ReplicaId, *, within_ns: int) -> bool:
+        asked_ns = self._sources[peer].batches_asked_ns
+        return asked_ns is not None and self._context.now_ns < asked_ns + within_ns
+
+    def _usual_ns(self, peer: ReplicaId, time_ns: Callable[[TransferSource], int]) -> int:
+        """How long ``peer`` would take to answer in another peer's place: its own time, or the (f + 1)-th shortest.
+
+        So f slow liars cannot make a fast peer wait longer, and f fast liars are not asked for everything that the
+        correct peers are sending over slow links.
+        """
+        times_ns = sorted(map(time_ns, self._sources.values()))
+        return max(time_ns(self._sources[peer]), times_ns[self._context.quorums.f])
 
     def compare_batches(self, peer: ReplicaId, checkpoint: Seq) -> None:
         """Ask a peer with a different state at ``checkpoint`` for the COMMITs behind the state, once a checkpoint.
@@ -175,7 +239,9 @@ class CatchUp:
         if not source.batches_requested:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
             return []
-        source.batches_requested = False
+        if source.batches_asked_ns is not None:
+            source.batches_took_ns = self._context.now_ns - source.batches_asked_ns
+        source.batches_requested, source.batches_asked_ns, source.was_useless = False, None, True
         wanted: list[CertifiedBatch] = []
         for certified in message.batches:
             if not certified.commits or not self._context.quorums.proves_committed(certified):
@@ -185,6 +251,7 @@ class CatchUp:
                 wanted.append(certified)
         if wanted:
             self._unanswered = self._reported = 0
+            source.was_useless = False
         else:
             self._context.reject(sender, message, Rejection.STALE)
         return wanted
@@ -203,14 +270,16 @@ class CatchUp:
         return root
 
     def _set_target(self, target: CheckpointCertificate) -> None:
-        now_ns = self._context.now_ns
         if self._target is None:
-            self._since_ns, self._nodes_received, self._bytes_received = now_ns, 0, 0
+            self._since_ns, self._nodes_received, self._bytes_received = self._context.now_ns, 0, 0
         self._target = target
-        self._target_ns = self._asked_ns = now_ns
+        self._queries = {}
+        self._ask_all_sources()
+
+    def _ask_all_sources(self) -> None:
+        self._target_ns = self._context.now_ns
         for source in self._sources.values():
             source.is_excluded = False
-        self._queries = {}
         self._ask_nodes()
 
     def note_stable(self, certificate: CheckpointCertificate) -> None:
@@ -224,68 +293,90 @@ class CatchUp:
         Correct peers that moved on answer without nodes, and then a liar that sends node after node could hold the
         replica at the old target for ever.  But f liars that answer without nodes must not drive the replica from
         target to target either.  So the replica first waits for the other peers' answers, though not longer than a
-        timeout.
+        timeout.  That timeout doubles, because the peer that is left may be a correct peer on a slow link.
         """
-        if self._target is None or newest.seq <= self._target.seq or not self._left_may_be_faulty:
+        if self._target is None or not self._left_may_be_faulty:
             return
-        waits = any(not self._sources[peer].is_slow for peer in self._queries)
-        if not waits or self._context.now_ns - self._target_ns >= self._context.parameters.transfer_timeout_ns:
-            self._next_target(newest, executed=executed)
-
-    def _next_target(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
-        """Target the newest checkpoint or, if the peers release target after target, the last milestone."""
-        tried = None if self._target is None else self._target.seq
+        waits = any(not self._sources[peer].is_silent for peer in self._queries)
+        if self._context.now_ns >= self._retarget_ns:
+            self._timeouts += 1
+        elif waits or newest.seq <= self._target.seq:
+            return
         self._targets_gone += 1
-        use_milestone = self._targets_gone >= _TARGETS_GONE_MAX and executed < self._milestone.seq != tried
-        self.begin(self._milestone if use_milestone else newest)
+        # If the peers release target after target, they still have the last milestone.
+        use_milestone = self._targets_gone >= _TARGETS_GONE_MAX and executed < self._milestone.seq != self._target.seq
+        target = self._milestone if use_milestone else newest
+        if target.seq == self._target.seq:
+            self._ask_all_sources()
+        else:
+            self.begin(target)
+
+    @property
+    def _left_may_be_faulty(self) -> bool:
+        """All sources that may still help with the target may be faulty."""
+        return sum(not source.is_excluded for source in self._sources.values()) <= self._context.quorums.f
+
+    @property
+    def _retarget_ns(self) -> int:
+        parameters = self._context.parameters
+        doublings = min(self._timeouts, parameters.timeout_doublings_max)
+        return self._target_ns + (parameters.transfer_timeout_ns << doublings)
 
     def finished(self) -> CheckpointCertificate | None:
         """The certificate of the state that was adopted just now; returned once."""
         if self._target is None or not self._state.sync_complete():
             return None
         target = self._target
+        self._note_progress(target)
         self._state.finish_sync()
         if target.seq % milestones(self._context.parameters):
             self._targets_gone = 0
         self._target = None
         self._timeouts = 0
         for source in self._sources.values():
-            source.is_slow = False
+            source.pace, source.is_silent = Pace(), False
         self._queries = {}
         return target
 
     # --- state transfer: the nodes
 
     def on_state_chunk(self, sender: ReplicaId, chunk: StateChunk) -> None:
-        """Nodes from a source; a source that promptly answers without a true and wanted node is not asked again."""
-        target, source = self._target, self._sources[sender]
-        query = self._queries.get(sender)
+        """Nodes from a source.  The first name tells whether they answer the query, a probe, or an earlier query."""
+        target, query = self._target, self._queries.get(sender)
         if target is None or query is None or chunk.seq != target.seq:
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
-        answers_earlier = bool(chunk.nodes) and set(query.names).isdisjoint(name for name, _ in chunk.nodes)
-        accepted = {name: len(block) for name, block in chunk.nodes if self._state.accept_node(name, block)}
-        if answers_earlier and not accepted:  # a copy of an earlier answer: the current answer may still come
-            self._context.reject(sender, chunk, Rejection.NOT_WANTED)
-            return
-        if not answers_earlier:
-            del self._queries[sender]
-            self._state.requeue_nodes([name for name in query.names if name not in accepted])
+        accepted = [len(block) for name, block in chunk.nodes if self._state.accept_node(name, block)]
         self._nodes_received += len(accepted)
-        self._bytes_received += sum(accepted.values())
-        if accepted:
-            self._timeouts = 0
-            source.is_slow = False
-            for other in self._queries.values():
-                other.is_overtaken = other.is_overtaken or not accepted.keys().isdisjoint(other.names)
-        elif not (chunk.nodes and (query.is_late or query.is_overtaken)):
-            source.is_excluded = True
-        self._note_progress(target)
-        if self._state.sync_complete():
+        self._bytes_received += sum(accepted)
+        first = chunk.nodes[0][0] if chunk.nodes else None
+        if first in (None, query.names[0]) or (first == _TOP and query.probes):
+            self._end_query(sender, chunk)
+        elif not accepted:  # a copy of an earlier answer: the current answer may still come
+            self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
         self._ask_nodes()
-        if not accepted:
+        self._state.collect_garbage()
+        if not self._state.sync_complete():
+            self._note_progress(target)
+
+    def _end_query(self, sender: ReplicaId, chunk: StateChunk) -> None:
+        """A source that answers without a true first node is not asked again, so no liar holds one node back."""
+        source, query = self._sources[sender], self._queries.pop(sender)
+        self._release(query)
+        source.is_silent = False
+        if not chunk.nodes or self._state.wants_node(chunk.nodes[0][0]):
+            source.is_excluded = True
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
+        elif query.probes and chunk.nodes[0][0] == _TOP:  # a peer answers in order, so the query may have been lost
+            source.pace.bytes_max = 0
+        else:
+            source.pace.on_answer(
+                sum([len(block) for _, block in chunk.nodes]),
+                self._context.now_ns - query.asked_ns,
+                is_whole=len(chunk.nodes) >= len(query.names),
+                aim_ns=self._context.parameters.transfer_timeout_ns // 2,
+            )
 
     def _note_progress(self, target: CheckpointCertificate) -> None:
         _, wanted = self._state.sync_progress()
@@ -294,62 +385,80 @@ class CatchUp:
 
     @property
     def deadline_ns(self) -> int | None:
-        """When the next query will be overdue; monotonic."""
+        """When the next query will be overdue, or the target; monotonic."""
         if self._target is None:
             return None
-        asked_ns = min((q.asked_ns for q in self._queries.values() if not q.is_late), default=self._asked_ns)
-        return asked_ns + self._timeout_ns
+        due = [self._probe_ns(peer) for peer in self._queries]
+        if owed := self._owed():
+            due += [owed[0].asked_ns + self._patience_ns(peer) for peer in self._idle()]
+        if self._left_may_be_faulty:
+            due.append(self._retarget_ns)
+        return min(due, default=None)
 
-    @property
-    def _timeout_ns(self) -> int:
-        parameters = self._context.parameters
-        return parameters.transfer_timeout_ns << min(self._timeouts, parameters.timeout_doublings_max)
+    def on_timeout(self) -> None:
+        """Ask idle peers for overdue nodes, and probe the peers that do not answer.
 
-    def on_timeout(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
-        """Some sources timed out: ask other sources; if too few are left, begin again at a newer checkpoint."""
+        A probe asks for the top node.  It is small, shows whether the query was lost, and renews the peer's lease.
+        """
         if self._target is None:
             return
-        now_ns, timeout_ns = self._context.now_ns, self._timeout_ns
         for peer, query in self._queries.items():
-            if not query.is_late and query.asked_ns + timeout_ns <= now_ns:
-                query.is_late = self._sources[peer].is_slow = True
-                self._state.requeue_nodes(query.names)
-        self._timeouts += 1
-        if self._left_may_be_faulty:  # every source gets another chance
-            self._next_target(newest, executed=executed)
-            return
-        self._asked_ns = now_ns
+            if self._probe_ns(peer) <= self._context.now_ns:
+                query.probed_ns, query.probes = self._context.now_ns, query.probes + 1
+                self._sources[peer].is_silent = True
+                self._context.send(peer, FetchState(self._target.seq, (_TOP,)))
         self._ask_nodes()
 
-    @property
-    def _left_may_be_faulty(self) -> bool:
-        """All sources that may still help with the target may be faulty."""
-        return sum(not source.is_excluded for source in self._sources.values()) <= self._context.quorums.f
+    def _probe_ns(self, peer: ReplicaId) -> int:
+        query, parameters = self._queries[peer], self._context.parameters
+        wait_ns = max(parameters.transfer_timeout_ns, 2 * self._sources[peer].pace.slowest_ns)
+        return query.probed_ns + min(wait_ns << min(query.probes, 3), _SILENCE_MAX_NS)
+
+    def _patience_ns(self, peer: ReplicaId) -> int:
+        """How long another peer may owe nodes before ``peer`` is asked for them; bounded, because of pauses."""
+        took_ns = min(self._usual_ns(peer, lambda source: source.pace.slowest_ns), _SILENCE_MAX_NS)
+        return max(self._context.parameters.transfer_timeout_ns, 2 * took_ns)
+
+    def _idle(self) -> list[ReplicaId]:
+        return [peer for peer, source in self._sources.items() if not source.is_excluded and peer not in self._queries]
+
+    def _owed(self) -> list[StateQuery]:
+        """The queries whose nodes no other peer is asked for, the oldest first."""
+        return [query for query in self._queries.values() if not query.is_released]
+
+    def _release(self, query: StateQuery) -> None:
+        if not query.is_released:
+            query.is_released = True
+            self._state.requeue_nodes(query.names)
 
     def _ask_nodes(self) -> None:
-        """Keep a query outstanding with each useful peer, each for other nodes, in equal shares.
+        """Keep one query outstanding with each useful peer, each for other nodes, and as large as the peer's pace says.
 
-        If the first peer were asked for all nodes that fit in a query, that peer could be a liar that answers slowly,
-        and nothing would be left to ask the other peers for.  For the same reason a peer that would be idle is asked
-        for the nodes that other peers still owe.
+        A node is asked of a second peer only if it is overdue, or if that costs little and the peer has nothing else to
+        send.  So a silent liar holds a transfer up for one timeout, and is then asked for little.
         """
-        target = self._target
+        target, now_ns = self._target, self._context.now_ns
         if target is None:
             return
-        useful = [peer for peer, source in self._sources.items() if not source.is_excluded]
-        prompt = [peer for peer in useful if not self._sources[peer].is_slow]
-        able = prompt if len(prompt) > self._context.quorums.f else useful  # all prompt peers may be faulty
-        idle = [peer for peer in able if (q := self._queries.get(peer)) is None or q.is_late]
-        limit = self._context.parameters.transfer_nodes_max * len(idle)
-        missing = self._state.missing_nodes(limit)
-        if idle and not missing:
-            self._state.requeue_nodes([name for query in self._queries.values() for name in query.names])
-            missing = self._state.missing_nodes(limit)
-        for index, peer in enumerate(idle if missing else ()):
-            names = tuple(missing[index :: len(idle)] or missing)
-            self._queries[peer] = StateQuery(names, self._context.now_ns)
-            self._sources[peer] = self._sources.pop(peer)  # last in turn now
-            self._context.send(peer, FetchState(target.seq, names))
+        for peer in self._idle():
+            overdue_ns = now_ns - self._patience_ns(peer)
+            for query in self._owed():
+                if query.asked_ns <= overdue_ns:
+                    self._release(query)
+            if not (sizes := self._missing_for(peer)):
+                for query in self._owed():
+                    if query.size <= _CHEAP_BYTES_MAX:
+                        self._release(query)
+                sizes = self._missing_for(peer)
+            if sizes:
+                self._queries[peer] = query = StateQuery(tuple(sizes), sum(sizes.values()), now_ns, now_ns)
+                self._sources[peer] = self._sources.pop(peer)  # last in turn now
+                self._context.send(peer, FetchState(target.seq, query.names))
+
+    def _missing_for(self, peer: ReplicaId) -> dict[bytes, int]:
+        parameters = self._context.parameters
+        bytes_max = min(max(self._sources[peer].pace.bytes_max, _CHEAP_BYTES_MAX), parameters.transfer_bytes_max)
+        return self._state.missing_nodes(parameters.transfer_nodes_max, bytes_max)
 
 
 class StateServer:
@@ -360,6 +469,7 @@ class StateServer:
         self._state = state
         # By reader, with one entry for all backups: the checkpoint that is read, and the lease's end, monotonic.
         self._leases: dict[int, tuple[Seq, int]] = {}
+        self._replaced_ns: dict[Seq, int] = {}  # since when each checkpoint is kept below the stable one, monotonic
         self._behind_until_ns = 0  # a peer that claims to be behind counts as behind until then, monotonic
 
     def on_status(self, status: Status) -> None:
@@ -388,7 +498,9 @@ class StateServer:
         keep = {seq for seq, _ in self._leases.values()}
         if now_ns < self._behind_until_ns:
             keep.add(stable - stable % milestones(self._context.parameters))
-        self._state.release_below(stable, keep=frozenset(keep))
+        self._replaced_ns = {seq: self._replaced_ns.get(seq, now_ns) for seq in sorted(keep) if seq < stable}
+        young = [seq for seq, since_ns in self._replaced_ns.items() if now_ns < since_ns + _SERVE_AGE_MAX_NS]
+        self._state.release_below(stable, keep=frozenset(young))
 
 
 def milestones(parameters: Parameters) -> int:

@@ -122,7 +122,6 @@ class ReplicatedState:
         self._due_ns: int | None = None
         self._due_is_stale = True
         self._sync: tuple[int, StateSync] | None = None
-        self._suspect: Snapshot | None = None  # the damaged state, during a repair
 
     # --- execution ------------------------------------------------------------------------------------------------
 
@@ -589,6 +588,7 @@ class ReplicatedState:
     def keep_blocks_in(self, blocks: BlockStore) -> None:
         """Use `blocks` instead of memory.  To be called before anything is executed, hashed or adopted."""
         self._store.blocks.store = blocks
+        self._store.remnants.load()
 
     def save(self, seq: int) -> bytes:
         """Return the name of the held checkpoint `seq`, for `open`.  The blocks are kept until the next `save`."""
@@ -604,16 +604,20 @@ class ReplicatedState:
 
     def open_salvaged(self, seq: int, name: bytes) -> bytes | None:
         """As `open`, after damaged blocks were dropped; None if the checkpoint lacks a block."""
-        return self.open(seq, name) if Snapshot(self._store.blocks, name).is_complete() else None
+        is_complete = Snapshot(self._store.blocks, name).is_complete()
+        if not is_complete:
+            self._store.remnants.add(name)
+        self._store.remnants.distrust()
+        return self.open(seq, name) if is_complete else None
 
     def require_intact(self) -> None:
         """Raise again what interrupted a read or a write of the blocks, in case a caller has caught the error."""
         if self._store.blocks.failure is not None:
             raise self._store.blocks.failure
 
-    def collect_garbage(self) -> None:
-        """Delete some unused blocks."""
-        self._store.collect_garbage()
+    def collect_garbage(self) -> bool:
+        """Delete some unused blocks; return whether a state transfer may have left more."""
+        return self._store.collect_garbage()
 
     def scrub(self) -> Scrub:
         """Begin to look for damaged blocks."""
@@ -630,10 +634,9 @@ class ReplicatedState:
 
         During a sync the call changes the target and keeps the nodes that were received.
         """
-        store = self._store
-        store.blocks.keeps_all = True
-        sync = StateSync(root, store.blocks, store.latest) if self._sync is None else self._sync[1].towards(root)
-        self._sync = seq, sync
+        if self._sync is None:
+            self._store.retire()
+        self._sync = seq, StateSync(root, self._store.remnants) if self._sync is None else self._sync[1].towards(root)
 
     def begin_repair(self, seq: int, root: bytes) -> bytes:
         """As `begin_sync`, for a wrong local state; return the root of the local state, zeros without a state.
@@ -641,18 +644,19 @@ class ReplicatedState:
         Forgets the checkpoints from `seq` on, because they may be wrong too.
         """
         store = self._store
-        store.blocks.keeps_all = True
-        self._suspect = store.pinned.get(seq, store.latest)
+        store.retire()
+        store.remnants.distrust()
+        store.suspect = store.pinned.get(seq, store.latest)
         store.pinned = {at: snapshot for at, snapshot in store.pinned.items() if at < seq}
-        self._sync = seq, StateSync(root, store.blocks)  # every local block is hashed before it is used again
-        return bytes(HASH_BYTES) if self._suspect is None else self._suspect.root
+        self._sync = seq, StateSync(root, store.remnants)
+        return bytes(HASH_BYTES) if store.suspect is None else store.suspect.root
 
     def differences(self, limit: int) -> list[tuple[bytes, bytes | None, bytes | None]]:
         """Right after a repair, return the first keys whose value was wrong, with SHA-256 of the wrong and right value.
 
         Returns nothing if there was no local state, and on a second call.
         """
-        suspect, self._suspect, repaired = self._suspect, None, self._store.latest
+        suspect, self._store.suspect, repaired = self._store.suspect, None, self._store.latest
         if suspect is None or repaired is None:
             return []
         keys = {
@@ -661,9 +665,12 @@ class ReplicatedState:
         }
         return [(key, _digest(suspect.get(key)), _digest(repaired.get(key))) for key in sorted(keys)[:limit]]
 
-    def missing_nodes(self, limit: int) -> list[bytes]:
-        """Return at most `limit` names to ask peers for, each name only once unless requeued."""
-        return [] if self._sync is None else self._sync[1].missing(limit)
+    def missing_nodes(self, limit: int, bytes_max: int) -> dict[bytes, int]:
+        """See `StateSync.missing`."""
+        return {} if self._sync is None else self._sync[1].missing(limit, bytes_max)
+
+    def wants_node(self, name: bytes) -> bool:
+        return self._sync is not None and self._sync[1].wants(name)
 
     def accept_node(self, name: bytes, block: bytes) -> bool:
         """Take a node from a peer; False, and nothing changed, if the node's hash does not match the root."""
@@ -685,7 +692,9 @@ class ReplicatedState:
         if self._sync is None:
             raise RuntimeError("no state is being fetched")
         seq, sync = self._sync
-        self._adopt(seq, sync.result())
+        fetched = sync.result()
+        self._store.retire()
+        self._adopt(seq, fetched)
         self._sync = None
 
     def _adopt(self, seq: int, snapshot: Snapshot) -> None:

@@ -9,12 +9,13 @@ from bft.storage.snapshot import SnapshotStore
 
 _SLICE_S: Final = 0.001  # between two rounds of the protocol; by the clock, because a block may come from the disk
 _PAUSE_FACTOR: Final = 50  # so the scrub takes a fiftieth of the replica's time
-_PAUSE_FACTOR_AFTER_GARBAGE: Final = 5  # a state transfer may have left a whole state behind
+_PAUSE_FACTOR_AFTER_GARBAGE: Final = 5  # a crash or a state transfer may have left a whole state behind
 _PASS_INTERVAL_S: Final = 60.0  # between passes
+_GARBAGE_INTERVAL_S: Final = 1.0
 
 
 class Scrubber:
-    """Checks the whole state again and again.  The slices also collect garbage, which an idle replica would keep."""
+    """Checks the whole state again and again.  Also collects the garbage that an idle replica would keep."""
 
     def __init__(self, state: ReplicatedState, store: SnapshotStore | None) -> None:
         self._state = state
@@ -24,7 +25,7 @@ class Scrubber:
     async def run(self) -> None:
         """Scrub until cancelled.  Raises StateDamage or StorageFailure."""
         while True:
-            await asyncio.sleep(_PASS_INTERVAL_S)
+            await self._collect_garbage(until=time.monotonic() + _PASS_INTERVAL_S)
             if self._store is not None:
                 self._store.blocks.reread_part()
             scrub = self._state.scrub()
@@ -37,3 +38,9 @@ class Scrubber:
                 factor = _PAUSE_FACTOR if scrub.unheld == unheld else _PAUSE_FACTOR_AFTER_GARBAGE
                 await asyncio.sleep(factor * (time.monotonic() - began))
             self.passes += 1
+
+    async def _collect_garbage(self, *, until: float) -> None:
+        while (began := time.monotonic()) < until:
+            has_more = self._state.collect_garbage()
+            pause_s = _PAUSE_FACTOR_AFTER_GARBAGE * (time.monotonic() - began) if has_more else _GARBAGE_INTERVAL_S
+            await asyncio.sleep(min(pause_s, until - began))

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Sequence
 from typing import Self
 
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions
+from bft.invariants import invariant
 from bft.kv import KeyValue
 from bft.protocol.messages import Seq
 from bft.service import StateMachine
@@ -16,8 +18,11 @@ from bft.service.results import encode_ok
 from bft.sim import ballast
 from bft.sim.disk import SavedState
 from bft.sim.symbolic import Padded
-from bft.state.blocks import MemoryBlockStore
+from bft.state.blocks import Blocks, MemoryBlockStore
+from bft.state.remnants import Remnants
 from bft.state.scrub import Scrub
+from bft.state.snapshot import named_blocks
+from bft.state.transfer import TOP
 
 UPGRADED = Versions(1, 2)  # the versions after a simulated upgrade
 _DONE = encode_ok(b"")
@@ -41,6 +46,7 @@ class ObservedState(ReplicatedState):
         self._has_ballast = has_ballast
         self._scrub: Scrub | None = None
         self._blocks = MemoryBlockStore()
+        self._fetched: set[bytes] = set()  # in this life of the replica
         self.keep_blocks_in(self._blocks)
         if policy.rules:
             self.set_policy(policy)
@@ -90,6 +96,26 @@ class ObservedState(ReplicatedState):
         self.work += work
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work
+
+    def accept_node(self, name: bytes, block: bytes) -> bool:
+        is_accepted = super().accept_node(name, block)
+        if is_accepted and name != TOP:
+            self._fetched.add(name)
+        return is_accepted
+
+    def finish_sync(self) -> None:
+        """Check on a copy that the sweep alone leaves the kept snapshots whole, and no other fetched block."""
+        super().finish_sync()
+        kept, blocks = self._store.kept(), Blocks(self._blocks.copy())
+        remnants = Remnants(blocks, lambda: [snapshot.name for snapshot in kept])
+        remnants.load()
+        remnants.outdated_until = sys.maxsize
+        while remnants.sweep():
+            pass
+        held = {name for snapshot in kept for name, _ in named_blocks(snapshot.export())}
+        stored = set(blocks.store.names(b"", sys.maxsize))
+        invariant(held <= stored, "the sweep deletes a block of a kept snapshot")
+        invariant(stored & self._fetched <= held, "a fetched block stays on disk, though no snapshot has the block")
 
     def scrub_slice(self, bytes_max: int) -> None:
         """Continue the scrub and collect garbage, as `bft.node.scrub` does.  Raises StateDamage."""

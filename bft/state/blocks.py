@@ -5,6 +5,7 @@ share the blocks that they have in common.
 """
 
 from collections import OrderedDict
+from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, NoReturn, Protocol
 
@@ -12,6 +13,7 @@ from sortedcontainers import SortedDict
 
 from bft.state.nodes import Node, decode_node
 
+REMNANTS: Final = b"remnants"  # the name of a row that is no block: `bft.state.remnants`
 _CACHE_BYTES_MAX: Final = 32 << 20
 _DECODED_NODE_BYTES: Final = 800  # of memory that a decoded node takes besides its block's length
 _DECODED_ENTRY_BYTES: Final = 180  # likewise, for each key
@@ -39,7 +41,7 @@ class BlockStore(Protocol):
     def delete(self, name: bytes) -> None: ...
 
     def names(self, after: bytes, limit: int) -> list[bytes]:
-        """The next names in order, none at the end.  The list may be behind the latest writes."""
+        """The next blocks' names in order, none at the end.  The list may be behind the latest writes."""
         ...
 
 
@@ -60,7 +62,8 @@ class MemoryBlockStore:
         self._blocks.pop(name, None)
 
     def names(self, after: bytes, limit: int) -> list[bytes]:
-        return list(islice(self._blocks.irange(after, inclusive=(False, True)), limit))
+        names = self._blocks.irange(after, inclusive=(False, True))
+        return list(islice((name for name in names if name != REMNANTS), limit))
 
     def copy(self) -> "MemoryBlockStore":
         """The blocks as a disk would keep them if the process ended now."""
@@ -75,7 +78,7 @@ class Blocks:
     def __init__(self, store: BlockStore | None = None) -> None:
         self.store: BlockStore = MemoryBlockStore() if store is None else store
         self.failure: BaseException | None = None  # what first interrupted a read or a change
-        self.keeps_all = False  # nothing is deleted, because a state is being put together from any blocks
+        self.is_spared: Callable[[bytes], bool] = lambda _: False  # is asked before each deletion
         self._cache: Final[OrderedDict[bytes, tuple[Node, int]]] = OrderedDict()  # with the bytes of memory
         self._cached_bytes = 0
 
@@ -128,7 +131,7 @@ class Blocks:
 
     def delete(self, name: bytes) -> None:
         try:
-            if not self.keeps_all:
+            if not self.is_spared(name):
                 self.store.delete(name)
         except BaseException as error:  # as in `write`
             self.failure = self.failure or error

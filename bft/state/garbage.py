@@ -29,16 +29,17 @@ class GarbageCollector:
         self._dropped += 1
         self._wait_or_delete(name, generation - 1)
 
-    def collect(self, kept: Collection[int]) -> None:
+    def collect(self, kept: Collection[int], *, at_once: bool = False) -> None:
         """Look at more names than were dropped since the last call, so that the garbage shrinks under any load.
 
-        `kept` are the generations of the snapshots in use, among them the working tree's latest.
+        `kept` are the generations of the snapshots in use, among them the working tree's latest.  `at_once` leaves no
+        name waiting for a released snapshot.
         """
         left, self._dropped = max(_NAMES_MIN, 2 * self._dropped) * NAME_BYTES, 0
         for released in sorted(self._waiting.keys() - kept):
             older = max([generation for generation in kept if generation < released], default=-1)
             names = self._waiting[released]
-            size = max(left, len(names) // NAME_BYTES // _BACKLOG_SHARE * NAME_BYTES)
+            size = len(names) if at_once else max(left, len(names) // NAME_BYTES // _BACKLOG_SHARE * NAME_BYTES)
             taken = bytes(names[:size])
             del names[:size]
             for at in range(0, len(taken), NAME_BYTES):

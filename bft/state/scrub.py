@@ -1,6 +1,6 @@
 """The scrub: looks at every block, slice by slice, to find damage before an operation or a peer needs the block.
 
-The scrub also deletes the blocks that no snapshot holds, which a crash or a state transfer has left behind.
+The scrub also deletes the blocks that no snapshot holds, which a crash has left behind.
 """
 
 from collections.abc import Callable, Sequence

@@ -9,7 +9,8 @@ from bft.service import OPERATION_WORK_MAX
 from bft.state.blocks import Blocks
 from bft.state.garbage import GarbageCollector
 from bft.state.keyspace import KeySpace
-from bft.state.nodes import GENERATION_BYTES, record_outline
+from bft.state.nodes import GENERATION_BYTES, Node, record_outline
+from bft.state.remnants import Remnants
 from bft.state.scrub import Scrub
 from bft.state.snapshot import Snapshot
 from bft.state.working_tree import WorkingTree
@@ -41,7 +42,7 @@ class Store:
     The tree gets the service's writes and events after each operation, and the system records at agreed points.  So the
     root does not depend on the order of the writes within an operation, or on when the framework writes a record.
 
-    The snapshots `latest`, `pinned` and `saved` stay readable.  Any other snapshot may lose blocks at any time.
+    The snapshots `latest`, `pinned`, `saved` and `suspect` stay readable.  Any other may lose blocks at any time.
     """
 
     def __init__(self, uncounted: tuple[bytes, ...] = ()) -> None:
@@ -49,6 +50,8 @@ class Store:
         self.latest: Snapshot | None = None  # the working tree's last snapshot
         self.pinned: dict[int, Snapshot] = {}  # checkpoints by sequence number
         self.saved: Snapshot | None = None  # the snapshot that the next start would find
+        self.suspect: Snapshot | None = None  # the wrong state, during a repair
+        self.remnants: Final = Remnants(self.blocks, self._tops)
         self._outlines: dict[bytes, tuple[bytes | None, bytes]] = {}  # so that `digest` hashes a value only once
         self._garbage: Final = GarbageCollector(self.blocks)
         self._tree = WorkingTree(self.blocks, None, self._garbage.on_drop)
@@ -79,6 +82,7 @@ class Store:
         """Return the state as a snapshot.  Later roots depend on the call, so all replicas call at the same points."""
         self.commit_system()
         self.latest = self._tree.snapshot()
+        self.remnants.outdated_until = self.latest.generation
         return self.latest
 
     def digest(self) -> bytes:
@@ -92,6 +96,15 @@ class Store:
 
     # --- another state
 
+    def retire(self) -> None:
+        """A fetched state is going to replace the working tree: make remnants of all trees in use.
+
+        The garbage collector knows only the blocks that the working tree has dropped, and forgets them in a `load`.
+        """
+        self._garbage.collect({snapshot.generation for snapshot in self.kept()}, at_once=True)
+        for top in (self._tree.top_name(), *[snapshot.name for snapshot in self.kept()]):
+            self.remnants.add(top)
+
     def load(self, snapshot: Snapshot) -> None:
         """Replace everything by `snapshot`; ValueError, and nothing changed, if a key has no space."""
         spaces = (self.application, self.events, self.system)
@@ -100,7 +113,7 @@ class Store:
         self.latest = snapshot
         # The blocks of later generations are the working tree's from now on.
         self.pinned = {seq: each for seq, each in self.pinned.items() if each.generation <= snapshot.generation}
-        self.blocks.keeps_all = False
+        self.remnants.target, self.remnants.outdated_until = None, snapshot.generation
         self.blocks.clear_cache()
         self._garbage.clear()
         self._tree = WorkingTree(self.blocks, snapshot, self._garbage.on_drop)
@@ -109,16 +122,20 @@ class Store:
 
     # --- upkeep
 
-    def collect_garbage(self) -> None:
-        """Delete some blocks that no snapshot in use holds."""
-        self._garbage.collect({snapshot.generation for snapshot in self._kept()})
+    def collect_garbage(self) -> bool:
+        """Delete some blocks that no snapshot in use holds; return whether the remnants may have more."""
+        self._garbage.collect({snapshot.generation for snapshot in self.kept()})
+        return self.remnants.sweep()
 
     def scrub(self) -> Scrub:
         """Begin a pass over all blocks.  The cache is emptied, so that no value lives long in memory unchecked."""
         self.blocks.clear_cache()
-        return Scrub(self.blocks, self._kept)
+        return Scrub(self.blocks, self.kept)
 
-    def _kept(self) -> list[Snapshot]:
+    def kept(self) -> list[Snapshot]:
         """The snapshots that stay readable, `latest` first."""
-        snapshots = (self.latest, *self.pinned.values(), self.saved)
+        snapshots = (self.latest, *self.pinned.values(), self.saved, self.suspect)
         return list({each.name: each for each in snapshots if each is not None}.values())
+
+    def _tops(self) -> list[bytes | Node]:
+        return [self._tree.top, *[snapshot.name for snapshot in self.kept()]]

@@ -24,6 +24,10 @@ class Tree:
         self.blocks: Final = blocks
         self._top = top  # a link: the name of a block, or a node that has changed and has no name yet
 
+    @property
+    def top(self) -> bytes | Node:
+        return self._top
+
     def get(self, key: bytes) -> bytes | None:
         return self.find(key)[0]
 

@@ -20,13 +20,13 @@ import google_crc32c as crc32c
 import lmdb
 
 from bft.errors import BftError, EnvironmentFailure, ForeignDataError, StorageFailure
-from bft.state.blocks import Blocks, StateDamage
+from bft.state.blocks import REMNANTS, Blocks, StateDamage
 from bft.storage.disk_space import DiskFull, DiskSpace
 from bft.storage.files import sync_directory
 from bft.storage.memory_limit import memory_limit_bytes
 
 DATA_FILE: Final = "data.mdb"
-HEAD: Final = b"head"  # the name of the only row that is no block
+HEAD: Final = b"head"  # the name of a row that is no block, like REMNANTS
 COMMIT_BYTES: Final = 48 << 20  # of memory for a commit, with LMDB's copy: so many unsaved writes begin a commit
 _SCRATCH_COMMIT_BYTES: Final = 12 << 20
 _ROW_BYTES: Final = 4096  # of that memory: LMDB copies a page for a row
@@ -131,7 +131,7 @@ class BlockFile:
             for name in cursor.iternext(values=False) if cursor.set_range(after) else ():
                 if name < after:
                     raise StateDamage(f"{self.path}: the rows are not in order")
-                if name not in (after, HEAD):
+                if name not in (after, HEAD, REMNANTS):
                     names.append(after := name)
                 if len(names) == limit:
                     break

@@ -117,7 +117,7 @@ def _read_state(directory: Path, identity: Identity, limits: Limits, truncated: 
 
 def _check_blocks(store: SnapshotStore, saved: Saved) -> None:
     blocks = Blocks(store.blocks)
-    blocks.keeps_all = True
+    blocks.is_spared = lambda _: True
     snapshot = Snapshot(blocks, saved.name)
     try:
         Scrub(blocks, lambda: [snapshot]).advance(sys.maxsize)

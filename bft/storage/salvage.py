@@ -17,6 +17,7 @@ from typing import Final
 import lmdb
 
 from bft.errors import EnvironmentFailure
+from bft.state.blocks import REMNANTS
 from bft.state.nodes import is_sound
 from bft.storage.block_file import DATA_FILE, HEAD, BlockFile, checked
 from bft.storage.disk_space import DiskFull, DiskSpace
@@ -69,7 +70,7 @@ def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
             cursor = transaction.cursor()
             for name, row in cursor.iternext() if is_forward else cursor.iterprev():
                 content = checked(name, row)
-                if name != HEAD:
+                if name not in (HEAD, REMNANTS):  # the list of remnants may call a lost block's tree complete
                     yield name, content if content is not None and is_sound(name, content) else None
             return
         yield b"", None

@@ -162,6 +162,24 @@ async def test_a_replica_that_is_killed_while_it_fetches_the_state_goes_on_where
     assert received["bytes_per_s"] > 0
 
 
+@pytest.mark.slow
+async def test_a_replica_that_fetches_state_after_state_keeps_none_of_the_old_ones(cluster: Cluster) -> None:
+    """The replica never lives long enough for a scrub."""
+    set_protocol(cluster, checkpoint_interval=2, window=4, archive_batches_max=2)
+    for file in cluster.directory.rglob("cluster.toml"):
+        file.write_text(f"{file.read_text()}\n[service_options]\nhistory_bytes = {2 << 20}\n")
+    cluster.up()
+    async with bft.connect(cluster.directory) as client:
+        for _ in range(8):
+            kill(cluster, 3)
+            for number in range(16):
+                await client.put(b"%d" % (number % 8), os.urandom(500_000))
+            cluster.up("--replica", "3")
+            await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
+    sizes = [(cluster.replica(replica) / "data" / "state" / "data.mdb").stat().st_size for replica in (0, 3)]
+    assert sizes[1] < sizes[0] + (16 << 20), sizes
+
+
 @pytest.mark.parametrize("how", ["a read meets it", "the process crashes"])
 async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operator(cluster: Cluster, how: str) -> None:
     configure(cluster)

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from itertools import cycle
 
 import pytest
 
@@ -67,6 +68,20 @@ async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path
         _, state = await reader(tmp_path, cluster, said).read()
         assert state.root == nodes[1].core.stable.root
         assert {told[0] for told in said} >= {0, 1}  # on a slow machine the slice of replica 1 ends, too
+
+
+async def test_a_backup_ends_though_each_replica_gives_its_checkpoint_up_again_and_again(tmp_path, monkeypatch):
+    """As when other backups read other checkpoints."""
+    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, transfer_nodes_max=1)
+    async with running_cluster(tmp_path) as nodes:
+        await filled(tmp_path, cluster, nodes)
+        served, has_it = nodes[0]._state.read_nodes, cycle((True, False))
+        for node in nodes:
+            monkeypatch.setattr(node._state, "read_nodes", lambda *asked: served(*asked) if next(has_it) else None)
+        said: list[tuple[int, ...]] = []
+        _, state = await reader(tmp_path, cluster, said).read()
+        assert state.root == nodes[0].core.stable.root
+        assert len(said) > len(nodes) * state_reader._TRIES
 
 
 async def test_a_silent_replica_is_waited_for_once_and_while_others_answer(tmp_path, monkeypatch):

@@ -63,6 +63,7 @@ _WORKING_TREE = "bft/state/working_tree.py"
 _SNAPSHOT = "bft/state/snapshot.py"
 _MERKLE_PROOF = "bft/state/merkle_proof.py"
 _GARBAGE = "bft/state/garbage.py"
+_REMNANTS = "bft/state/remnants.py"
 _SCRUB = "bft/state/scrub.py"
 _STATE_SYNC = "bft/state/transfer.py"
 _STORE = "bft/state/store.py"
@@ -699,8 +700,8 @@ MUTANTS = (
     Mutant(
         "an earlier answer to a question counts as the next one",
         _TRANSFER,
-        "earlier = bool(chunk.nodes) and",
-        "earlier = False and",
+        "if first in (None, query.names[0]) or",
+        "if True or",
     ),
     Mutant(
         "peers are asked in the order of their numbers",
@@ -1490,8 +1491,8 @@ MUTANTS = (
     Mutant(
         "state: the saved snapshot loses its blocks",
         _STORE,
-        "*self.pinned.values(), self.saved)",
-        "*self.pinned.values())",
+        "*self.pinned.values(), self.saved, ",
+        "*self.pinned.values(), ",
     ),
     Mutant("state: the scrub deletes the working tree's blocks", _SCRUB, " or self._ahead[-1] >= end", ""),
     Mutant(
@@ -1662,13 +1663,43 @@ MUTANTS = (
         "pass",
     ),
     Mutant("state: the scrub misses a lost block", _SCRUB, " + self._require(names_in(block))", ""),
-    Mutant("state: blocks are deleted during a state transfer", _BLOCKS, "if not self.keeps_all:", "if True:"),
+    Mutant("state: blocks are deleted during a state transfer", _BLOCKS, "if not self.is_spared(name):", "if True:"),
     Mutant("state: a fetched block is not hashed", _STATE_SYNC, "else is_sound(name, block))", "else True)"),
     Mutant(
         "state: a stored block vouches for the blocks below",
         _STATE_SYNC,
-        "if self._older is None or not self._older.holds(name, block):",
-        "if False:",
+        "in () if is_record(block) else",
+        "in () if True else",
+    ),
+    Mutant("remnants: a part beyond the reach is complete", _REMNANTS, " and found[1] <= each.reached:", ":"),
+    Mutant("remnants: a swept part is complete", _REMNANTS, " and each.swept <= found[0] and ", " and "),
+    Mutant("remnants: a repair trusts the local blocks", _REMNANTS, "each.is_trusted = False", "pass"),
+    Mutant("remnants: a tree in use is swept", _REMNANTS, " and each.top not in in_use:", ":"),
+    Mutant(
+        "remnants: nothing goes before the target is complete",
+        _REMNANTS,
+        "if span.low >= limit or",
+        "if limit != END or",
+    ),
+    Mutant("remnants: a crash forgets them", _REMNANTS, "self.blocks.write(REMNANTS, row)", "pass"),
+    Mutant(
+        "remnants: an outstanding block counts as reached",
+        _STATE_SYNC,
+        "for name in self._outstanding]]",
+        "for name in ()]]",
+    ),
+    Mutant(
+        "remnants: a new target searches all blocks", _STATE_SYNC, "if self._remnants.is_complete(span):", "if False:"
+    ),
+    Mutant(
+        "catch-up: nodes on a slow link are overdue",
+        _TRANSFER,
+        "transfer_timeout_ns, 2 * took_ns)",
+        "transfer_timeout_ns, 0)",
+    ),
+    Mutant("catch-up: batches on a slow link are overdue", _TRANSFER, "within_ns=min(2 * took_ns,", "within_ns=min(0,"),
+    Mutant(
+        "catch-up: a reader keeps a checkpoint for ever", _TRANSFER, " if now_ns < since_ns + _SERVE_AGE_MAX_NS]", "]"
     ),
     Mutant("state: an export may end early", _SNAPSHOT, "if ahead != []:", "if ahead is None:"),
     Mutant(

@@ -9,9 +9,9 @@ from bft.state.blocks import Blocks
 from bft.state.merkle_proof import prove, verify_proof
 from bft.state.snapshot import Snapshot
 from bft.state.store import Store
-from bft.state.transfer import StateSync, answer_for
+from bft.state.transfer import answer_for
 from bft.state.working_tree import WorkingTree
-from tests.unit.state.trees import LONG, changed, check_structure, copy_of, snapshot_of, write
+from tests.unit.state.trees import ANY_BYTES, LONG, changed, check_structure, copy_of, snapshot_of, sync_of, write
 
 Changes = dict[bytes, bytes | None]
 
@@ -103,9 +103,9 @@ def test_a_proof_shows_the_content_and_nothing_else(history, key, other):
 def test_a_sync_from_any_older_state_with_a_lying_source_yields_the_certified_state(old, new, related, rng):
     older = after(old)
     source = after(new, copy_of(older) if related else None)
-    sync = StateSync(source.root, older.blocks, older)
+    sync = sync_of(source.root, older.blocks, older)
     everything = list(source.export())
-    while names := sync.missing(rng.randrange(1, 9)):
+    while names := sync.missing(rng.randrange(1, 9), ANY_BYTES):
         for name in names:
             right = answer_for(source, name)
             block = rng.choice((right, rng.choice(everything), rng.randbytes(rng.randrange(80))))
@@ -118,12 +118,12 @@ def test_a_sync_from_any_older_state_with_a_lying_source_yields_the_certified_st
 def test_a_sync_whose_target_moves_yields_the_last_target(old, new, changes, served):
     older, first = after(old), after(new)
     second = changed(first, changes)
-    sync = StateSync(first.root, older.blocks, older)
+    sync = sync_of(first.root, older.blocks, older)
     for _ in range(served):
-        for name in sync.missing(1):
+        for name in sync.missing(1, ANY_BYTES):
             assert sync.accept(name, answer_for(first, name) or b"")
     sync = sync.towards(second.root)
-    while names := sync.missing(5):
+    while names := sync.missing(5, ANY_BYTES):
         for name in names:
             assert sync.accept(name, answer_for(second, name) or b"")
     assert list(sync.result().export()) == list(second.export())

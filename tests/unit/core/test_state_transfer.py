@@ -215,6 +215,23 @@ def test_every_peer_is_asked_though_most_are_silent(donor: Stage) -> None:
     assert set(peers) == {0, 2, 3}
 
 
+def test_two_liars_cannot_pass_a_large_node_to_each_other_for_ever() -> None:
+    """Replicas 0 and 2 of seven answer every probe, and so are idle whenever the other's query is overdue."""
+    donor, laggard = Stage(n=7, me=3), Stage(n=7, me=1)
+    donor.order(1, register())
+    for seq in range(2, 5):
+        donor.order(seq, operation(seq, encode_put(b"%d" % seq, bytes(100_000 if seq == 2 else 1))))
+    root = sent(donor.effects, Checkpoint)[0].root
+    votes = tuple(laggard.checkpoint(replica, seq=4, root=root) for replica in range(2, 7))
+    laggard.receive(3, StableCheckpoint(CheckpointCertificate(votes)))
+    for _ in range(50):
+        happened = laggard.wait(200 * MS)
+        for effect in happened:  # grows meanwhile
+            if asked([effect]) and (effect.to > 2 or effect.message.names == (b"",)):
+                happened.extend(laggard.receive(effect.to, *sent(donor.receive(1, effect.message), StateChunk)))
+    assert laggard.replica.last_executed == 4
+
+
 def test_a_laggard_that_asks_again_is_answered_at_once(donor: Stage) -> None:
     """The answer may have been lost, and a peer that delays the repetition costs the lagging replica seconds."""
     for after in (0, 2, 0, 0):
@@ -225,12 +242,10 @@ def test_a_laggard_vouches_for_no_later_state_before_the_one_that_it_fetched_is_
     """Two such replicas made a checkpoint stable with a third that was lost. After a crash no replica had the state."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
-    while laggard.replica.last_executed < 4:
-        happened = laggard.wait(300 * MS)
-        for question in sent(happened, FetchState):
-            (chunk,) = sent(donor.receive(1, question), StateChunk)
-            for peer in set(asked(happened)):
-                laggard.receive(peer, chunk)
+    happened = laggard.wait(1 * SECOND)
+    for effect in happened:  # grows meanwhile
+        if asked([effect]):
+            happened.extend(laggard.receive(effect.to, *sent(donor.receive(1, effect.message), StateChunk)))
     laggard.now = Instant(laggard.now.monotonic_ns, donor.now.wall_ns)
     votes = [sent(laggard.order(seq, operation(seq)), Checkpoint) for seq in range(5, 9)]
     assert votes == [[]] * 4

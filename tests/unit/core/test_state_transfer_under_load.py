@@ -197,3 +197,26 @@ def test_the_additional_checkpoint_is_dropped_when_no_peer_is_behind_any_more() 
     donor.wait(40 * SECOND)
     donor.four_more()
     assert states_kept(donor) < more
+
+
+def test_a_reader_keeps_a_replaced_checkpoint_for_ten_minutes_and_no_longer() -> None:
+    """Otherwise a faulty peer could keep deleted data on the disk of every correct replica for ever."""
+    donor, is_served = Donor(), []
+    for _ in range(36):
+        (chunk,) = sent(donor.receive(LAGGARD, FetchState(4, (b"",))), StateChunk)
+        is_served.append(bool(chunk.nodes))
+        donor.wait(20 * SECOND)
+        donor.four_more()
+    assert is_served == [True] * 31 + [False] * 5
+
+
+def test_readers_that_ask_for_every_checkpoint_keep_one_each_and_all_backups_together_one() -> None:
+    honest, donor = Donor(), Donor()
+    for _ in range(10):
+        for seq in range(donor.stable.seq, 0, -4):
+            donor.receive(LAGGARD, FetchState(seq, (b"",)))
+        for seq in range(4, donor.stable.seq + 1, 4):
+            donor.replica.read_state(FetchState(seq, (b"",)), donor.now)
+        honest.four_more()
+        donor.four_more()
+    assert states_kept(donor) == states_kept(honest) + 2

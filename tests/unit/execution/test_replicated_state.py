@@ -85,7 +85,7 @@ def transfer(source: ReplicatedState, target: ReplicatedState, seq: int) -> None
     root = source.root_at(seq)
     assert root is not None
     target.begin_sync(seq, root)
-    while names := target.missing_nodes(50):
+    while names := list(target.missing_nodes(50, 1 << 20)):
         nodes = source.read_nodes(seq, names, 4096)
         assert nodes
         for name, block in nodes:
@@ -260,7 +260,7 @@ def test_a_failure_of_the_disk_becomes_no_result_even_if_the_service_raises_some
         raise ApplicationError("not_found")
 
     state = with_method("apply", refuse)
-    state.keep_blocks_in(cast("Any", SimpleNamespace(get=raising(StorageFailure()))))
+    state._store.blocks.store = cast("Any", SimpleNamespace(get=raising(StorageFailure())))
     with pytest.raises(StorageFailure):
         write(state)
 
@@ -628,7 +628,7 @@ def test_the_blocks_that_a_sync_has_received_are_no_garbage(bench):
     late.state.checkpoint(0)
     late.state.begin_sync(10, bench.state.checkpoint(10))
     while not late.state.sync_complete():
-        for name, block in bench.state.read_nodes(10, late.state.missing_nodes(50), 1 << 20):
+        for name, block in bench.state.read_nodes(10, list(late.state.missing_nodes(50, 1 << 20)), 1 << 20):
             late.state.accept_node(name, block)
         late.state.scrub().advance(1 << 30)
         late.state.collect_garbage()
@@ -649,7 +649,7 @@ def test_a_sync_that_gets_a_newer_target_adopts_that(bench):
         bench.put(b"key-%d" % i, b"v")
     late = Bench()
     late.state.begin_sync(10, bench.state.checkpoint(10))
-    for name, block in bench.state.read_nodes(10, late.state.missing_nodes(5), 1 << 20):
+    for name, block in bench.state.read_nodes(10, list(late.state.missing_nodes(5, 1 << 20)), 1 << 20):
         late.state.accept_node(name, block)
     bench.put(b"key-3", b"changed")
     bench.state.checkpoint(20)

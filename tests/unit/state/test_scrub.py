@@ -6,11 +6,12 @@ from bft.state.blocks import StateDamage
 from bft.state.nodes import decode_node, encode_node
 from bft.state.scrub import Scrub
 from bft.state.store import Store, application_key
+from bft.state.transfer import StateSync, answer_for
 from tests.unit.state.trees import (
+    ANY_BYTES,
     KINDS,
     LONG,
     content_of,
-    copy_of,
     key,
     names_of_kind,
     operate,
@@ -134,8 +135,10 @@ def test_a_pass_deletes_no_block_of_the_working_tree_after_an_older_state_was_ad
     assert store.checkpoint().is_complete()
 
 
-def test_a_pass_deletes_nothing_during_a_state_transfer(store):
-    store.blocks.keeps_all = True
-    fetched = copy_of(snapshot_of(content_of(30)), store.blocks)
-    slices_of(store.scrub())
-    assert fetched.is_complete()
+def test_a_pass_deletes_no_block_that_a_state_transfer_has_received(store):
+    source = snapshot_of(content_of(30))  # of the same generation, as in a repair
+    sync = StateSync(source.root, store.remnants)
+    while names := sync.missing(3, ANY_BYTES):
+        assert all(sync.accept(name, answer_for(source, name) or b"") for name in names)
+        slices_of(store.scrub())
+    assert sync.result().is_complete()

@@ -140,16 +140,6 @@ def test_loading_a_state_releases_the_checkpoints_of_later_generations():
     assert list(store.pinned) == [0, 1]
 
 
-def test_blocks_are_deleted_again_once_a_fetched_state_is_loaded():
-    store = Store()
-    store.blocks.keeps_all = True
-    store.load(first := snapshot_of({}, store.blocks))
-    operate(store, {b"k": b"value"})
-    store.checkpoint()
-    store.collect_garbage()
-    assert not first.is_complete()
-
-
 def test_a_digest_hashes_a_system_record_only_once(monkeypatch):
     store, hashed = Store(), []
 

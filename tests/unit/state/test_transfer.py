@@ -9,6 +9,7 @@ from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.state.transfer import TOP, StateSync, answer_for
 from tests.unit.state.trees import (
+    ANY_BYTES,
     KINDS,
     CountingStore,
     changed,
@@ -20,6 +21,7 @@ from tests.unit.state.trees import (
     reachable,
     snapshot_of,
     stored,
+    sync_of,
 )
 
 
@@ -36,8 +38,8 @@ def answer(source: Snapshot, name: bytes) -> bytes:
 
 def serve(sync: StateSync, source: Snapshot, limit: int) -> list[bytes]:
     """Answer one query; the names that were asked for."""
-    names = sync.missing(limit)
-    assert all(sync.accept(name, answer(source, name)) for name in names)
+    names = list(sync.missing(limit, ANY_BYTES))
+    assert all(sync.accept(name, answer(source, name)) or name == TOP for name in names)
     return names
 
 
@@ -52,7 +54,7 @@ def fetch_all(sync: StateSync, source: Snapshot) -> list[bytes]:
 
 
 def after_top(source: Snapshot, blocks: Blocks | None = None) -> StateSync:
-    sync = StateSync(source.root, blocks or Blocks())
+    sync = sync_of(source.root, blocks)
     serve(sync, source, 1)
     return sync
 
@@ -77,7 +79,7 @@ def test_a_source_sends_no_block_that_is_newer_than_the_snapshot(source):
 @pytest.mark.parametrize("count", [0, 1, 200])
 def test_an_empty_replica_fetches_each_block_once(count):
     source = snapshot_of(content_of(count))
-    sync = StateSync(source.root, Blocks())
+    sync = sync_of(source.root)
     asked = fetch_all(sync, source)
     assert len(asked) == len(reachable(source))
     assert sync.progress == (len(asked), 0)
@@ -85,13 +87,13 @@ def test_an_empty_replica_fetches_each_block_once(count):
 
 def test_the_state_that_a_replica_has_needs_no_block(source):
     older = copy_of(source)
-    assert fetch_all(StateSync(source.root, older.blocks, older), source) == []
+    assert fetch_all(sync_of(source.root, older.blocks, older), source) == []
 
 
 def test_a_sync_fetches_only_the_blocks_that_differ_and_does_not_search_the_shared_subtrees(source):
     older = copy_of(source, Blocks(counted := CountingStore()))
     newer = changed(source, {key(2): b"changed", key(4): None})
-    sync, counted.reads = StateSync(newer.root, older.blocks, older), 0
+    sync, counted.reads = sync_of(newer.root, older.blocks, older), 0
     while serve(sync, newer, 7):
         pass
     assert sync.progress == (len(reachable(newer) - reachable(source)), 0)
@@ -106,7 +108,7 @@ def test_a_block_that_is_missing_or_changed_below_a_stored_parent_is_fetched_and
     blocks.store.delete(name)
     if is_changed:
         blocks.store.put(name, source.blocks.read(name) + b"?")
-    assert fetch_all(StateSync(source.root, blocks), source) == [TOP, name]
+    assert fetch_all(sync_of(source.root, blocks), source) == [TOP, name]
 
 
 def test_a_sync_after_a_restart_fetches_no_stored_block_again_but_the_top(source):
@@ -114,12 +116,12 @@ def test_a_sync_after_a_restart_fetches_no_stored_block_again_but_the_top(source
     for _ in range(10):
         serve(sync, source, 5)
     lacking = reachable(source) - stored(blocks)
-    assert sorted(fetch_all(StateSync(source.root, blocks), source)) == sorted({TOP, *lacking})
+    assert sorted(fetch_all(sync_of(source.root, blocks), source)) == sorted({TOP, *lacking})
 
 
 def test_the_result_of_an_incomplete_sync_is_refused(source):
-    for sync in (StateSync(source.root, Blocks()), after_top(source)):
-        sync.missing(100)
+    for sync in (sync_of(source.root), after_top(source)):
+        sync.missing(100, ANY_BYTES)
         with pytest.raises(RuntimeError, match="not complete"):
             sync.result()
 
@@ -140,8 +142,8 @@ def test_the_result_of_an_incomplete_sync_is_refused(source):
 )
 def test_a_lie_about_any_block_is_refused_and_changes_nothing(lie: Callable[[bytes], bytes]):
     source = snapshot_of(content_of(40))
-    sync = StateSync(source.root, blocks := Blocks())
-    while names := sync.missing(1):
+    sync = sync_of(source.root, blocks := Blocks())
+    while names := list(sync.missing(1, ANY_BYTES)):
         before = sync.progress, stored(blocks)
         assert not sync.accept(names[0], lie(answer(source, names[0])))
         assert (sync.progress, stored(blocks)) == before
@@ -151,9 +153,9 @@ def test_a_lie_about_any_block_is_refused_and_changes_nothing(lie: Callable[[byt
 
 def test_the_block_of_another_name_is_refused(source):
     sync = after_top(source)
-    first, second = sync.missing(2)
+    first, second = sync.missing(2, ANY_BYTES)
     assert not sync.accept(first, answer(source, second))
-    assert not StateSync(source.root, Blocks()).accept(TOP, answer(source, second))
+    assert not sync_of(source.root).accept(TOP, answer(source, second))
 
 
 def test_a_sound_block_that_is_not_wanted_is_refused(source):
@@ -176,11 +178,16 @@ def test_a_block_is_accepted_once(source):
 
 
 def test_a_name_is_handed_out_once_until_it_is_requeued(source):
-    sync = StateSync(source.root, Blocks())
-    assert sync.missing(5) == [TOP]
-    assert sync.missing(5) == []
-    sync.requeue([TOP])
-    assert sync.missing(5) == [TOP]
+    sync = after_top(source)
+    names = sync.missing(100, ANY_BYTES)
+    assert sync.missing(100, ANY_BYTES) == {}
+    sync.requeue(names)
+    assert sync.missing(100, ANY_BYTES) == names
+
+
+def test_every_source_is_asked_for_the_top(source):
+    sync = sync_of(source.root)
+    assert list(sync.missing(5, ANY_BYTES)) == list(sync.missing(5, ANY_BYTES)) == [TOP]
 
 
 def test_requeueing_names_that_are_not_outstanding_does_nothing(source):
@@ -191,10 +198,11 @@ def test_requeueing_names_that_are_not_outstanding_does_nothing(source):
 
 
 def test_an_answer_after_its_requeue_is_accepted_and_not_asked_for_again(source):
-    sync = StateSync(source.root, Blocks())
-    sync.requeue(sync.missing(1))
-    assert sync.accept(TOP, answer(source, TOP))
-    assert TOP not in sync.missing(100)
+    sync = after_top(source)
+    (name,) = sync.missing(1, ANY_BYTES)
+    sync.requeue([name])
+    assert sync.accept(name, answer(source, name))
+    assert name not in fetch_all(sync, source)
 
 
 # --- another target
@@ -202,7 +210,7 @@ def test_an_answer_after_its_requeue_is_accepted_and_not_asked_for_again(source)
 
 def test_a_sync_whose_root_changes_again_and_again_fetches_no_block_twice(source):
     older = snapshot_of({b"other": b"state"})
-    sync, asked = StateSync(source.root, older.blocks, older), []
+    sync, asked = sync_of(source.root, older.blocks, older), []
     for i in range(10):
         for _ in range(4):
             asked += serve(sync, source, 3)
@@ -214,20 +222,26 @@ def test_a_sync_whose_root_changes_again_and_again_fetches_no_block_twice(source
 
 def test_a_sync_that_begins_again_and_again_for_the_same_root_completes(source):
     """On a slow link every answer comes after a new beginning."""
-    sync = StateSync(source.root, Blocks())
+    sync = sync_of(source.root)
     for _ in reachable(source):
-        name, *_ = sync.missing(2)  # the second name is never answered
+        name, *_ = sync.missing(2, ANY_BYTES)  # the second name is never answered
         assert sync.accept(name, answer(source, name))
         sync = sync.towards(source.root)
-    assert sync.complete
+    assert fetch_all(sync, source) == []
 
 
 # --- bounds
 
 
+@pytest.mark.parametrize(("bytes_max", "count"), [(0, 1), (250_000, 2), (ANY_BYTES, 5)])
+def test_a_query_has_as_many_long_values_as_fit_and_at_least_one(bytes_max, count):
+    sync = after_top(snapshot_of({b"%d" % number: bytes(100_000) for number in range(5)}))
+    assert len(sync.missing(100, bytes_max)) == count
+
+
 def test_the_names_in_memory_are_those_of_a_few_paths():
     source = snapshot_of(content_of(1000))
-    sync, widest = StateSync(source.root, Blocks()), 0
+    sync, widest = sync_of(source.root), 0
     while serve(sync, source, 2):
         widest = max(widest, sync.progress[1])
     assert widest <= 2 * 7 * (height_of(source) + 1)
@@ -235,9 +249,9 @@ def test_the_names_in_memory_are_those_of_a_few_paths():
 
 def test_the_search_in_the_own_blocks_is_bounded_for_each_query_and_still_completes(source, monkeypatch):
     monkeypatch.setattr(transfer, "_SEARCHED_BYTES_MAX", 10 * transfer._VISIT_BYTES)
-    sync = StateSync(source.root, copy_of(source, Blocks(counted := CountingStore())).blocks)
+    sync = sync_of(source.root, copy_of(source, Blocks(counted := CountingStore())).blocks)
     while serve(sync, source, 7):
         assert counted.reads <= 10
         counted.reads = 0
     assert sync.complete
-    assert sync.progress[0] < len(reachable(source)) / 5
+    assert sync.progress[0] == 1

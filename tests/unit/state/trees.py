@@ -4,11 +4,14 @@ from collections.abc import Mapping
 
 from bft.state.blocks import Blocks, MemoryBlockStore
 from bft.state.nodes import is_record, names_in
+from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.state.store import Store
+from bft.state.transfer import StateSync
 from bft.state.working_tree import WorkingTree
 
 LONG = b"in a block of its own" * 30
+ANY_BYTES = 1 << 30
 
 
 class CountingStore(MemoryBlockStore):
@@ -57,6 +60,15 @@ def changed(base: Snapshot, changes: Mapping[bytes, bytes | None]) -> Snapshot:
 
 def copy_of(snapshot: Snapshot, blocks: Blocks | None = None) -> Snapshot:
     return Snapshot.from_export(blocks or Blocks(), snapshot.export())
+
+
+def sync_of(root: bytes, blocks: Blocks | None = None, older: Snapshot | None = None) -> StateSync:
+    """A sync into `blocks`, which have the complete state `older`, in use."""
+    tops = [] if older is None else [older.name]
+    remnants = Remnants(blocks or Blocks(), lambda: tops)
+    for top in tops:
+        remnants.add(top)
+    return StateSync(root, remnants)
 
 
 def operate(store: Store, changes: Mapping[bytes, bytes | None], *, fails: bool = False) -> None:

@@ -21,12 +21,14 @@ from bft.codec.auth import KeySigner
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
-from bft.state.blocks import Blocks, StateDamage
+from bft.state.blocks import REMNANTS, Blocks, StateDamage
+from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.state.transfer import StateSync, answer_for
 from bft.storage import block_file, snapshot
 from bft.storage.block_file import BlockFile
 from bft.storage.disk_space import DiskSpace
+from bft.storage.salvage import Reading, read_all
 from bft.storage.snapshot import SnapshotStore, report_damage, salvage_if_reported
 from bft.storage.wal_format import Identity
 from bft_crypto.keys import PrivateKey
@@ -286,11 +288,25 @@ def test_after_a_salvage_only_the_damaged_part_is_fetched(store, tmp_path):
     source = snapshot_of(FIRST)
     with closing(opened(tmp_path)) as again:
         assert again.load().is_salvaged  # type: ignore[union-attr]
-        sync = StateSync(source.root, Blocks(again.blocks))
-        while names := sync.missing(1):
+        sync = StateSync(source.root, Remnants(Blocks(again.blocks)))
+        while names := list(sync.missing(1, 0)):
             assert sync.accept(names[0], answer_for(source, names[0]) or b"")
         assert sync.progress[0] == 2  # the top block, whose name no certificate has, and the damaged leaf
         assert content(again) == (4, FIRST)
+
+
+def test_the_list_of_remnants_is_no_block_and_no_damage_and_does_not_survive_a_salvage(store, tmp_path):
+    """The list would call a tree complete that has lost blocks."""
+    save(store, 4, FIRST)
+    store.blocks.put(REMNANTS, b"list")
+    store.blocks.flush()
+    assert REMNANTS not in store.blocks.names(b"", 10_000)
+    store.close()
+    assert read_all(store.path) is Reading.SOUND
+    report_damage(tmp_path, StateDamage("found"))
+    salvage_if_reported(tmp_path)
+    with closing(opened(tmp_path)) as again:
+        assert again.blocks.get(REMNANTS) is None
 
 
 def test_damage_is_not_healed_again_before_the_salvaged_state_is_replaced(store, tmp_path):

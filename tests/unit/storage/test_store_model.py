@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 import pytest
 
-from bft.state import blocks, garbage, transfer, working_tree
+from bft.state import blocks, garbage, remnants, transfer, working_tree
 from bft.state import store as store_module
 from bft.state.scrub import Scrub
 from bft.state.snapshot import Snapshot, named_blocks
 from bft.state.store import Store, application_key, system_key
-from bft.state.transfer import StateSync, answer_for
+from bft.state.transfer import TOP, StateSync, answer_for
 from bft.storage.block_file import HEAD, BlockFile
 from bft.storage.disk_space import DiskSpace
 from tests.seeds import some_of
@@ -100,6 +100,7 @@ class Replica:
         self.directory, self.chance = directory, chance
         self.cluster = Cluster(chance)
         self.lives = self.height = 0
+        self.crash_chance = 0.04  # after each answer in a state transfer
         self.saves = [(0, 0)]  # the number of the commit that makes a save durable, and the checkpoint; 0: none
         self._start()
 
@@ -109,6 +110,7 @@ class Replica:
         self.file = BlockFile(path, DiskSpace(self.directory), sync=False, commit_bytes=commit_bytes)
         self.store = store = Store()
         store.blocks.store = self.file
+        store.remnants.load()
         self.pass_: Scrub | None = None
         self.seq = self.saves[-1][1]
         head, certified = self.file.get(HEAD), self.cluster.entry(self.seq).checkpoint
@@ -218,24 +220,33 @@ class Replica:
     def _fetch(self, after: int, *, is_repair: bool = False) -> None:
         """Other steps go on meanwhile.  The target may change, and a crash may come before the end."""
         seq, source = self.cluster.checkpoint_after(after)
-        self.store.blocks.keeps_all = True
-        sync = StateSync(source.root, self.store.blocks, self.store.latest)
+        sync = self._begin_sync(source, is_repair=is_repair)
         while not sync.complete:
-            for name in sync.missing(4):
-                assert sync.accept(name, answer_for(source, name) or b"")
+            names = list(sync.missing(4, 1 << 30))
+            for name in self.chance.sample(names, max(min(1, len(names)), len(names) - 1)):
+                assert sync.accept(name, answer_for(source, name) or b"") or name == TOP
+            sync.requeue(names)
+            self.collect()
             self.chance.choice((self.commit, self.collect, self.scrub, self.release, self.save))()
             if self.chance.random() < 0.2 and not is_repair and self.seq + 1 < seq:
                 self.execute()
             if self.chance.random() < 0.08:
-                seq, source = self.cluster.checkpoint_after(seq)
+                seq, source = self.cluster.checkpoint_after(self.chance.choice((seq, seq, max(after, self.seq))))
                 sync = sync.towards(source.root)
-            if self.chance.random() < 0.04:
+            if self.chance.random() < self.crash_chance:
                 self.crash()
-                is_repair, self.store.blocks.keeps_all = False, True
-                sync = StateSync(source.root, self.store.blocks, self.store.latest)
-        self._adopt(seq, sync.result())
+                is_repair, sync = False, self._begin_sync(source, is_repair=False)
+        fetched = sync.result()
+        self.store.retire()
+        self._adopt(seq, fetched)
         if self.chance.random() < 0.5:  # as a replica does soon, because the checkpoint is stable
             self._keep_only(seq)
+
+    def _begin_sync(self, source: Snapshot, *, is_repair: bool) -> StateSync:
+        self.store.retire()
+        if is_repair:
+            self.store.remnants.distrust()
+        return StateSync(source.root, self.store.remnants)
 
     # --- the end
 
@@ -264,6 +275,7 @@ def replica(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(blocks, "_CACHE_BYTES_MAX", chance.choice((0, 50_000, 1 << 30)))
     monkeypatch.setattr(transfer, "_SEARCHED_BYTES_MAX", chance.choice((50_000, 1 << 30)))
     monkeypatch.setattr(garbage, "_NAMES_MIN", 8)
+    monkeypatch.setattr(remnants, "_SWEPT_BYTES_MIN", chance.choice((20_000, 1 << 30)))
     replica = Replica(tmp_path, chance)
     yield replica
     replica.file.close()
@@ -287,7 +299,8 @@ def test_a_replica_has_the_content_and_the_roots_of_the_cluster_whatever_happens
 
 
 @pytest.mark.parametrize("seed", some_of(4))
-def test_without_a_crash_or_a_state_transfer_the_garbage_goes_without_a_scrub(replica):
-    run(replica, 200)
+def test_without_a_crash_the_garbage_goes_without_a_scrub_also_after_transfers_and_repairs(replica):
+    replica.crash_chance = 0
+    run(replica, 200, transfer=3, repair=2)
     replica.settle()
     assert replica.surplus() == set()

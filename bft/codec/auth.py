@@ -51,7 +51,8 @@ from bft_crypto.verifier import verify
 
 S = TypeVar("S", bound=SignedMessage)
 
-VERIFIED_MAX: Final = 65_536  # statements; half as many are enough for a full table of pending requests, and votes
+VERIFIED_MAX: Final = 40_960  # statements; half as many are enough for a full table of pending requests, and votes
+VERIFIED_BYTES_MAX: Final = VERIFIED_MAX * 360  # of memory; the key of a PREPARE is the longest
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
 _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is not valid later
     {

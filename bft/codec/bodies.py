@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import cache, partial
 from types import GenericAlias
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
 from bft.codec.limits import (
     EPOCH_PROOFS,
@@ -75,6 +75,8 @@ from bft.protocol.messages import (
 from bft_crypto.certificates import Role
 from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.names import NAME_LENGTH_MAX, is_name
+
+B = TypeVar("B", Batch, CertifiedBatch)
 
 _ROLES: Final = {str(role): role for role in Role}
 _IN_EVIDENCE: Final = (  # statements in which a replica can contradict itself
@@ -167,10 +169,23 @@ def _certified(d: Decoder, raw: Any) -> CertifiedBatch:
     return CertifiedBatch(_batch(d, batch, proven=True), tuple([d.signed_commit(c) for c in commits]))
 
 
+def _answer(d: Decoder, body: bytes, read: Callable[[Any], B]) -> tuple[B, ...]:
+    """The batches of an answer: a single batch, or several with at most `transfer_bytes_max` together."""
+    limits = d.limits
+    array_max = max(limits.n, limits.window, limits.batch_requests_max, 4)
+    (batches,) = unpack(body, fields=1, array_max=array_max, arrays_max=limits.certified_arrays_max)
+    found: list[B] = []
+    size = 0
+    for raw in array(batches, "batches", at_most=limits.window):
+        found.append(last := read(raw))
+        size += last.size if isinstance(last, Batch) else last.batch.size
+        if len(batches) > 1 and size > limits.parameters.transfer_bytes_max:
+            raise InvalidMessage(f"several batches have more than {limits.parameters.transfer_bytes_max} bytes")
+    return tuple(found)
+
+
 def _batches(d: Decoder, body: bytes) -> Batches:
-    (batches,) = unpack(body, fields=1, array_max=d.limits.array_max, arrays_max=d.limits.certified_arrays_max)
-    array(batches, "batches", at_most=d.limits.window)
-    return Batches(tuple([_certified(d, raw) for raw in batches]))
+    return Batches(_answer(d, body, partial(_certified, d)))
 
 
 def _fetch_bodies(d: Decoder, body: bytes) -> FetchBodies:
@@ -180,9 +195,7 @@ def _fetch_bodies(d: Decoder, body: bytes) -> FetchBodies:
 
 
 def _bodies(d: Decoder, body: bytes) -> Bodies:
-    (batches,) = unpack(body, fields=1, array_max=d.limits.array_max, arrays_max=d.limits.certified_arrays_max)
-    array(batches, "batches", at_most=d.limits.window)
-    return Bodies(tuple([_batch(d, raw, proven=True) for raw in batches]))
+    return Bodies(_answer(d, body, partial(_batch, d, proven=True)))
 
 
 def _stable_checkpoint(d: Decoder, body: bytes) -> StableCheckpoint:

@@ -61,7 +61,6 @@ class Limits:
     nodes_max: int  # nodes in one FETCH-STATE or STATE-CHUNK
     view_change: int  # payload of one VIEW-CHANGE
     new_view: int  # payload of one NEW-VIEW
-    array_max: int  # items of any array
     certified_arrays_max: int  # arrays in an answer of bodies or certified batches
     prepared_arrays_max: int  # arrays in a VIEW-CHANGE
     parameters: Parameters  # the source of all bounds
@@ -136,7 +135,6 @@ class Limits:
             nodes_max=p.transfer_nodes_max,
             view_change=view_change,
             new_view=new_view,
-            array_max=max(8, p.n, p.window, p.operations_max, p.batch_requests_max, p.transfer_nodes_max),
             peer=MappingProxyType(met | framed),
             client=MappingProxyType(
                 everywhere

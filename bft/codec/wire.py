@@ -5,7 +5,7 @@ form; no maps, floats, nil, negative numbers or extensions.  The writer only eve
 encodes the decoded value again and requires equality, which proves canonical form whatever the library accepts.
 
 A hostile writer cannot make the reader allocate by claiming a length: the bytes must be there, and the length of an
-array is checked before the slots are made.  The number of arrays is bounded too.
+array is checked before the slots are made.  The numbers of arrays and of their items are bounded too.
 """
 
 from enum import IntEnum, unique
@@ -16,6 +16,8 @@ from bft.messagepack import pack, unpack_bounded
 
 TEXT_BYTES_MAX: Final = 1024
 ARRAYS_MIN: Final = 16  # arrays that any message may have, whatever the content
+_ITEMS_AN_ARRAY: Final = 4
+_LONG_ARRAYS: Final = 4  # whose items are no arrays
 _ARRAYS_COUNTED_FROM: Final = 1024  # bytes: an array has one at least, so that a shorter message has few anyway
 
 
@@ -69,8 +71,12 @@ def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None =
         arrays_max = None
     elif arrays_max is None:
         arrays_max = array_max + ARRAYS_MIN
+    # No message has many long arrays: on average an array is one item, and has a few of its own.
+    items_max = _ITEMS_AN_ARRAY * (arrays_max or 0) + _LONG_ARRAYS * array_max
     try:
-        value = unpack_bounded(data, array_max=array_max, arrays_max=arrays_max, text_max=TEXT_BYTES_MAX, tuples=True)
+        value = unpack_bounded(
+            data, array_max=array_max, arrays_max=arrays_max, items_max=items_max, text_max=TEXT_BYTES_MAX, tuples=True
+        )
     except ValueError as error:
         raise InvalidMessage(f"not MessagePack within the limits: {error}") from error
     if type(value) is not tuple or len(value) != fields:

@@ -1,27 +1,29 @@
-"""The executed batches with their COMMITs, kept for lagging replicas and for view changes."""
+"""The executed batches with their COMMITs, kept for lagging replicas, for view changes and for a repair."""
 
 from collections import OrderedDict
+from collections.abc import Iterator
 
-from bft.protocol.messages import Batch, CertifiedBatch, Digest, Seq
+from bft.core.held_batches import CommittedBatch, HeldBatch
+from bft.protocol.messages import CertifiedBatch, Seq
 from bft.protocol.parameters import Parameters
 
 
 class BatchArchive:
-    """Consecutive certified batches, up to the last executed batch."""
+    """Consecutive committed batches.  The last few may wait for their execution, after a fetch or a repair."""
 
     def __init__(self, parameters: Parameters) -> None:
         self._parameters = parameters
-        self._batches: OrderedDict[Seq, CertifiedBatch] = OrderedDict()  # ascending
-        self._seq_of: dict[Digest, Seq] = {}  # where each batch was executed last
-        self._bytes = 0
+        self._batches: OrderedDict[Seq, CommittedBatch] = OrderedDict()  # ascending
+        self._bytes = 0  # of payloads
 
-    def get(self, seq: Seq) -> CertifiedBatch | None:
+    def __len__(self) -> int:
+        return len(self._batches)
+
+    def __iter__(self) -> Iterator[HeldBatch]:
+        return (committed.batch for committed in self._batches.values())
+
+    def get(self, seq: Seq) -> CommittedBatch | None:
         return self._batches.get(seq)
-
-    def body(self, digest: Digest) -> Batch | None:
-        """The executed batch with the given digest."""
-        seq = self._seq_of.get(digest)
-        return None if seq is None else self._batches[seq].batch
 
     @property
     def oldest(self) -> Seq | None:
@@ -33,47 +35,44 @@ class BatchArchive:
         found: list[CertifiedBatch] = []
         size = 0
         seq = after + 1
-        while (certified := self._batches.get(seq)) is not None:
-            size += certified.batch.size
+        while (committed := self._batches.get(seq)) is not None:
+            size += committed.batch.size
             if found and (size > bytes_max or len(found) >= self._parameters.window):
                 break
-            found.append(certified)
+            found.append(committed.load())
             seq += 1
         return tuple(found)
 
-    def add(self, certified: CertifiedBatch) -> None:
-        """Keep the batch that was executed just now."""
-        self._batches[certified.seq] = certified
-        self._seq_of[certified.batch.digest] = certified.seq
-        self._bytes += certified.batch.size
+    def add(self, committed: CommittedBatch) -> None:
+        """Keep the next batch."""
+        seq = committed.batch.seq
+        if seq in self._batches:
+            return
+        if seq - 1 not in self._batches:
+            self.restart_at(seq)
+        self._batches[seq] = committed
+        self._bytes += committed.batch.size
 
     def trim(self, stable: Seq, *, settled: Seq) -> None:
         """Keep the archive within its limits, but keep every batch above the stable checkpoint.
 
         A lagging replica can transfer the state of the checkpoint instead of older batches, but nothing replaces the
         later batches.  ``settled``: every peer claims to have executed up to here, so few batches up to here are kept.
+        The WAL drops the batches up to the checkpoint, so those stay only while they are in memory.
         """
         limits = self._parameters
-        while self._batches:
-            seq, oldest = next(iter(self._batches.items()))
-            bytes_max = limits.archive_settled_bytes_max if seq <= settled else limits.archive_bytes_max
-            is_full = len(self._batches) > limits.archive_batches_max or self._bytes > bytes_max
-            if seq > stable or not is_full:
+        last = next(reversed(self._batches), 0)
+        # A quorum voted for the last batch, so a checkpoint within a window below it is stable, known here or not.
+        stable = max(stable, last - limits.window)
+        lost = max([batch.seq for batch in self if batch.seq <= stable and not batch.is_in_memory], default=0)
+        while (seq := self.oldest) is not None and seq <= stable:
+            is_spare = seq <= settled and self._bytes > limits.archive_settled_bytes_max
+            if not (seq <= lost or is_spare or len(self._batches) > limits.archive_batches_max):
                 break
-            del self._batches[seq]
-            if self._seq_of[oldest.batch.digest] == seq:
-                del self._seq_of[oldest.batch.digest]
-            self._bytes -= oldest.batch.size
+            self._bytes -= self._batches.pop(seq).batch.size
 
-    def since(self, seq: Seq) -> list[CertifiedBatch]:
-        """All batches after ``seq``; none if the batch right after ``seq`` was dropped."""
-        found: list[CertifiedBatch] = []
-        while (certified := self._batches.get(seq + len(found) + 1)) is not None:
-            found.append(certified)
-        return found
-
-    def clear(self) -> None:
-        """Forget all batches, because execution continues from another state."""
-        self._batches.clear()
-        self._seq_of.clear()
-        self._bytes = 0
+    def restart_at(self, seq: Seq) -> None:
+        """Execution continues with ``seq`` on another state: keep only the batches that follow without a gap."""
+        later = self._batches.items() if seq in self._batches else ()
+        self._batches = OrderedDict([(kept, committed) for kept, committed in later if kept >= seq])
+        self._bytes = sum([batch.size for batch in self])

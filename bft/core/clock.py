@@ -31,8 +31,9 @@ from collections.abc import Iterable
 
 from bft.core.context import ReplicaContext
 from bft.core.execution import Execution
+from bft.core.held_batches import HeldBatch
 from bft.core.message_log import MessageLog
-from bft.protocol.messages import NULL_DIGEST, Batch, CertifiedBatch, ReplicaId, Seq, Status
+from bft.protocol.messages import NULL_DIGEST, Batch, ReplicaId, Seq, Status
 from bft.protocol.parameters import CLOCK_ERROR_NS, MS
 
 _COMMIT_NS = 500 * MS  # a batch that takes longer from proposal to execution makes the clock run slow
@@ -170,7 +171,7 @@ class AgreedClock:
             return False
         return self._held_back_too_far_ns(batch) <= 0
 
-    def is_safe(self, batch: Batch, seq: Seq) -> bool:
+    def is_safe(self, batch: Batch | HeldBatch, seq: Seq) -> bool:
         """Whether an accepted batch ends no lease early, whichever batches take the open sequence numbers before it.
 
         A prepared batch may be executed behind batches of other views, which the voters never saw.  Such a batch does
@@ -185,7 +186,7 @@ class AgreedClock:
         is_near = batch.clock_ns <= self._execution.executor.time_ns + CLOCK_ERROR_NS
         return (is_next or is_near) and batch.clock_ns <= self.read_ns() + _AHEAD_NS
 
-    def _in_flight(self, log: MessageLog) -> list[tuple[Seq, Batch]]:
+    def _in_flight(self, log: MessageLog) -> list[tuple[Seq, HeldBatch]]:
         """The batches that are accepted here and not executed: no time has passed since such a batch."""
         return [
             (slot.seq, slot.batch)
@@ -204,7 +205,7 @@ class AgreedClock:
     def enter_view(self) -> None:
         self._view_began = None if self._offset_ns is None else (self._context.now_ns, self._offset_ns)
 
-    def lead(self, reproposed: Iterable[CertifiedBatch]) -> None:
+    def lead(self, reproposed: Iterable[HeldBatch]) -> None:
         """As the new primary, count as little time as the backups will: some backups execute old batches only now.
 
         Example: replica 1 executed a batch, replicas 2 and 3 did not, and the view changes after two seconds.  Replicas
@@ -217,10 +218,10 @@ class AgreedClock:
         needed = self._context.quorums.quorum - 1
         if not 0 < needed <= len(executed):  # a single replica needs no backup
             return
-        for certified in reproposed:
-            is_late = certified.seq > executed[needed - 1] and certified.batch.digest != NULL_DIGEST
-            if is_late and self.read_ns() - certified.batch.clock_ns < _HELD_BACK_MAX_NS:
-                self._count_from(certified.batch.clock_ns)
+        for batch in reproposed:
+            is_late = batch.seq > executed[needed - 1] and batch.digest != NULL_DIGEST
+            if is_late and self.read_ns() - batch.clock_ns < _HELD_BACK_MAX_NS:
+                self._count_from(batch.clock_ns)
 
     def on_executed(self, batch: Batch) -> None:
         """A batch was executed here; peers may have executed the batch long ago."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 
+from bft.core.memory import early_proposal_bytes_max
+from bft.protocol import footprint
 from bft.protocol.messages import PeerMessage, Proposal, ReplicaId
 from bft.protocol.parameters import Parameters
 
@@ -13,28 +15,39 @@ class EarlyMessages:
 
     def __init__(self, parameters: Parameters) -> None:
         self._parameters = parameters
+        self._proposal_bytes_max = early_proposal_bytes_max(parameters)
         self._votes: dict[ReplicaId, deque[PeerMessage]] = {}
-        self._proposals: dict[ReplicaId, deque[PeerMessage]] = {}
+        self._proposals: dict[ReplicaId, deque[Proposal]] = {}
+        self._proposal_bytes: Counter[ReplicaId] = Counter()
 
     def keep(self, sender: ReplicaId, message: PeerMessage) -> None:
         """Keep a message for later; the sender's oldest message is evicted, because senders retransmit."""
-        if isinstance(message, Proposal):
-            kept, most = self._proposals, self._parameters.held_proposals_max
-        else:
-            kept, most = self._votes, self._parameters.held_messages_max
-        kept.setdefault(sender, deque(maxlen=most)).append(message)
+        if not isinstance(message, Proposal):
+            self._votes.setdefault(sender, deque(maxlen=self._parameters.held_messages_max)).append(message)
+            return
+        kept, sizes = self._proposals.setdefault(sender, deque()), self._proposal_bytes
+        kept.append(message)
+        sizes[sender] += footprint.of_batch(message.batch)
+        while len(kept) > self._parameters.held_proposals_max or sizes[sender] > self._proposal_bytes_max:
+            sizes[sender] -= footprint.of_batch(kept.popleft().batch)
 
     def release(self) -> list[tuple[ReplicaId, PeerMessage]]:
         """Everything kept, proposals first; a message that is still early will be kept again."""
-        released = [
+        released: list[tuple[ReplicaId, PeerMessage]] = [
             (sender, message)
             for kept in (self._proposals, self._votes)
             for sender in sorted(kept)
             for message in kept[sender]
         ]
         self._proposals.clear()
+        self._proposal_bytes.clear()
         self._votes.clear()
         return released
 
     def __len__(self) -> int:
         return sum(len(queue) for kept in (self._proposals, self._votes) for queue in kept.values())
+
+    @property
+    def proposal_bytes(self) -> int:
+        """The footprint of the proposals."""
+        return self._proposal_bytes.total()

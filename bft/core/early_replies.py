@@ -14,6 +14,7 @@ from __future__ import annotations
 from bft.core import effects
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.execution import Execution
+from bft.core.held_batches import HeldBatch
 from bft.core.message_log import MessageLog
 from bft.core.ports import ExecutedBatch
 from bft.protocol.messages import (
@@ -49,8 +50,8 @@ class EarlyReplies:
             return
         if context.recovering or self._execution.is_over:
             return
-        self._answered, batch = slot.prepared, slot.prepared_batch
-        self._foretold = self._execution.executor.dry_run(batch) if batch is not None and _is_small(batch) else ()
+        self._answered, batch = slot.prepared, _if_small(slot.prepared_batch)
+        self._foretold = () if batch is None else self._execution.executor.dry_run(batch)
         for outcome in self._foretold:
             context.note(effects.SendReply(outcome.client, EarlyReply(self._current.view, outcome)))
 
@@ -65,8 +66,8 @@ class EarlyReplies:
     def promised(self) -> tuple[Outcome, ...]:
         """The outcomes that a client may have accepted from this replica although their batch has not committed."""
         slot = self._log.get(self._execution.last_executed + 1)
-        batch = None if slot is None or self._execution.is_over else slot.prepared_batch
-        return self._execution.executor.dry_run(batch) if batch is not None and _is_small(batch) else ()
+        batch = None if slot is None or self._execution.is_over else _if_small(slot.prepared_batch)
+        return () if batch is None else self._execution.executor.dry_run(batch)
 
     def owed(self) -> list[Authenticated[Request]]:
         """The requests that a client may regard as done although their batch has not committed here.
@@ -76,13 +77,15 @@ class EarlyReplies:
         cluster would never show an acknowledged write.
         """
         slot = self._log.get(self._execution.last_executed + 1)
-        batch = None if slot is None else slot.batch or slot.prepared_batch
-        requests = batch.requests if batch is not None and _is_small(batch) else ()
+        batch = None if slot is None else _if_small(slot.batch or slot.prepared_batch)
+        requests = () if batch is None else batch.requests
         return [request for request in requests if request.message.kind is RequestKind.APPLICATION]
 
 
-def _is_small(batch: Batch) -> bool:
-    """Whether a second execution costs less than the message delay that the dry run saves."""
-    if batch.size > _BATCH_BYTES_MAX or len(batch.requests) > EARLY_OPERATIONS_MAX:
-        return False
-    return 0 < sum([len(request.message.operations) for request in batch.requests]) <= EARLY_OPERATIONS_MAX
+def _if_small(held: HeldBatch | None) -> Batch | None:
+    """The batch, if a second execution costs less than the message delay that the dry run saves."""
+    if held is None or held.size > _BATCH_BYTES_MAX or held.requests > EARLY_OPERATIONS_MAX:
+        return None
+    batch = held.load()
+    operations = sum([len(request.message.operations) for request in batch.requests])
+    return batch if 0 < operations <= EARLY_OPERATIONS_MAX else None

@@ -27,6 +27,7 @@ from bft.protocol.messages import (
     PeerMessage,
     Prepare,
     PreparedCertificate,
+    PrePrepare,
     Proposal,
     Refusal,
     ReplicaId,
@@ -44,6 +45,27 @@ class Accepted(Struct, frozen=True, gc=False):
     proposal: Proposal
     prepare: Authenticated[Prepare] | None
 
+    @property
+    def header(self) -> Authenticated[PrePrepare]:
+        return self.proposal.header
+
+
+class AcceptedAgain(Struct, frozen=True, gc=False):
+    """Record: as ``Accepted``, for a batch that an earlier record about the same sequence number has.
+
+    A new view proposes all batches since the stable checkpoint again, and its votes must not wait for as many writes.
+    """
+
+    header: Authenticated[PrePrepare]
+    prepare: Authenticated[Prepare] | None
+
+
+class FetchedBody(Struct, frozen=True, gc=False):
+    """Record: a batch that the next primary needs to begin its view.  Binds nothing."""
+
+    seq: Seq
+    batch: Batch
+
 
 class Prepared(Struct, frozen=True, gc=False):
     """Record: the prepared certificate, and the COMMIT that the certificate allows."""
@@ -53,7 +75,7 @@ class Prepared(Struct, frozen=True, gc=False):
 
 
 class Committed(Struct, frozen=True, gc=False):
-    """Record: a quorum of COMMITs; the batch is in the ``Accepted`` record with the same digest."""
+    """Record: a quorum of COMMITs; an earlier record about the sequence number has the batch."""
 
     commits: tuple[Authenticated[Commit], ...]
 
@@ -129,6 +151,8 @@ class Stopped(Struct, frozen=True, gc=False):
 
 Record: TypeAlias = (
     Accepted
+    | AcceptedAgain
+    | FetchedBody
     | Prepared
     | Committed
     | Fetched
@@ -142,6 +166,15 @@ Record: TypeAlias = (
     | SigningResumed
     | Stopped
 )
+
+
+def batch_in(record: Record) -> tuple[Seq, Batch] | None:
+    """The batch that a record has, with its sequence number."""
+    if isinstance(record, Accepted):
+        return record.header.message.seq, record.proposal.batch
+    if isinstance(record, Fetched):
+        return record.certified.seq, record.certified.batch
+    return (record.seq, record.batch) if isinstance(record, FetchedBody) else None
 
 
 class Persist(Struct, frozen=True, gc=False):

@@ -8,7 +8,7 @@ certificates, VIEW-CHANGEs, NEW-VIEWs and PREPAREs.  The detector sees all such 
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from bft.core.context import ReplicaContext
@@ -29,8 +29,8 @@ from bft.protocol.messages import (
     ViewChange,
 )
 
-_VIEW_CHANGES_MAX = 2  # remembered for each replica; VIEW-CHANGEs are large
-_NEW_VIEWS_MAX = 4  # for so many recent views the VIEW-CHANGEs are remembered, whatever the senders send later
+VIEW_CHANGES_MAX = 2  # remembered for each replica; VIEW-CHANGEs are large
+NEW_VIEWS_MAX = 4  # for so many recent views the VIEW-CHANGEs are remembered, whatever the senders send later
 
 _Seen = OrderedDict[tuple[int, int], Authenticated[Any]]  # by (view, seq), in order of first sight
 
@@ -88,9 +88,9 @@ class EquivocationDetector:
         self._context = context
         n, window = context.quorums.n, context.parameters.window
         limits: dict[type, int] = {PrePrepare: 2 * window, Prepare: 2 * window, Commit: 2 * window, Checkpoint: window}
-        limits[ViewChange] = _VIEW_CHANGES_MAX
+        limits[ViewChange] = VIEW_CHANGES_MAX
         self._seen = {kind: [_StatementCache(limit) for _ in range(n)] for kind, limit in limits.items()}
-        self._decisive: deque[dict[ReplicaId, Authenticated[ViewChange]]] = deque(maxlen=_NEW_VIEWS_MAX)
+        self._decisive: deque[dict[ReplicaId, Authenticated[ViewChange]]] = deque(maxlen=NEW_VIEWS_MAX)
         self._left_for = [0] * n  # by replica: the highest view in a VIEW-CHANGE of the replica
 
     def __len__(self) -> int:
@@ -119,12 +119,11 @@ class EquivocationDetector:
     def _note_view(self, vote: ViewChange) -> None:
         self._left_for[vote.replica] = max(self._left_for[vote.replica], vote.view)
 
-    def recall(self, records: Iterable[Record]) -> None:
-        """After a restart, remember the peers' statements in the WAL; any conflicts there were proven before."""
-        for record in records:
-            self.observe(record)
-            if isinstance(record, EnteredView):
-                self.keep(record.new_view.message)
+    def recall(self, record: Record) -> None:
+        """After a restart, remember the peers' statements in a record; any conflicts there were proven before."""
+        self.observe(record)
+        if isinstance(record, EnteredView):
+            self.keep(record.new_view.message)
 
     def _compare(self, statement: Authenticated[Any], sender: ReplicaId | None) -> Evidence | None:
         message = statement.message

@@ -4,9 +4,10 @@ Ordering, catch-up and replay all execute through `Execution`.  `Executor` defin
 """
 
 from bft.core.archive import BatchArchive
+from bft.core.held_batches import CommittedBatch
 from bft.core.ports import ExecutedBatch, Executor
 from bft.invariants import invariant
-from bft.protocol.messages import CertifiedBatch, Seq
+from bft.protocol.messages import Batch, Seq
 from bft.protocol.parameters import Parameters
 
 
@@ -32,25 +33,24 @@ class Execution:
         end = self.executor.epoch_end
         return end is not None and seq <= end
 
-    def execute(self, certified: CertifiedBatch) -> ExecutedBatch:
+    def execute(self, committed: CommittedBatch) -> tuple[Batch, ExecutedBatch]:
         """Execute the next batch; only ``last_executed + 1`` may come."""
-        seq = certified.seq
+        seq = committed.batch.seq
         invariant(seq == self.last_executed + 1, f"executing {seq} after {self.last_executed}")
         invariant(not self.is_over, f"executing {seq} after the end of the epoch")
-        self.archive.add(certified)
-        return self.executor.execute(certified.batch)
+        self.archive.add(committed)
+        batch = committed.batch.load()
+        return batch, self.executor.execute(batch)
 
     def adopt(self, seq: Seq) -> None:
         """The state is now the state of checkpoint ``seq``: continue from there."""
         invariant(seq >= self.last_executed, f"state transfer back from {self.last_executed} to {seq}")
         self.replace(seq)
 
-    def replace(self, seq: Seq) -> list[CertifiedBatch]:
-        """As ``adopt``, in place of a wrong state; returns the batches after ``seq``, which must be executed again.
+    def replace(self, seq: Seq) -> None:
+        """As ``adopt``, in place of a wrong state; the archive keeps the later batches, to be executed again.
 
-        The list is empty if the archive has dropped the next batch, which happens once a later checkpoint is stable.
+        It has none if it has dropped the next batch, which happens once a later checkpoint is stable.
         """
-        again = self.archive.since(seq)
-        self.archive.clear()
+        self.archive.restart_at(seq + 1)
         self.executor.adopt(seq)
-        return again

@@ -6,12 +6,9 @@ from collections.abc import Iterator
 
 from msgspec import Struct, field
 
+from bft.core.held_batches import CommittedBatch, HeldBatch
 from bft.protocol.messages import (
-    NULL_BATCH,
-    NULL_DIGEST,
     Authenticated,
-    Batch,
-    CertifiedBatch,
     Commit,
     Digest,
     Prepare,
@@ -30,14 +27,14 @@ class Slot(Struct):
 
     seq: Seq
     header: Authenticated[PrePrepare] | None = None  # binds (view, seq): the first accepted, never replaced
-    batch: Batch | None = None  # digest equals the header's; None while a re-proposed body is fetched
+    batch: HeldBatch | None = None  # digest equals the header's; None while a re-proposed body is fetched
     accepted_ns: int = 0  # when ``batch`` was accepted or proposed, monotonic; 0: before the last start
     prepares: dict[ReplicaId, Authenticated[Prepare]] = field(default_factory=dict)  # by backup
     commits: dict[ReplicaId, Authenticated[Commit]] = field(default_factory=dict)  # by replica
-    certified: CertifiedBatch | None = None  # committed-local
+    certified: CommittedBatch | None = None  # committed-local
     prepared: PreparedCertificate | None = None  # of the highest view in which the replica prepared
-    prepared_batch: Batch | None = None  # the body of `prepared`
-    earlier: Batch | None = None  # the last batch accepted in an earlier view; see `leave_view`
+    prepared_batch: HeldBatch | None = None  # the body of `prepared`
+    earlier: HeldBatch | None = None  # the last batch accepted in an earlier view; see `leave_view`
 
     def leave_view(self) -> None:
         """Forget the view's votes; keep the prepared batch and the last accepted batch.
@@ -53,16 +50,15 @@ class Slot(Struct):
         self.prepares = {}
         self.commits = {}
 
-    def body(self, digest: Digest) -> Batch | None:
+    def body(self, digest: Digest) -> HeldBatch | None:
         """The slot's batch with the given digest, if there is any."""
-        if digest == NULL_DIGEST:
-            return NULL_BATCH
         return next((batch for batch in self.bodies if batch.digest == digest), None)
 
     @property
-    def bodies(self) -> list[Batch]:
-        """Every batch held here, at most three."""
-        return [batch for batch in (self.batch, self.prepared_batch, self.earlier) if batch is not None]
+    def bodies(self) -> list[HeldBatch]:
+        """Every batch held here, at most three different ones: later views propose a committed batch again."""
+        committed = None if self.certified is None else self.certified.batch
+        return [batch for batch in (self.batch, self.prepared_batch, self.earlier, committed) if batch is not None]
 
     def has_vote_of(self, replica: ReplicaId) -> bool:
         """Whether ``replica`` voted on the slot in the current view, and so holds the proposed batch."""
@@ -111,9 +107,9 @@ class MessageLog:
         return slot
 
     @property
-    def bodies(self) -> int:
-        """How many batches the slots hold."""
-        return sum(len({id(batch) for batch in slot.bodies}) for slot in self._slots.values())
+    def bodies(self) -> list[HeldBatch]:
+        """The batches that the slots hold, each once."""
+        return list(dict.fromkeys([batch for slot in self._slots.values() for batch in slot.bodies]))
 
     def get(self, seq: Seq) -> Slot | None:
         return self._slots.get(seq)

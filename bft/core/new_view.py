@@ -71,8 +71,8 @@ class Choice:
     """The VIEW-CHANGEs with which a view is to begin."""
 
     chosen: tuple[Authenticated[ViewChange], ...]  # a quorum; empty: bodies are missing
-    missing: tuple[Digest, ...]  # of re-proposals that were looked at, to be fetched
-    looked_at: frozenset[Digest]
+    missing: tuple[tuple[Seq, Digest], ...]  # of re-proposals that were looked at, to be fetched
+    looked_at: frozenset[tuple[Seq, Digest]]
 
 
 def choose(votes: Sequence[Authenticated[ViewChange]], quorum: int, has_body: Callable[[Seq, Digest], bool]) -> Choice:
@@ -83,17 +83,17 @@ def choose(votes: Sequence[Authenticated[ViewChange]], quorum: int, has_body: Ca
     replica keeps and serves the bodies of its own certificates.  So once the primary has fetched all available bodies,
     at least the VIEW-CHANGEs of the n - f correct replicas are left.  Safe: any quorum will do (``reproposals``).
     """
-    missing: dict[Digest, None] = {}
-    looked_at: set[Digest] = set()
+    missing: dict[tuple[Seq, Digest], None] = {}
+    looked_at: set[tuple[Seq, Digest]] = set()
     left = sorted(votes, key=lambda vote: vote.message.replica)
     while len(left) >= quorum:
         chosen = left[:quorum]
         proposed = reproposals([vote.message for vote in chosen])
-        looked_at.update(digest for _, digest in proposed)
+        looked_at.update(proposed)
         lacking = {(seq, digest) for seq, digest in proposed if not has_body(seq, digest)}
         if not lacking:
             return Choice(tuple(chosen), tuple(missing), frozenset(looked_at))
-        missing.update((digest, None) for seq, digest in proposed if (seq, digest) in lacking)
+        missing.update(dict.fromkeys(sorted(lacking)))
         left = [v for v in left if all((c.seq, c.digest) not in lacking for c in v.message.prepared)]
     return Choice((), tuple(missing), frozenset(looked_at))
 

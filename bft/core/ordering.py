@@ -13,15 +13,16 @@ from bft.core.clock import AgreedClock
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of, proves
+from bft.core.held_batches import CommittedBatch, HeldBatch, HeldBatches
 from bft.core.late_votes import LateVotes
 from bft.core.message_log import MessageLog, Slot
 from bft.invariants import invariant
 from bft.protocol.messages import (
     EVIDENCE_IN_BATCH_MAX,
+    NULL_BATCH,
     NULL_DIGEST,
     Authenticated,
     Batch,
-    CertifiedBatch,
     Commit,
     Digest,
     Evidence,
@@ -40,10 +41,11 @@ _IN_FLIGHT_BYTES_MIN = 1 << 18
 class Ordering:
     """Assigns batches to sequence numbers in the current view, and collects the votes on the batches."""
 
-    def __init__(self, context: ReplicaContext, current: CurrentView, clock: AgreedClock) -> None:
+    def __init__(self, context: ReplicaContext, current: CurrentView, clock: AgreedClock, held: HeldBatches) -> None:
         self._context = context
         self._clock = clock
         self._current = current
+        self._held = held
         self.log = MessageLog(context.parameters.window, low=context.parameters.begins.seq)
         self.late_votes = LateVotes(context, current, self.log)
         self.next_seq = self.log.low + 1  # the sequence number of the next proposal, as primary
@@ -89,7 +91,7 @@ class Ordering:
         if self.next_seq == last_executed + 1:
             return True
         slots = map(self.log.get, range(last_executed + 1, self.next_seq))
-        in_flight = sum(len(slot.batch.requests) for slot in slots if slot is not None and slot.batch is not None)
+        in_flight = sum(slot.batch.requests for slot in slots if slot is not None and slot.batch is not None)
         many = min(max(in_flight, self._requests_lately // 2), self._context.parameters.batch_requests_max)
         return not in_flight or requests >= many
 
@@ -101,7 +103,7 @@ class Ordering:
         header = self._context.sign(PrePrepare(self._current.view, seq, batch.digest, self._context.id))
         slot = self.log.slot(seq)
         proposal = Proposal(header, batch)
-        slot.header, slot.batch, slot.accepted_ns = header, batch, self._context.now_ns
+        slot.header, slot.batch, slot.accepted_ns = header, self._held.hold(seq, batch), self._context.now_ns
         self._context.persist(effects.Accepted(proposal, None), is_late=self.late_votes.is_late(seq))
         self._context.broadcast(proposal)
         self._advance(slot)
@@ -140,7 +142,7 @@ class Ordering:
             return True
         return False
 
-    def release_votes(self, may_vote: Callable[[Seq, Batch], bool]) -> bool:
+    def release_votes(self, may_vote: Callable[[Seq, HeldBatch], bool]) -> bool:
         """Send the PREPAREs that were withheld, unless the batch has committed without; False: none was due."""
         is_any_due = False
         for seq in sorted(self._withheld):
@@ -202,8 +204,9 @@ class Ordering:
         """P of the VIEW-CHANGE: for each slot above the stable checkpoint, the highest view's certificate."""
         return tuple(slot.prepared for slot in self.log if slot.prepared is not None)
 
-    def enter_view(self, pre_prepares: Iterable[Authenticated[PrePrepare]], bodies: dict[Digest, Batch]) -> None:
+    def enter_view(self, pre_prepares: Iterable[Authenticated[PrePrepare]], bodies: Iterable[HeldBatch]) -> None:
         """Adopt the NEW-VIEW's headers; a missing body is fetched before the PREPARE, never replaced by null."""
+        elsewhere = {(body.seq, body.digest): body for body in bodies}
         self.next_seq = self.log.low + 1
         for header in pre_prepares:
             seq = header.message.seq
@@ -212,7 +215,8 @@ class Ordering:
                 continue
             slot = self.log.slot(seq)
             slot.header = header
-            body = slot.body(header.message.digest) or bodies.get(header.message.digest)
+            digest = header.message.digest
+            body = NULL_BATCH if digest == NULL_DIGEST else slot.body(digest) or elsewhere.get((seq, digest))
             if body is not None:
                 self._accept_body(slot, body)
 
@@ -233,14 +237,16 @@ class Ordering:
         """Digests that the current view re-proposes and for which the replica holds no batch."""
         return [slot.header.message.digest for slot in self.log if slot.header is not None and slot.batch is None]
 
-    def on_body(self, batch: Batch) -> list[Seq]:
-        """Accept a fetched batch in every slot with a matching header and no body; returns the sequence numbers."""
-        accepted: list[Seq] = []
+    def on_body(self, batch: Batch) -> bool:
+        """Accept a fetched batch in the first slot that lacks it; False if there is none.
+
+        Not in all such slots, because each writes the batch, and a faulty primary may have put it into a whole window.
+        """
         for slot in self.log:
             if slot.header is not None and slot.batch is None and slot.header.message.digest == batch.digest:
                 self._accept_body(slot, batch)
-                accepted.append(slot.seq)
-        return accepted
+                return True
+        return False
 
     def has_body(self, seq: Seq, digest: Digest) -> bool:
         """Whether a view that re-proposes the batch could begin here without a fetch: the batch is held or executed."""
@@ -249,13 +255,9 @@ class Ordering:
         slot = self.log.get(seq)
         return slot is not None and slot.body(digest) is not None
 
-    def bodies(self) -> dict[Digest, Batch]:
-        """All batches that the slots hold, to serve peers that lack a batch."""
-        return {batch.digest: batch for slot in self.log for batch in slot.bodies}
-
     # --- progress
 
-    def certified(self, seq: Seq) -> CertifiedBatch | None:
+    def certified(self, seq: Seq) -> CommittedBatch | None:
         """The batch that committed at ``seq``, if the replica saw the commit."""
         slot = self.log.get(seq)
         return None if slot is None else slot.certified
@@ -272,18 +274,12 @@ class Ordering:
     def proposed_requests(self, *, last_executed: Seq) -> set[RequestId]:
         """The requests in the accepted batches of the current view that are not executed."""
         batches = [slot.batch for slot in self.log.beyond(last_executed) if slot.batch is not None]
-        return {request.message.id for batch in batches for request in batch.requests}
+        return {request_id for batch in batches for request_id in batch.request_ids()}
 
     def own_votes(self, slot: Slot) -> list[Authenticated[Prepare] | Authenticated[Commit]]:
         """The replica's own votes on a slot in the current view, for retransmission."""
         votes = (slot.prepares.get(self._context.id), slot.commits.get(self._context.id))
         return [vote for vote in votes if vote is not None]
-
-    def own_proposal(self, slot: Slot) -> Proposal | None:
-        """As primary, the slot's proposal in the current view."""
-        if not self.is_primary or slot.header is None or slot.batch is None:
-            return None
-        return Proposal(slot.header, slot.batch)
 
     def resume_signing(self) -> None:
         """The replica is no longer recovering: cast the votes that were withheld in the current view."""
@@ -297,29 +293,31 @@ class Ordering:
 
     # --- recovery
 
-    def restore(self, record: effects.Accepted | effects.Prepared) -> None:
+    def restore_accepted(self, record: effects.Accepted | effects.AcceptedAgain, batch: HeldBatch) -> None:
         """Restore the replica's votes from before the crash; records come in the order of the WAL."""
-        header = record.proposal.header if isinstance(record, effects.Accepted) else record.certificate.header
-        seq = header.message.seq
+        header, seq = record.header, batch.seq
         if seq not in self.log:
             return  # covered by a stable checkpoint
         slot = self.log.slot(seq)
-        current = header.message.view == self._current.view and self._current.active
-        if isinstance(record, effects.Accepted):
-            if current:
-                if slot.header is None and not self.is_primary:  # fresh, because a NEW-VIEW's headers came earlier
-                    self._withheld.add(seq)
-                slot.header, slot.batch = header, record.proposal.batch
-                self.next_seq = max(self.next_seq, seq + 1)
-            else:
-                slot.earlier = record.proposal.batch
-            if current and record.prepare is not None:
-                slot.prepares[self._context.id] = record.prepare
-                self._withheld.discard(seq)
+        if header.message.view != self._current.view or not self._current.active:
+            slot.earlier = batch
             return
+        if slot.header is None and not self.is_primary:  # fresh, because a NEW-VIEW's headers came earlier
+            self._withheld.add(seq)
+        slot.header, slot.batch = header, batch
+        self.next_seq = max(self.next_seq, seq + 1)
+        if record.prepare is not None:
+            slot.prepares[self._context.id] = record.prepare
+            self._withheld.discard(seq)
+
+    def restore_prepared(self, record: effects.Prepared) -> None:
+        """As `restore_accepted`."""
+        if record.certificate.seq not in self.log:
+            return
+        slot = self.log.slot(record.certificate.seq)
         slot.prepared = record.certificate
         slot.prepared_batch = slot.body(record.certificate.digest)
-        if current:
+        if record.certificate.view == self._current.view and self._current.active:
             slot.commits[self._context.id] = record.commit
             slot.prepares.update((p.message.replica, p) for p in record.certificate.prepares)
 
@@ -374,22 +372,26 @@ class Ordering:
         batches = [slot.batch for slot in slots if slot is not None and slot.batch is not None]
         if len(batches) < len(slots):
             return ()
-        proposed = {evidence.accused for batch in batches for evidence in batch.evidence}
+        proposed = {accused for batch in batches for accused in batch.accused}
         return tuple(proof for proof in wanted if proof.accused not in proposed)[:EVIDENCE_IN_BATCH_MAX]
 
-    def _accept_body(self, slot: Slot, batch: Batch) -> None:
+    def _accept_body(self, slot: Slot, batch: Batch | HeldBatch) -> None:
         """The PRE-PREPARE is complete: bind the slot to the batch and, as backup, send the PREPARE."""
         header = slot.header
         invariant(header is not None and header.message.digest == batch.digest, "a body without its header")
         if header is None:
             return
-        slot.batch, slot.accepted_ns = batch, self._context.now_ns
+        held = batch if isinstance(batch, HeldBatch) else slot.body(batch.digest)
+        slot.batch, slot.accepted_ns = held, self._context.now_ns
         prepare = None
         abstains = slot.seq in self._withheld or slot.seq in self.late_votes.in_doubt
         if not (self.is_primary or self._context.recovering or abstains):
             prepare = self._context.sign(Prepare(header, self._context.id))
             slot.prepares[self._context.id] = prepare
-        accepted = effects.Accepted(Proposal(header, batch), prepare)
+        accepted: effects.Record = effects.AcceptedAgain(header, prepare)
+        if held is None and isinstance(batch, Batch):
+            slot.batch = self._held.hold(slot.seq, batch)
+            accepted = effects.Accepted(Proposal(header, batch), prepare)
         self._context.persist(accepted, is_late=self.late_votes.is_late(slot.seq))
         if prepare is not None:
             self._context.broadcast(prepare)
@@ -417,6 +419,6 @@ class Ordering:
             if len(commits) >= quorum:
                 # Deviation (§4.2): committed-local does not wait until this replica has prepared.  A quorum of COMMITs
                 # already says that f + 1 correct replicas prepared, which is all that ``committed`` means.
-                slot.certified = CertifiedBatch(batch, tuple(commits[:quorum]))
+                slot.certified = CommittedBatch(batch, tuple(commits[:quorum]))
                 # Late, because that quorum has its certificates on disk.  After a crash the batch is fetched.
                 self._context.persist(effects.Committed(slot.certified.commits), is_late=True)

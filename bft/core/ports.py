@@ -34,6 +34,18 @@ class Signer(Protocol):
         ...
 
 
+class WrittenBatches(Protocol):
+    """The batches in the replica's own records (`bft.core.effects.batch_in`), above the stable checkpoint."""
+
+    def holds(self, seq: Seq, digest: Digest) -> bool:
+        """Whether the shell has taken such a record from the effects.  The record need not be durable."""
+        ...
+
+    def read(self, seq: Seq, digest: Digest) -> Batch:
+        """A batch that is held.  If the disk fails, the error ends the replica."""
+        ...
+
+
 class Disposition(Enum):
     """The outcome that executing a request would have."""
 
@@ -118,6 +130,11 @@ class Executor(Protocol):
 
     @property
     def session_count(self) -> int: ...
+
+    @property
+    def cached_result_bytes(self) -> int:
+        """The footprint of the outcomes that the sessions keep."""
+        ...
 
     @property
     def convictions(self) -> Mapping[ReplicaId, Seq]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
 
-from bft.core import effects, replay
+from bft.core import effects
 from bft.core.amnesia import AmnesiaGuard
 from bft.core.checkpoints import Checkpoints
 from bft.core.clock import AgreedClock
@@ -34,13 +34,16 @@ from bft.core.events import (
 )
 from bft.core.evidence import proves
 from bft.core.execution import Execution
+from bft.core.held_batches import CommittedBatch, HeldBatch, HeldBatches, Unwritten
 from bft.core.leadership_transfer import LeadershipTransfer
+from bft.core.memory import step_bytes_max
 from bft.core.new_view import starting_checkpoint
 from bft.core.ordering import Ordering
 from bft.core.pending_requests import PendingRequests
-from bft.core.ports import Disposition, Executor, Signer, TransferableState, Upgrade
+from bft.core.ports import Disposition, Executor, Signer, TransferableState, Upgrade, WrittenBatches
 from bft.core.quorum import Quorums
 from bft.core.rejoin_help import AmnesiacHelper, RequestedViewChange, StragglerHelper
+from bft.core.replay import Replay
 from bft.core.retransmission import Retransmission
 from bft.core.slow_primary import SlowPrimaryDetector
 from bft.core.state_transfer import CatchUp, Repair, StateServer
@@ -48,13 +51,13 @@ from bft.core.suspicion import Suspicion
 from bft.core.timers import Deadlines, Timer
 from bft.core.view_change import ViewChanges
 from bft.invariants import invariant
+from bft.protocol import footprint
 from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,
     Batch,
     Batches,
     Bodies,
-    CertifiedBatch,
     Checkpoint,
     CheckpointCertificate,
     Commit,
@@ -100,11 +103,13 @@ class Replica:
         signer: Signer,
         executor: Executor,
         state: TransferableState,
+        wal: WrittenBatches | None = None,
     ) -> None:
         self._context = context = ReplicaContext(id, parameters, signer)
         self._current = current = CurrentView(parameters.begins.view)
         self._executor = executor
         self._state = state
+        self._held = HeldBatches(parameters, wal or Unwritten())
         self._early = EarlyMessages(parameters)
         self._ahead = EarlyMessages(parameters)  # proposals with a clock reading that is not acceptable yet
         self._ahead_due_ns: int | None = None  # monotonic: when to look at those proposals again
@@ -112,10 +117,10 @@ class Replica:
         self._repair = Repair(parameters)
         self._pending = PendingRequests(context, current, executor, self._repair)
         self._clock = AgreedClock(context, self._execution)
-        self._ordering = Ordering(context, current, self._clock)
+        self._ordering = Ordering(context, current, self._clock, self._held)
         self._early_replies = EarlyReplies(context, current, self._ordering.log, self._execution)
         self._checkpoints = Checkpoints(context)
-        self._view_changes = ViewChanges(context, current)
+        self._view_changes = ViewChanges(context, current, self._held)
         self._suspicion = Suspicion(context, current, self._pending)
         self._slow_primary = SlowPrimaryDetector(context, self._pending)
         self._equivocation = EquivocationDetector(context)
@@ -151,6 +156,11 @@ class Replica:
         )
         self._deadlines = Deadlines()
         self._is_settled = True  # everything that has become possible is done
+        # When a gap closes, a window of batches is due, and the effects would hold all of them with their outcomes.
+        self._step_bytes_max = step_bytes_max(parameters)
+        self._step_room_bytes = 0  # below 0, the current step executes no further batch
+        self._fetched_until: Seq = 0  # the last batch of the last answer to FETCH-BATCHES
+        self._executed_before_repair: Seq = 0  # executed again, a batch up to here tells nothing about the time
         self._status_due_ns = 0  # monotonic
         self._returning_until_ns = 0  # likewise, after a restart
         self._executed_at_last_status: Seq = -1
@@ -181,7 +191,7 @@ class Replica:
 
     def step(self, event: Event, now: Instant) -> list[Effect]:
         """Consume an event; returns the effects, in order."""
-        out = self._context.begin(now)
+        out = self._begin(now)
         if not self._repair.must_stop:
             self._consume(event)
             self._settle()
@@ -193,7 +203,7 @@ class Replica:
         ``settle`` must follow the last event.  ``settle`` changes the view if there is a reason, proposes the requests
         of all the events as one batch, and arms the timers.
         """
-        out = self._context.begin(now)
+        out = self._begin(now)
         if not self._repair.must_stop:
             self._consume(event)
             has_effect = len(out) > 1 or (out and out[0] is not effects.USEFUL)
@@ -208,9 +218,21 @@ class Replica:
         """End a round of absorbed events."""
         if self._is_settled or self._repair.must_stop:
             return []
-        out = self._context.begin(now)
+        out = self._begin(now)
         self._settle()
         return out
+
+    def _begin(self, now: Instant) -> list[Effect]:
+        """Begin a step.  Batches are evicted only now, when the shell has had the records of the earlier steps."""
+        self._step_room_bytes = self._step_bytes_max
+        if self._held.is_full:
+            self._held.evict(self._held_batches(), last_executed=self.last_executed, stable=self.stable.seq)
+            self._trim_archive()
+        return self._context.begin(now)
+
+    def _held_batches(self) -> list[HeldBatch]:
+        held = (*self._ordering.log.bodies, *self._execution.archive, *self._view_changes.fetched.values())
+        return list(dict.fromkeys(held))
 
     def _consume(self, event: Event) -> None:  # noqa: C901 (one case an event)
         self._discount_pause()
@@ -369,7 +391,7 @@ class Replica:
             self._amnesiac_helper.note_unasked(sender)
         self._slow_primary.on_proposal(header.seq, batch)
 
-    def _may_vote(self, seq: Seq, batch: Batch) -> bool:
+    def _may_vote(self, seq: Seq, batch: Batch | HeldBatch) -> bool:
         """Whether the backup votes for a fresh batch now: inside the pipeline, and if the reading is safe.
 
         Otherwise a faulty primary could leave a whole window of prepared, expensive batches behind, which the next view
@@ -419,45 +441,52 @@ class Replica:
     # --- execution and checkpoints (OSDI'99 §4.2, §4.3)
 
     def _execute_next(self) -> bool:
-        """Execute the next batch if the batch committed here."""
-        certified = self._ordering.certified(self._execution.last_executed + 1)
-        if certified is None or self._repair.under_way or self._execution.is_over:
+        """Execute the next batch if the batch committed here, and the step has room for its effects."""
+        committed = self._next_committed()
+        if committed is None or self._step_room_bytes < 0:
             return False
-        self._execute_first_time(certified)
+        self._execute(committed)
         return True
 
-    def _execute_first_time(self, certified: CertifiedBatch) -> None:
-        """Execute a batch that committed here or was fetched; a repair executes some again."""
-        self._execute(certified)
-        self._clock.on_executed(certified.batch)
+    def _next_committed(self) -> CommittedBatch | None:
+        """The batch to execute next.  The archive has it if it was fetched, or executed before a repair."""
+        seq = self._execution.last_executed + 1
+        committed = self._execution.archive.get(seq) or self._ordering.certified(seq)
+        if committed is None or self._repair.under_way or self._execution.is_over:
+            return None
+        return None if self._catch_up.transferring else committed  # execution must not pass the transfer's target
 
-    def _execute(self, certified: CertifiedBatch) -> None:
+    def _execute(self, committed: CommittedBatch) -> None:
         """Execute a batch, answer the clients, and take a checkpoint when due."""
-        executed = self._execution.execute(certified)
-        seq = certified.seq
+        seq, view = committed.batch.seq, committed.commits[0].message.view
+        batch, executed = self._execution.execute(committed)
+        self._step_room_bytes -= committed.batch.footprint + sum(map(footprint.of_outcome, executed.outcomes))
         self._pending.answer(executed, seq)
-        self._early_replies.on_executed(certified.batch, executed)
+        self._early_replies.on_executed(batch, executed)
         age_ns = self._ordering.age_ns(seq)
         seen_ns = self._context.now_ns - max(age_ns, self._pending.longest_wait_ns(executed))
-        self._pending.on_executed(certified.batch, executed)
-        self._ordering.on_executed(certified.batch)
+        self._pending.on_executed(batch, executed)
+        self._ordering.on_executed(batch)
         self._slow_primary.on_executed(seq)
-        self._context.note(
-            effects.Executed(
-                seq, certified.view, certified.batch, executed.operations, seen_ns, age_ns, executed.surpluses
-            )
-        )
+        self._context.note(effects.Executed(seq, view, batch, executed.operations, seen_ns, age_ns, executed.surpluses))
         for accused in executed.convicted:
             self._context.note(effects.Convicted(accused, seq))
         if seq % self._context.parameters.checkpoint_interval == 0:
             self._take_checkpoint(seq)
+        if seq > self._executed_before_repair:
+            self._clock.on_executed(batch)
+        if seq == self._fetched_until and self._catch_up.behind(seq):
+            self._catch_up.ask_batches(seq, state_at=self.stable.seq)
 
     def _take_checkpoint(self, seq: Seq) -> None:
         self._checkpoints.take(seq, self._executor.checkpoint())
         self._repair_if_diverged()
-        self._execution.archive.trim(self.stable.seq, settled=self._catch_up.executed_by_all)
+        self._trim_archive()
         self._state_server.release(min(seq, self.stable.seq))
         self._check_stable(seq)
+
+    def _trim_archive(self) -> None:
+        self._execution.archive.trim(self.stable.seq, settled=self._catch_up.executed_by_all)
 
     def _on_checkpoint(self, sender: ReplicaId, vote: Authenticated[Checkpoint]) -> None:
         if vote.message.replica != sender:
@@ -498,7 +527,7 @@ class Replica:
             return
         self._ordering.advance(certificate.seq)
         self._catch_up.note_stable(certificate)
-        self._execution.archive.trim(certificate.seq, settled=self._catch_up.executed_by_all)
+        self._trim_archive()
         self._state_server.release(certificate.seq)
         self._truncate_wal()
         self._repair_if_diverged()
@@ -592,12 +621,11 @@ class Replica:
             if (certified := self._execution.archive.get(header.message.seq)) is not None:
                 same = certified.batch.digest == header.message.digest
                 invariant(same, f"new view {message.view} re-proposes another batch at executed {header.message.seq}")
-                bodies[certified.batch.digest] = certified.batch
-                again.append(certified)
+                again.append(certified.batch)
         if self._ordering.is_primary:
             self._clock.lead(again)
         self._pending.enter_view()
-        self._ordering.enter_view(message.pre_prepares, bodies)
+        self._ordering.enter_view(message.pre_prepares, (*bodies, *again))
         self._add_unfinished()
         self._retransmission.fetch_bodies()
         self._release_early()
@@ -606,7 +634,7 @@ class Replica:
         """As primary, propose no request again that is in an unexecuted batch of the current view."""
         for slot in self._ordering.unfinished(last_executed=self.last_executed) if self._ordering.is_primary else ():
             if slot.batch is not None:
-                self._pending.batcher.on_proposed(slot.batch.requests)
+                self._pending.batcher.on_proposed(slot.batch.request_ids())
 
     def _has_body(self, seq: Seq, digest: Digest) -> bool:
         executed = self._execution.archive.get(seq)
@@ -642,25 +670,27 @@ class Replica:
         state is empty and ``StateDamaged`` has to follow ``Start``.  Raises InvariantViolated when the snapshot and the
         WAL cannot belong together.
         """
-        records = list(records)
         is_earlier = snapshot.seq < self.stable.seq
         if snapshot.seq <= self.stable.seq:  # the epoch's beginning, in the form that comes back in a VIEW-CHANGE
             snapshot = self.stable
-        self._equivocation.recall(records)
-        self._readable_from = replay.executed_at_most(records, snapshot)
         if not (is_earlier or is_lost):
             self._execution.adopt(snapshot.seq)
         self._ordering.advance(snapshot.seq)
-        self._passed_in_replay = replay.replay(
-            records,
-            context=self._context,
-            snapshot=snapshot,
+        replay = Replay(
+            self._context,
+            snapshot,
+            held=self._held,
             ordering=self._ordering,
             execution=self._execution,
             checkpoints=self._checkpoints,
             view_changes=self._view_changes,
             amnesia=self._amnesia,
         )
+        for record in records:
+            self._equivocation.recall(record)
+            replay.apply(record)
+        replay.end()
+        self._readable_from, self._passed_in_replay = replay.executed_at_most, replay.passed
         self._context.guilty.note_recorded(self._executor.convictions)
 
     def last_record(self) -> Record:
@@ -724,13 +754,16 @@ class Replica:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
             return
         proven = self._catch_up.on_batches(sender, message, self.last_executed)
+        if not proven or self._repair.under_way or self._execution.is_over:
+            return
         for certified in proven:
-            if self._repair.under_way or self._execution.is_over:
-                return
-            self._context.persist(effects.Fetched(certified))
-            self._execute_first_time(certified)
-        if proven and self._catch_up.behind(self.last_executed):
-            self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
+            if self._execution.archive.get(certified.seq) is None:
+                self._context.persist(effects.Fetched(certified))
+                held = self._held.hold(certified.seq, certified.batch)
+                self._execution.archive.add(CommittedBatch(held, certified.commits))
+        self._fetched_until = proven[-1].seq
+        while self._execute_next():
+            pass
 
     def _on_state_chunk(self, sender: ReplicaId, message: StateChunk) -> None:
         self._catch_up.on_state_chunk(sender, message)
@@ -747,9 +780,8 @@ class Replica:
             return
         if target.seq > self.last_executed:  # otherwise the WAL leads there
             self._checkpoints.fetched(target.seq)
-        again: list[CertifiedBatch] = []
         if self._repair.under_way:
-            again = self._replace_state(target.seq)
+            self._replace_state(target.seq)
         else:
             self._execution.adopt(target.seq)
         self._clock.on_state()
@@ -758,10 +790,6 @@ class Replica:
         self._pending.on_state()
         self._add_unfinished()
         self._context.guilty.note_recorded(self._executor.convictions)
-        for certified in again:
-            if self._repair.under_way or self._execution.is_over:
-                break
-            self._execute(certified)
 
     def _repair_if_diverged(self) -> None:
         """Begin a repair if the local state at a certified checkpoint differs from the quorum's state."""
@@ -785,16 +813,16 @@ class Replica:
         self._context.note(effects.Diverged(self.stable.seq, ours, self.stable.root))
         self._finish_transfer()
 
-    def _replace_state(self, seq: Seq) -> list[CertifiedBatch]:
-        """The repaired state replaces the local state; returns the later batches, which must be executed again."""
+    def _replace_state(self, seq: Seq) -> None:
+        """The repaired state replaces the local state; the later batches are then executed again."""
         self._readable_from = max(self._readable_from, self.last_executed)
-        again = self._execution.replace(seq)
+        self._executed_before_repair = max(self._executed_before_repair, self.last_executed)
+        self._execution.replace(seq)
         found = self._state.differences(_DIFFERENCES_REPORTED)
         # At another checkpoint, the writes of the batches in between would differ as well.
         differences = tuple(effects.Difference(*each) for each in found) if seq == self._repair.seq else ()
         self._context.note(effects.Repaired(seq, differences))
         self._repair.done(seq)
-        return again
 
     # --- timers
 
@@ -843,6 +871,7 @@ class Replica:
             schedule_ns=schedule_ns,
             empty_batch_ns=self._schedule_empty_batch(),
             ahead_ns=self._ahead_due_ns,
+            execute_ns=self._context.now_ns if self._step_room_bytes < 0 and self._next_committed() else None,
         )
 
     def _on_tick(self, backlog_ns: int) -> None:
@@ -1068,11 +1097,17 @@ class Replica:
         """The size of everything that peers and clients can make grow, for metrics and invariants."""
         return {
             "slots": len(self._ordering.log),
-            "bodies": self._ordering.log.bodies,
+            "bodies": len(self._ordering.log.bodies),
+            "archived": len(self._execution.archive),
+            "batch_bytes": sum([batch.footprint for batch in self._held_batches() if batch.is_in_memory]),
             "held": len(self._early) + len(self._ahead),
+            "held_bytes": self._early.proposal_bytes + self._ahead.proposal_bytes,
             "pending": len(self._pending.pool),
+            "pending_bytes": self._pending.pool.bytes,
             "proposable": len(self._pending.batcher),
+            "relayed_bytes": self._pending.batcher.relayed_bytes,
             "sessions": self._executor.session_count,
+            "result_bytes": self._executor.cached_result_bytes,
         }
 
     def waits_ns(self, now_ns: int) -> dict[str, int]:

@@ -11,16 +11,19 @@ from dataclasses import dataclass
 from bft.core.checkpoints import Checkpoints
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.execution import Execution
+from bft.core.memory import step_bytes_max
 from bft.core.message_log import Slot
 from bft.core.ordering import Ordering
 from bft.core.view_change import ViewChanges
 from bft.protocol.messages import (
+    Authenticated,
     Batch,
     Batches,
     Bodies,
     Digest,
     FetchBatches,
     FetchBodies,
+    Proposal,
     ReplicaId,
     StableCheckpoint,
     Status,
@@ -43,7 +46,7 @@ _COPIES_REMEMBERED = 256
 class LastResend:
     """The last VIEW-CHANGE or NEW-VIEW that was repeated to a peer; times monotonic."""
 
-    message: object
+    digest: Digest
     next_ns: int
     interval_ns: int
 
@@ -71,12 +74,12 @@ class ViewChangeBackoff:
         self._last: dict[ReplicaId, LastResend] = {}
         self._positions: dict[ReplicaId, PeerPosition] = {}
 
-    def is_due(self, peer: ReplicaId, message: object) -> bool:
+    def is_due(self, peer: ReplicaId, message: Authenticated[object]) -> bool:
         """Whether to send the message now; if so, the message counts as sent."""
         now_ns = self._context.now_ns
         last = self._last.get(peer)
-        if last is None or last.message is not message:
-            self._last[peer] = LastResend(message, now_ns + self._first_ns, self._first_ns)
+        if last is None or last.digest != message.digest:
+            self._last[peer] = LastResend(message.digest, now_ns + self._first_ns, self._first_ns)
             return True
         if now_ns < last.next_ns:
             return False
@@ -207,12 +210,10 @@ class Retransmission:
         A batch may be large, and so goes only to peers that have not voted: a peer that voted has received it.
         """
         peers = [peer for peer in range(self._context.quorums.n) if peer != self._context.id]
+        room_bytes = step_bytes_max(self._context.parameters)
         for index, slot in enumerate(self.unfinished()[:_RESENT_SLOTS]):
-            if index < _RESENT_PROPOSALS and (proposal := self._ordering.own_proposal(slot)) is not None:
-                for peer in peers:
-                    batch = proposal.batch
-                    if not slot.has_vote_of(peer) and self._large_backoff.may_resend(peer, batch.digest, batch.size):
-                        self._context.send(peer, proposal)
+            if index < _RESENT_PROPOSALS and self._ordering.is_primary and room_bytes >= 0:
+                room_bytes -= self._propose_again(slot, [peer for peer in peers if not slot.has_vote_of(peer)])
             for vote in self._ordering.own_votes(slot):
                 self._context.broadcast(vote)
         for checkpoint in self._checkpoints.own_unstable():
@@ -223,11 +224,24 @@ class Retransmission:
                     self._context.send(peer, own)
         self.fetch_bodies()
 
+    def _propose_again(self, slot: Slot, peers: list[ReplicaId]) -> int:
+        """Returns the footprint of the batch, or 0 if no copy is due."""
+        header, batch = slot.header, slot.batch
+        if header is None or batch is None:
+            return 0
+        due = [peer for peer in peers if self._large_backoff.may_resend(peer, batch.digest, batch.size)]
+        if not due:
+            return 0
+        proposal = Proposal(header, batch.load())
+        for peer in due:
+            self._context.send(peer, proposal)
+        return batch.footprint
+
     # --- fetching and serving batches
 
     def fetch_bodies(self) -> None:
         """Ask for missing batches that the view re-proposes, or that the new primary needs to begin the view."""
-        if missing := (*self._ordering.missing_bodies(), *self._view_changes.missing):
+        if missing := (*self._ordering.missing_bodies(), *[digest for _, digest in self._view_changes.missing]):
             self._context.broadcast(FetchBodies(missing[:_FETCHED_BODIES]))
 
     def on_fetch_batches(self, sender: ReplicaId, message: FetchBatches) -> None:
@@ -239,10 +253,10 @@ class Retransmission:
         """Serve bodies from the message log or the archive."""
         found: list[Batch] = []
         size = 0
-        held = self._ordering.bodies()
+        held = {batch.digest: batch for batch in (*self._ordering.log.bodies, *self._execution.archive)}
         for digest in message.digests[:_FETCHED_BODIES]:
-            batch = held.get(digest) or self._execution.archive.body(digest)
+            batch = held.get(digest)
             if batch is not None and (not found or size + batch.size <= self._context.parameters.transfer_bytes_max):
-                found.append(batch)
+                found.append(batch.load())
                 size += batch.size
         self._context.send(sender, Bodies(tuple(found)))

@@ -49,10 +49,14 @@ def statements_in(container: PeerMessage | Record) -> _Statements:
     return _in_record(container)
 
 
-def _in_record(record: object) -> _Statements:
+def _in_record(record: object) -> _Statements:  # noqa: PLR0911 - one case a record type
     match record:
         case effects.Accepted(Proposal(header, batch), prepare):
             return [header, *_in_evidence(batch.evidence), *([] if prepare is None else [prepare])]
+        case effects.AcceptedAgain(header, prepare):
+            return [header, *([] if prepare is None else [prepare])]
+        case effects.FetchedBody(_, batch):
+            return _in_evidence(batch.evidence)
         case effects.Prepared(certificate, commit):
             return [*_in_prepared(certificate), commit]
         case effects.Committed(commits):

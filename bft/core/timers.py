@@ -15,6 +15,7 @@ class Timer(IntEnum):
     SCHEDULE = 4  # a request may be relayed
     EMPTY_BATCH = 5  # the service has work that is due
     AHEAD = 6  # the reading of a waiting proposal may have become acceptable
+    EXECUTE = 7  # committed batches are left over from the last step
 
 
 class Deadlines:
@@ -34,9 +35,10 @@ class Deadlines:
         schedule_ns: int | None,
         empty_batch_ns: int | None,
         ahead_ns: int | None,
+        execute_ns: int | None,
     ) -> None:
         """Arm or re-arm each; None disarms."""
-        self._at = (request_ns, new_view_ns, status_ns, transfer_ns, schedule_ns, empty_batch_ns, ahead_ns)
+        self._at = (request_ns, new_view_ns, status_ns, transfer_ns, schedule_ns, empty_batch_ns, ahead_ns, execute_ns)
         self.earliest_ns = min((at_ns for at_ns in self._at if at_ns is not None), default=None)
 
     def due(self, timer: Timer, now_ns: int) -> bool:

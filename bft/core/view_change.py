@@ -8,6 +8,7 @@ from bft.core import effects, new_view
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection, ViewChangeCause
 from bft.core.evidence import evidence_of
+from bft.core.held_batches import HeldBatch, HeldBatches
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -25,14 +26,15 @@ from bft.protocol.messages import (
 class ViewChanges:
     """The only writer of the current view."""
 
-    def __init__(self, context: ReplicaContext, current: CurrentView) -> None:
+    def __init__(self, context: ReplicaContext, current: CurrentView, held: HeldBatches) -> None:
         self._context = context
         self._current = current
+        self._held = held
         self._votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # by sender: the vote for the highest view
         self.own: Authenticated[ViewChange] | None = None  # resent verbatim until the NEW-VIEW comes
         self.entered: Authenticated[NewView] | None = None  # began the current view; None in view 0
-        self.missing: tuple[Digest, ...] = ()  # bodies that the primary needs before beginning the view
-        self._fetched: dict[Digest, Batch] = {}  # the missing bodies that came
+        self.missing: tuple[tuple[Seq, Digest], ...] = ()  # bodies that the primary needs before beginning the view
+        self.fetched: dict[tuple[Seq, Digest], HeldBatch] = {}  # the missing bodies that came
         self._undecided = True  # something came since the last failed choice of VIEW-CHANGEs
 
     # --- leaving
@@ -143,11 +145,11 @@ class ViewChanges:
         if len(votes) < quorums.quorum or not self._undecided:
             return None
         choice = new_view.choose(
-            votes, quorums.quorum, lambda seq, digest: digest in self._fetched or has_body(seq, digest)
+            votes, quorums.quorum, lambda seq, digest: (seq, digest) in self.fetched or has_body(seq, digest)
         )
         self._undecided = False
         self.missing = choice.missing
-        self._fetched = {d: body for d, body in self._fetched.items() if d in choice.looked_at}
+        self.fetched = {place: body for place, body in self.fetched.items() if place in choice.looked_at}
         chosen = choice.chosen
         if not chosen:
             return None
@@ -158,16 +160,18 @@ class ViewChanges:
 
     def on_body(self, batch: Batch) -> bool:
         """Take a fetched body; False if no re-proposal of the new primary waits for the body."""
-        if batch.digest not in self.missing or batch.digest in self._fetched:
+        seq = next((seq for seq, digest in self.missing if digest == batch.digest), None)
+        if seq is None:
             return False
-        self._fetched[batch.digest] = batch
-        self.missing = tuple(digest for digest in self.missing if digest != batch.digest)
+        self.fetched[seq, batch.digest] = self._held.hold(seq, batch)
+        self._context.persist(effects.FetchedBody(seq, batch))
+        self.missing = tuple(place for place in self.missing if place not in self.fetched)
         self._undecided = True
         return True
 
-    def take_bodies(self) -> dict[Digest, Batch]:
+    def take_bodies(self) -> list[HeldBatch]:
         """The bodies that were fetched for the view that begins now."""
-        fetched = self._fetched
+        fetched = list(self.fetched.values())
         self._forget_bodies()
         return fetched
 
@@ -176,7 +180,7 @@ class ViewChanges:
         self._undecided = True
 
     def _forget_bodies(self) -> None:
-        self.missing, self._fetched, self._undecided = (), {}, True
+        self.missing, self.fetched, self._undecided = (), {}, True
 
     def accepts_new_view(self, sender: ReplicaId, received: Authenticated[NewView]) -> bool:
         """Whether the NEW-VIEW begins a view here; the first NEW-VIEW accepted for a view binds."""

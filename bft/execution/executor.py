@@ -11,7 +11,7 @@ from dataclasses import replace
 from bft.core.ports import Disposition, ExecutedBatch, Upgrade
 from bft.execution.convictions import Convictions
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.sessions import Session, Sessions, seq_position
+from bft.execution.sessions import RECORDED_BYTES_MAX, Session, Sessions, seq_position
 from bft.governance.admin_commands import AdminCommands, BatchTime
 from bft.governance.ports import Admission, CertifiedClient
 from bft.protocol.messages import (
@@ -31,7 +31,6 @@ from bft.scheduling import cost
 from bft.scheduling.cost import SMALL, Tenant
 from bft.state.system_records import SystemRecord
 
-_RECORDED_BYTES_MAX = 4 << 20  # of results that wait for the checkpoint, which must not stall the clients
 _SESSION_WORK = 64  # to look for a session's certificate in the lists of revoked certificates
 
 
@@ -88,7 +87,7 @@ class BatchExecutor:
             if self.convictions.record(evidence, seq=seq, records=self.state.records)
         )
         self.state.finish_batch()
-        if self.sessions.recorded_bytes > _RECORDED_BYTES_MAX:
+        if self.sessions.recorded_bytes > RECORDED_BYTES_MAX:
             self._flush()
             self.state.commit_records()
             self.sessions.recorded_bytes = 0
@@ -164,6 +163,10 @@ class BatchExecutor:
     @property
     def session_count(self) -> int:
         return len(self.sessions)
+
+    @property
+    def cached_result_bytes(self) -> int:
+        return self.sessions.outcome_bytes
 
     def tenant_of(self, request: Request) -> Tenant | None:
         """The tenant whose session the request names; None if the request's client has no such session."""

@@ -14,12 +14,13 @@ from dataclasses import dataclass, field
 from bft.core.ports import Disposition
 from bft.governance.ports import CertifiedClient
 from bft.messagepack import bytes_of, pack_strict, unpack
+from bft.protocol import footprint
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.names import tenant_of
 
-_OUTCOME_BYTES = 128  # the overhead that a cached outcome counts besides the results
+RECORDED_BYTES_MAX = 4 << 20  # of results that wait for the checkpoint, which must not stall the clients
 _RECORD_BYTES = 1024  # to write a record takes as long as to write so many more bytes
 
 
@@ -74,7 +75,7 @@ class Session:
     def keep(self, number: int, outcome: Outcome, *, most: int, bytes_max: int) -> None:
         """Cache a result; the lowest numbers are evicted when the session's results grow too many or too large."""
         self.outcomes[number] = outcome
-        self.outcome_bytes += _size(outcome)
+        self.outcome_bytes += footprint.of_outcome(outcome)
         while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
             self._forget(min(self.outcomes))
 
@@ -84,7 +85,7 @@ class Session:
         self.outcome_bytes = 0
 
     def _forget(self, number: int) -> None:
-        self.outcome_bytes -= _size(self.outcomes.pop(number))
+        self.outcome_bytes -= footprint.of_outcome(self.outcomes.pop(number))
 
 
 class Sessions:
@@ -102,7 +103,7 @@ class Sessions:
         self._evicted: dict[ClientKey, tuple[int, ...]] = {}
         self._dirty: dict[SessionId, Session] = {}  # changed or evicted since the last flush
         self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_evicted`
-        self.outcome_bytes = 0  # cached results of all sessions
+        self.outcome_bytes = 0  # the footprint of all cached outcomes
         self.recorded_bytes = 0  # of all outcomes since the caller set 0: at least the work of the next flush
         self._outcome_bytes_of: Counter[str] = Counter()  # of each tenant that has any
 
@@ -196,6 +197,7 @@ class Sessions:
             for number in session.flushed.symmetric_difference(session.outcomes):
                 record = _encode_outcome(session.outcomes[number]) if number in session.outcomes else None
                 records.put(SystemRecord.CACHED_OUTCOME, record, suffix + number.to_bytes(8))
+            session.outcomes = dict(session.outcomes.items())  # a dict that was full keeps its size
             session.flushed = set(session.outcomes)
         for client in self._dirty_clients:
             known = self._evicted.get(client)
@@ -216,7 +218,7 @@ class Sessions:
         for suffix, value in records.items(SystemRecord.CACHED_OUTCOME):
             session, number = sessions[suffix[:8]], int.from_bytes(suffix[8:])
             session.outcomes[number] = outcome = _decode_outcome(session, value)
-            session.outcome_bytes += _size(outcome)
+            session.outcome_bytes += footprint.of_outcome(outcome)
             session.flushed.add(number)
         for session in sorted(sessions.values(), key=lambda s: s.last_used):
             self._insert(session)
@@ -274,8 +276,9 @@ class Sessions:
         self._dirty_clients[client] = None
 
 
-def _size(outcome: Outcome) -> int:
-    return _OUTCOME_BYTES + outcome.result_bytes
+def session_bytes_max(limits: Parameters) -> int:
+    """The memory of a session without its outcomes, and of the nonces that are remembered for the session's client."""
+    return 2048 + 40 * limits.sessions_per_client_max
 
 
 def _encode(session: Session) -> bytes:

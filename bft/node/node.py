@@ -124,15 +124,15 @@ class Node:
         self._state = _new_state(cluster, make_state) if handoff is None else handoff.state
         self.executor: Final = BatchExecutor(cluster.parameters, CertificateAdmission(cluster), self._state)
         verified = VerifiedStatements()
+        self.data, recovered = _open_data(config, handoff, limits)
         self.core: Final = make_replica(
             id=config.id,
             parameters=cluster.parameters,
             signer=(signer := KeySigner(identity.key, cluster.domain, verified)),
             executor=self.executor,
             state=self._state,
+            wal=self.data.batches,
         )
-        # `recovered` is not kept, because the core could not free its batches then: up to hundreds of megabytes.
-        self.data, recovered = _open_data(config, handoff, limits)
         if handoff is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
             self._state.set_initial_versions(cluster.versions)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
@@ -180,9 +180,9 @@ class Node:
         if recovered is None:
             self.rounds.recover((), CheckpointCertificate((), config.cluster.parameters.begins))
         elif recover(config, self.data, recovered, self._state, self.rounds):
-            saved, records = self.rounds.saves.durable, len(recovered.records)
+            saved, records = self.rounds.saves.durable, recovered.record_count
             _log.info("recovered", snapshot=saved, records=records, last_executed=core.last_executed, view=core.view)
-        if self._runtime_record is not None and recovered is not None and recovered.records:
+        if self._runtime_record is not None and recovered is not None and recovered.record_count:
             self._runtime_record.check_replay()
         if self.core.last_executed < config.cluster.parameters.begins.seq:
             self.executor.admin_commands.load()  # an earlier epoch's state says who may see the status

@@ -8,7 +8,7 @@ from collections import deque
 from enum import IntEnum
 from typing import Final
 
-from bft.core.effects import Accepted, Committed, Prepared, Record
+from bft.core.effects import Accepted, AcceptedAgain, Committed, Prepared, Record
 from bft.protocol.messages import Seq
 
 TIMED_EVERY_NS: Final = 50_000_000
@@ -37,8 +37,8 @@ class Phases:
     def saw(self, record: Record) -> None:
         """A record is about to be written."""
         match record:
-            case Accepted(proposal):
-                seq, now_ns = proposal.header.message.seq, time.monotonic_ns()
+            case Accepted() | AcceptedAgain():
+                seq, now_ns = record.header.message.seq, time.monotonic_ns()
                 if seq <= self.timed or (not self.timed and now_ns >= self._next_ns):  # a new view restarts a batch
                     self.timed, self._stamps_ns, self._next_ns = seq, [now_ns], now_ns + TIMED_EVERY_NS
             case Prepared(commit=commit):

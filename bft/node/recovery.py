@@ -28,7 +28,7 @@ def recover(
         _begin_restored(config, state, genesis_root)
     elif config.cluster.epoch > 0 and config.genesis.exists():
         _restore(config, state)  # a recent state, so that less is to be fetched
-    if recovered.records or genesis_root is not None:
+    if recovered.record_count or genesis_root is not None:
         rounds.recover(recovered.records, GENESIS)
         return True
     return False

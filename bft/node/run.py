@@ -170,7 +170,10 @@ async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
     try:
         node.bind()
         await admin.start()
-        if not gc.get_freeze_count():  # only once: later, an earlier epoch's garbage would be frozen, too
+        if config.cluster.epoch and gc.get_freeze_count():
+            gc.unfreeze()
+            gc.collect()  # the node of the epoch before has cycles, and holds its requests, batches and results
+        if not gc.get_freeze_count():
             gc.freeze()  # the objects that exist now are permanent
             return_free_pages()  # recovery has read whole segments of the WAL
         _log.info(

@@ -22,7 +22,7 @@ from bft.proofs.evidence import EvidenceFile, ProvenFault
 from bft.protocol.messages import Checkpoint, Evidence, ViewChange
 from bft.storage.records import decode_records, of_epoch
 from bft.storage.wal_format import Identity
-from bft.storage.wal_segments import read
+from bft.storage.wal_segments import load, read
 
 
 class VerifiedEvidence(NamedTuple):
@@ -73,7 +73,7 @@ def audit_logs(directories: Sequence[Path]) -> list[VerifiedEvidence]:
     limits = Limits.of(cluster.parameters)
     authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits)
     logs = [
-        decode_records(of_epoch(entries, limits.parameters.begins.seq) or (), limits, truncated=truncated)
+        decode_records(load(of_epoch(entries, limits.parameters.begins.seq) or ()), limits, truncated=truncated)
         for truncated, entries in (read(config.data, Identity(cluster.cluster, config.first_id)) for config in configs)
     ]
     proofs = proofs_in(logs, genuine=authenticator.is_genuine)

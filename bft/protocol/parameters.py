@@ -37,7 +37,8 @@ class Parameters:
     operations_max: int = 1024  # operations in one request
     request_bytes_max: int = 25 << 16  # encoded payload of a request: the largest value plus 64 KiB
 
-    pending_bytes_max: int = 64 << 20  # received from clients and not executed; a request counts at least 4 KiB
+    # The limits on waiting requests, cached results and held batches count memory (`bft.protocol.footprint`).
+    pending_bytes_max: int = 40 << 20  # received from clients and not executed; a request counts at least 4 KiB
     pending_bytes_per_tenant_max: int = 16 << 20
     result_bytes_max: int = 1 << 20  # beyond so many bytes of results, a request's further operations are skipped
     batch_cost_max: int = 12 << 20  # in units of work; beyond so many, a batch executes only small requests
@@ -47,7 +48,7 @@ class Parameters:
     sessions_per_client_max: int = 64
     session_reply_bytes_max: int = 4 << 20  # cached results of one session
     tenant_reply_bytes_max: int = 8 << 20  # cached results of all sessions of one tenant
-    reply_bytes_max: int = 256 << 20  # cached results of all sessions
+    reply_bytes_max: int = 32 << 20  # cached results of all sessions
     registration_age_max_ns: int = 600 * SECOND  # of a registration that evicts a session, by the client's clock
 
     request_timeout_ns: int = 2 * SECOND  # from a backup's relay of a small request to the request's execution
@@ -60,10 +61,10 @@ class Parameters:
     straggler_doublings_max: int = 7  # that wait doubles each time, up to this often: an hour
     clock_bound_ns: int = 30 * SECOND  # a fresh proposal's time may differ this much from the local wall clock
 
+    batch_memory_bytes_max: int = 32 << 20  # of the batches in memory; further batches are read from the WAL
     held_messages_max: int = 512  # per sender: votes and proposals that are early for this view or window
     held_proposals_max: int = 32  # per sender: proposals among the early messages
     archive_batches_max: int = 512  # executed batches kept for lagging peers, besides all above the stable checkpoint
-    archive_bytes_max: int = 64 << 20
     archive_settled_bytes_max: int = 4 << 20  # of archived batches that every peer reports as executed
     transfer_nodes_max: int = 256  # nodes asked for in one FetchState
     transfer_bytes_max: int = 1 << 20  # answer to one Fetch*

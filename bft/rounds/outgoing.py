@@ -12,14 +12,16 @@ from typing import Final
 from msgspec import Struct, field
 
 from bft.codec import FrameMessage, Replies
-from bft.core.effects import Record, SendReply
+from bft.core.effects import Record, SendReply, batch_in
+from bft.protocol import footprint
 from bft.protocol.messages import ClientKey, EarlyReply, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
 from bft.rounds.accounts import OUTGOING, TENANT_MAX, Connection
 from bft.rounds.connections import Connections
 from bft.rounds.ports import Ports
 
-SYNCS_MAX: Final = 4  # if more rounds wait for the disk, the core waits too
-LATE_MAX: Final = 256
+SYNCS_MAX: Final = 4  # if more writes wait for the disk, the core waits too
+LATE_BYTES_MAX: Final = 4 << 20  # of memory, for the late records that are not written yet
+_RECORD_BYTES: Final = 16 << 10  # of memory, besides a batch
 _LARGE_BYTES: Final = 4096  # larger results travel alone, so that a frame of many replies stays bounded
 # A connection that holds more gets no reply, so that one stuck process leaves its tenant room.  The client asks again.
 _REPLIES_BYTES_MAX: Final = TENANT_MAX[OUTGOING] // 2
@@ -43,6 +45,7 @@ class Outgoing:
         self._encode = ports.encode
         self._process = ports.process
         self._records: list[Record] = []  # not written yet, in order, so that a COMMIT on disk has its batch on disk
+        self._record_bytes = 0  # of memory
         self._is_urgent = False  # one of the records is not late
         self._is_quiet = True  # no urgent record came since the last tick
         self._truncated: Seq | None = None
@@ -59,12 +62,13 @@ class Outgoing:
     @property
     def is_full(self) -> bool:
         """So much waits for the disk that no further round may run."""
-        return len(self._waiting) > SYNCS_MAX
+        return self._written - self._synced > SYNCS_MAX
 
     # --- the present round
 
     def persist(self, record: Record, *, is_late: bool) -> None:
         self._records.append(record)
+        self._record_bytes += _RECORD_BYTES + (footprint.of_batch(found[1]) if (found := batch_in(record)) else 0)
         self._is_urgent |= not is_late
 
     def truncate(self, seq: Seq) -> None:
@@ -152,7 +156,7 @@ class Outgoing:
             else:
                 self._release(held)
                 self._flush()
-        if len(self._records) > LATE_MAX:
+        if self._record_bytes > LATE_BYTES_MAX:
             self._write()
         if self._truncated is not None:
             self._disk.truncate(self._truncated)
@@ -174,7 +178,7 @@ class Outgoing:
         self.submit()
 
     def _write(self, *, is_idle: bool = False) -> None:
-        records, self._records = self._records, []
+        records, self._records, self._record_bytes = self._records, [], 0
         self._written += 1
         self._disk.append(records, self._written, is_idle=is_idle)
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from bft.protocol import footprint
 from bft.protocol.parameters import Parameters
-from bft.scheduling.cost import Estimate, Tenant, pace_ns
+from bft.scheduling.cost import SMALL, Estimate, Tenant, pace_ns
 from bft.scheduling.request_pool import RequestPool
 
 TENANTS: Final = 12  # a backup may relay small requests at the full pace for so many tenants
@@ -25,6 +26,16 @@ def make_capacity(pool: RequestPool, tenant: Tenant, size: int, limits: Paramete
             return False
         pool.remove(next(reversed(pool.queues[largest])))
     return True
+
+
+def relayed_bytes_max(limits: Parameters, *, is_small: bool) -> int:
+    """The footprint of one backup's small or large relays that the primary keeps, should it execute none of them.
+
+    A correct backup stays below this while the primary is timely.  It times one large request at a time.  In a timeout
+    and with its burst it relays small requests that cost 2.5 `SMALL` for each of `TENANTS`, and a footprint is at most
+    a quarter of the cost.
+    """
+    return 3 * TENANTS * SMALL // 4 if is_small else 2 * footprint.of_request_max(limits)
 
 
 class RelayBudget:

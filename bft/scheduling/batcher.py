@@ -5,13 +5,15 @@ Only the first rule matters for the bound on delay.  Turns and throttling share 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
+from bft.protocol import footprint
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request, RequestId
 from bft.protocol.parameters import Parameters
-from bft.scheduling.admission import RelayBudget
+from bft.scheduling.admission import RelayBudget, relayed_bytes_max
 from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, declared
 from bft.scheduling.request_pool import RequestPool
 
@@ -23,7 +25,7 @@ class Relay(Struct, gc=False):
     estimate: Estimate
     arrived_ns: int
     paid_ns: int  # relays are proposed in this order, so that one backup's burst delays no other backup
-    backups: tuple[ReplicaId, ...] = ()  # that relayed the request
+    backups: tuple[ReplicaId, ...] = ()  # that relayed the request; the first pays for it
 
 
 class Batcher:
@@ -39,6 +41,7 @@ class Batcher:
         self._budgets = [RelayBudget(parameters.request_timeout_ns, at_primary=True) for _ in range(parameters.n)]
         # By digest: a client may give each replica another request with the same id, and executing any settles all.
         self._relays: dict[Digest, Relay] = {}
+        self._relayed_bytes: Counter[tuple[ReplicaId, bool]] = Counter()  # by backup, and whether they are small
         self._in_flight: set[RequestId] = set()
         self._expensive: set[RequestId] = set()  # in flight, of expensive tenants
         self._stale_until_ns: dict[Tenant | None, int] = {}  # see `on_expensive`
@@ -49,6 +52,11 @@ class Batcher:
 
     # --- relays
 
+    @property
+    def relayed_bytes(self) -> int:
+        """The footprint of the relayed requests."""
+        return self._relayed_bytes.total()
+
     def on_relay(self, backup: ReplicaId, request: Authenticated[Request], now_ns: int) -> bool:
         """Take a relayed request, whatever the pool holds; False for a second copy, or beyond the backup's budget."""
         relay = self._relays.get(request.digest)
@@ -56,6 +64,10 @@ class Batcher:
             estimate, budget = self._expected.estimate(request, now_ns), self._budgets[backup]
             if now_ns < max(budget.allowed_from_ns(estimate), self._stale_until_ns.get(estimate.tenant, 0)):
                 return False
+            size = self._relayed_bytes[backup, estimate.is_small] + footprint.of_request(request)
+            if size > relayed_bytes_max(self._parameters, is_small=estimate.is_small):
+                return False
+            self._relayed_bytes[backup, estimate.is_small] = size
             relay = self._relays[request.digest] = Relay(request, estimate, now_ns, budget.charge(estimate, now_ns))
         if backup in relay.backups:
             return False
@@ -99,7 +111,7 @@ class Batcher:
             if taken and (is_full or size > bytes_max):
                 break
             taken.append((request, tenant, own))
-            self.on_proposed((request,))
+            self.on_proposed((request.message.id,))
             if self._expected.is_expensive(tenant, now_ns):
                 expensive.add(request.message.id)
         self._expensive |= expensive
@@ -134,12 +146,11 @@ class Batcher:
     def on_request(self, request: Authenticated[Request]) -> None:
         """The pool took a client's request, which a backup's relay may have overtaken."""
         if request.message.id in self._in_flight:
-            self.on_proposed((request,))
+            self.on_proposed((request.message.id,))
 
-    def on_proposed(self, requests: Iterable[Authenticated[Request]]) -> None:
+    def on_proposed(self, request_ids: Iterable[RequestId]) -> None:
         """The requests are in a batch of this view."""
-        for request in requests:
-            request_id = request.message.id
+        for request_id in request_ids:
             self._in_flight.add(request_id)
             if (pending := self._pool.get(request_id)) is not None:
                 self._pool.dequeue(pending)
@@ -153,4 +164,6 @@ class Batcher:
         self._forget(lambda relay: relay.request.message.id in done)
 
     def _forget(self, is_over: Callable[[Relay], bool]) -> None:
-        self._relays = {digest: relay for digest, relay in self._relays.items() if not is_over(relay)}
+        for digest in [digest for digest, relay in self._relays.items() if is_over(relay)]:
+            relay = self._relays.pop(digest)
+            self._relayed_bytes[relay.backups[0], relay.estimate.is_small] -= footprint.of_request(relay.request)

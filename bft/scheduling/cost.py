@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, TypeAlias
 
 from bft.protocol.messages import Authenticated, Request, RequestKind
+from bft.protocol.parameters import Parameters
 
 Tenant: TypeAlias = str  # see `bft_crypto.names.tenant_of`: more keys or names give a member no more shares
 
@@ -20,7 +21,7 @@ _REQUEST: Final = 32 << 10  # a signature to verify, and a reply
 _BYTE: Final = 8  # to receive, hash, send on and record
 _OPERATION: Final = 4 << 10
 _CERTIFICATE: Final = 64 << 10
-_RESULT_BYTE: Final = 4
+RESULT_BYTE: Final = 4
 _REMEMBERED_TIMEOUTS: Final = 4
 
 
@@ -31,9 +32,14 @@ def declared(request: Authenticated[Request]) -> int:
     return _REQUEST + _BYTE * len(request.payload) + each * len(message.operations)
 
 
+def batch_operations_max(limits: Parameters) -> int:
+    """The most operations in a correct primary's batch: one request, or several that declare half a batch's cost."""
+    return max(limits.operations_max, limits.batch_cost_max // 2 // _OPERATION)
+
+
 def surplus(declared_cost: int, *, work: int, result_bytes: int) -> int:
     """By how much the service's work, or the results, exceeded the declared cost."""
-    return max(0, max(work, _RESULT_BYTE * result_bytes) - declared_cost)
+    return max(0, max(work, RESULT_BYTE * result_bytes) - declared_cost)
 
 
 def pace_ns(cost: int, timeout_ns: int) -> int:

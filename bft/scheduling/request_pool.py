@@ -8,15 +8,17 @@ from typing import Final
 
 from msgspec import Struct
 
+from bft.protocol import footprint
 from bft.protocol.messages import Authenticated, ClientKey, Request, RequestId
 from bft.scheduling.cost import Tenant
 
 ENTRY_BYTES: Final = 4096  # the least that a request counts, so that a bound on bytes also bounds the number
+_QUEUED_BYTES: Final = 1024  # of a request's entries in the pool, and of its timer
 
 
 def size_of(request: Authenticated[Request]) -> int:
-    """The bytes of the pool that the request takes."""
-    return max(ENTRY_BYTES, len(request.payload))
+    """The memory that the request takes in the pool."""
+    return max(ENTRY_BYTES, _QUEUED_BYTES + footprint.of_request(request))
 
 
 class PendingRequest(Struct, gc=False):
@@ -26,6 +28,7 @@ class PendingRequest(Struct, gc=False):
     id: RequestId
     tenant: Tenant  # of the connection that brought the request
     arrived_ns: int  # monotonic
+    size: int  # `size_of` the request
 
 
 class RequestPool:
@@ -57,10 +60,10 @@ class RequestPool:
 
     def add(self, request: Authenticated[Request], tenant: Tenant, now_ns: int) -> None:
         """Append a request with a new id to the tenant's queue."""
-        pending = PendingRequest(request, request.message.id, tenant, now_ns)
+        pending = PendingRequest(request, request.message.id, tenant, now_ns, size_of(request))
         self._by_id[pending.id] = self._queue_of(tenant)[pending.id] = pending
-        self.bytes_of[tenant] += size_of(request)
-        self.bytes += size_of(request)
+        self.bytes_of[tenant] += pending.size
+        self.bytes += pending.size
 
     def dequeue(self, pending: PendingRequest) -> None:
         """Take the request out of its queue, if the request stands there."""
@@ -80,8 +83,8 @@ class RequestPool:
         pending = self._by_id.pop(request_id, None)
         if pending is not None:
             self.dequeue(pending)
-            self.bytes -= size_of(pending.request)
-            self.bytes_of[pending.tenant] -= size_of(pending.request)
+            self.bytes -= pending.size
+            self.bytes_of[pending.tenant] -= pending.size
             if not self.bytes_of[pending.tenant]:
                 del self.bytes_of[pending.tenant]
 

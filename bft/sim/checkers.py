@@ -13,6 +13,7 @@ from bft.client.protocol.collector import AcceptedOutcome
 from bft.codec import MessageType, Replies
 from bft.core.effects import (
     Accepted,
+    AcceptedAgain,
     AmnesiaDetected,
     BecameStable,
     CannotRepair,
@@ -40,6 +41,7 @@ from bft.core.effects import (
     ViewChangeStarted,
 )
 from bft.core.events import Event
+from bft.core.memory import sizes_max
 from bft.protocol.messages import (
     Authenticated,
     Commit,
@@ -56,7 +58,6 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.parameters import Beginning
-from bft.scheduling.request_pool import ENTRY_BYTES
 from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.certificates import Certificates
 from bft.sim.contradictions import Contradictions, contradict
@@ -120,15 +121,7 @@ class Checker(Observer):
         self._doubtful: list[str] = []  # right only if the replica turns out to be excused
         parameters = options.parameters
         self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None
-        self._bounds = {  # of `Replica.sizes`
-            "slots": parameters.window,
-            "bodies": 3 * parameters.window,
-            "held": parameters.n * (parameters.held_messages_max + parameters.held_proposals_max),
-            "pending": parameters.pending_bytes_max // ENTRY_BYTES,
-            "proposable": parameters.pending_bytes_max // ENTRY_BYTES
-            + parameters.window * parameters.batch_requests_max,
-            "sessions": parameters.sessions_max,
-        }
+        self._bounds = sizes_max(parameters)
         self._effects: dict[type, Callable[[Host, Any], None]] = {
             Persist: self._on_persist,
             NotDeterministic: self._on_not_deterministic,
@@ -213,6 +206,9 @@ class Checker(Observer):
             return
         for record in records:
             self._said.on_durable(host.id, _own_statements(record, host.id))
+            if isinstance(record, Stable):  # the batches up to here that wait behind a gap are dropped unexecuted
+                beyond = self._durable_beyond[host.id]
+                beyond -= {seq for seq in beyond if seq <= record.certificate.seq}
             check = self._records.get(type(record))
             if check is not None:
                 check(host, record)
@@ -485,8 +481,8 @@ class Checker(Observer):
 def _own_statements(record: Record, replica: ReplicaId) -> list[Authenticated[Any]]:
     """The replica's own statements that may be sent once the record is durable."""
     match record:
-        case Accepted():
-            said: list[Authenticated[Any]] = [record.proposal.header]
+        case Accepted() | AcceptedAgain():
+            said: list[Authenticated[Any]] = [record.header]
             if record.prepare is not None:
                 said.append(record.prepare)
         case Prepared():

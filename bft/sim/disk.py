@@ -8,12 +8,14 @@ from dataclasses import dataclass
 
 from bft.core.effects import (
     Accepted,
+    AcceptedAgain,
     Amnesia,
     Asked,
     CheckpointTaken,
     Committed,
     EnteredView,
     Fetched,
+    FetchedBody,
     LeftView,
     Prepared,
     Proven,
@@ -79,6 +81,10 @@ class Disk:
         self._durable += records
         return records
 
+    def records(self) -> list[Record]:
+        """The records that a running process can read, durable or not."""
+        return self._durable + self._tail
+
     def save(self, certificate: CheckpointCertificate, state: SavedState) -> None:
         if certificate.seq != self.saved_seq:
             self.saved_before = self.saved
@@ -139,8 +145,10 @@ class Disk:
 
 def _outlives(record: Record, seq: Seq) -> bool:
     match record:
-        case Accepted():
-            return record.proposal.header.message.seq > seq
+        case Accepted() | AcceptedAgain():
+            return record.header.message.seq > seq
+        case FetchedBody():
+            return record.seq > seq
         case Prepared():
             return record.certificate.seq > seq
         case Committed():

@@ -26,6 +26,7 @@ from bft.sim.members import Members
 from bft.sim.network import Address
 from bft.sim.observed_state import ObservedState
 from bft.sim.options import SimOptions
+from bft.sim.recorded_batches import RecordedBatches
 from bft.sim.scheduler import Scheduler
 from bft.sim.symbolic import Registry, Sealed, SymbolicSigner, symbolic_replica
 from bft.sim.transport import SimulatedTransport
@@ -155,7 +156,12 @@ class Host:
             )
         self.executor = BatchExecutor(self._parameters, self._members.admission(), self.state)
         core = self.core = make(
-            id=self.id, parameters=self._parameters, signer=self._signer, executor=self.executor, state=self.state
+            id=self.id,
+            parameters=self._parameters,
+            signer=self._signer,
+            executor=self.executor,
+            state=self.state,
+            wal=RecordedBatches(self.disk.records),
         )
         opener, seal = self._registry.opener(self.id), self._registry.seal
         ports = Ports(process=self, clock=self, disk=self, opener=opener, encode=seal)

@@ -77,6 +77,7 @@ _TIGHT: dict[str, Any] = {
     "sessions_max": 48,
     "sessions_per_client_max": 6,
 }
+_BATCH_MEMORY = (32 << 20, 32 << 10, 0)  # by seed: all batches stay in memory, a few, or none
 QUICK_NS = 1 * MS  # mean delay of a message, when delay is no fault
 
 
@@ -357,6 +358,7 @@ class SimOptions:
             view_change_timeout_ns=self.view_change_timeout_ns,
             timeout_doublings_max=4,
             archive_batches_max=3 * self.window,
+            batch_memory_bytes_max=_BATCH_MEMORY[self.seed % len(_BATCH_MEMORY)],
             transfer_nodes_max=16,
             transfer_timeout_ns=300 * MS,
             held_messages_max=128,
@@ -391,11 +393,11 @@ def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], 
         "sessions_per_client_max": chance.choice((1, 3, 8)),
         # A client with a changed key has a session under each key.  With a spare slot no session in use is evicted.
         "sessions_max": 2 * clients + chance.randint(1, 3),
-        "session_reply_bytes_max": chance.choice((400, 1000, 1 << 20)),
-        "reply_bytes_max": chance.choice((600, 2000, 1 << 20)),
+        "session_reply_bytes_max": chance.choice((3000, 7000, 1 << 20)),
+        "reply_bytes_max": chance.choice((4500, 14_000, 1 << 20)),
         "result_bytes_max": chance.choice((60, 1 << 20)),
         "batch_cost_max": chance.choice((1 << 18, 12 << 20)),
-        "tenant_reply_bytes_max": chance.choice((500, 1500, 1 << 20)),
+        "tenant_reply_bytes_max": chance.choice((3500, 11_000, 1 << 20)),
     }
     return tuple(drawn.items())
 

@@ -14,9 +14,7 @@ from sortedcontainers import SortedDict
 from bft.state.nodes import Node, decode_node
 
 REMNANTS: Final = b"remnants"  # the name of a row that is no block: `bft.state.remnants`
-_CACHE_BYTES_MAX: Final = 32 << 20
-_DECODED_NODE_BYTES: Final = 800  # of memory that a decoded node takes besides its block's length
-_DECODED_ENTRY_BYTES: Final = 180  # likewise, for each key
+CACHE_BYTES_MAX: Final = 32 << 20
 
 
 class StateDamage(BaseException):
@@ -79,7 +77,7 @@ class Blocks:
         self.store: BlockStore = MemoryBlockStore() if store is None else store
         self.failure: BaseException | None = None  # what first interrupted a read or a change
         self.is_spared: Callable[[bytes], bool] = lambda _: False  # is asked before each deletion
-        self._cache: Final[OrderedDict[bytes, tuple[Node, int]]] = OrderedDict()  # with the bytes of memory
+        self._cache: Final[OrderedDict[bytes, Node]] = OrderedDict()
         self._cached_bytes = 0
 
     def read(self, name: bytes) -> bytes:
@@ -98,22 +96,19 @@ class Blocks:
         cache = self._cache
         if (cached := cache.get(name)) is not None:
             cache.move_to_end(name)
-            return cached[0]
-        block = self.read(name)
-        node = self._decoded(name, block)
-        memory_bytes = len(block) + _DECODED_NODE_BYTES + _DECODED_ENTRY_BYTES * len(node.keys)
-        cache[name] = node, memory_bytes
-        self._cached_bytes += memory_bytes
-        while self._cached_bytes > _CACHE_BYTES_MAX:
-            self._cached_bytes -= cache.popitem(last=False)[1][1]
+            return cached
+        node = cache[name] = self._decoded(name, self.read(name))
+        self._cached_bytes += node.memory_bytes
+        while self._cached_bytes > CACHE_BYTES_MAX:
+            self._cached_bytes -= cache.popitem(last=False)[1].memory_bytes
         return node
 
     def take_node(self, name: bytes) -> Node:
         """As `node`, for a caller that changes the node."""
         if name not in self._cache:
             return self._decoded(name, self.read(name))
-        node, memory_bytes = self._cache.pop(name)
-        self._cached_bytes -= memory_bytes
+        node = self._cache.pop(name)
+        self._cached_bytes -= node.memory_bytes
         return node
 
     def _decoded(self, name: bytes, block: bytes) -> Node:

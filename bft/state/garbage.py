@@ -6,7 +6,7 @@ from typing import Final
 from bft.state.blocks import Blocks
 from bft.state.nodes import NAME_BYTES, generation_of
 
-_WAITING_BYTES_MAX: Final = 8 << 20  # of names that wait for one snapshot; the scrub finds the others
+WAITING_BYTES_MAX: Final = 8 << 20  # of all names that wait; the scrub finds the others
 _BACKLOG_SHARE: Final = 32  # of the names that waited for a released snapshot, each call looks at this part
 _NAMES_MIN: Final = 64  # that each call looks at
 
@@ -35,6 +35,9 @@ class GarbageCollector:
         `kept` are the generations of the snapshots in use, among them the working tree's latest.  `at_once` leaves no
         name waiting for a released snapshot.
         """
+        while sum(map(len, self._waiting.values())) > WAITING_BYTES_MAX:
+            longest = max(self._waiting.values(), key=len)  # so a snapshot that is kept for long crowds out no other
+            del longest[len(longest) // NAME_BYTES // 2 * NAME_BYTES :]
         left, self._dropped = max(_NAMES_MIN, 2 * self._dropped) * NAME_BYTES, 0
         for released in sorted(self._waiting.keys() - kept):
             older = max([generation for generation in kept if generation < released], default=-1)
@@ -57,5 +60,5 @@ class GarbageCollector:
         """No snapshot after the generation `latest` holds the block."""
         if generation_of(name) > latest:
             self._blocks.delete(name)
-        elif len(names := self._waiting.setdefault(latest, bytearray())) < _WAITING_BYTES_MAX:
-            names += name
+        else:
+            self._waiting.setdefault(latest, bytearray()).extend(name)

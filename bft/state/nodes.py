@@ -33,6 +33,8 @@ NAME_BYTES: Final = GENERATION_BYTES + HASH_BYTES
 RECORD: Final = b"\x00"
 LEAF: Final = b"\x01"
 INNER: Final = b"\x02"
+NODE_MEMORY_BYTES: Final = 800  # that a decoded node takes besides its entries
+ENTRY_MEMORY_BYTES: Final = 220  # that an entry takes besides its key and short value
 _LENGTH_BYTES: Final = 4
 _Generation: TypeAlias = Annotated[int, Meta(ge=0)]
 _read_hidden: Final = typed_reader(
@@ -50,6 +52,7 @@ class Node(Struct, eq=False, gc=False):
     values: list[Any]  # of a leaf: a short value, or the generation of the record's block
     counts: list[int]  # of an inner node: the records below each child
     links: list[Any]  # the records' hashes or the children's names; `WorkingTree` has other things here meanwhile
+    memory_bytes: int = 0  # about what the node takes; whoever changes the node keeps this up
 
     @property
     def count(self) -> int:
@@ -133,7 +136,8 @@ def decode_node(block: bytes) -> Node:
     if end != _LENGTH_BYTES + 1 + width * len(keys):
         raise ValueError("a node has more or fewer links than keys")
     links = list(_links_layout(width, len(keys)).unpack_from(block, _LENGTH_BYTES + 1))
-    return Node(generation, height, keys, sizes, values, counts, links)
+    memory_bytes = NODE_MEMORY_BYTES + len(block) + (ENTRY_MEMORY_BYTES - HASH_BYTES) * len(keys)
+    return Node(generation, height, keys, sizes, values, counts, links, memory_bytes)
 
 
 def names_in(block: bytes) -> list[bytes]:

@@ -15,7 +15,16 @@ from hashlib import sha256
 from typing import Final
 
 from bft.state.blocks import Blocks
-from bft.state.nodes import Node, encode_node, encode_record, generation_of, name_of, record_outline
+from bft.state.nodes import (
+    ENTRY_MEMORY_BYTES,
+    NODE_MEMORY_BYTES,
+    Node,
+    encode_node,
+    encode_record,
+    generation_of,
+    name_of,
+    record_outline,
+)
 from bft.state.snapshot import Snapshot
 from bft.state.tree import Tree, child_for
 
@@ -26,8 +35,9 @@ _RECORD_BYTES: Final = 40  # that a record takes in a leaf, besides key and shor
 _CHILD_BYTES: Final = 50  # that a child takes in an inner node, besides the key
 _PART_ENTRIES_MIN: Final = 4
 
-CHANGED_NODES_MAX: Final = 4096  # in memory
-_HOT_KEYS_MAX: Final = 16_384  # in memory
+CHANGED_BYTES_MAX: Final = 32 << 20  # of memory, for the changed nodes
+_HOT_KEYS_MAX: Final = 16_384
+HOT_BYTES_MAX: Final = _HOT_KEYS_MAX * (_SHORT_VALUE_BYTES_MAX + 200)  # of memory; the key is the leaf's
 
 
 class WorkingTree(Tree):
@@ -51,6 +61,7 @@ class WorkingTree(Tree):
         self._on_drop: Final = on_drop
         # Each changed node with its parent; the node that has been unchanged for longest comes first.
         self._changed: Final[OrderedDict[Node, Node | None]] = OrderedDict({top: None} if isinstance(top, Node) else {})
+        self.changed_bytes = 0  # of memory
         self._hot: Final[dict[bytes, tuple[bytes, int]]] = {}  # value and size
 
     # --- reads
@@ -92,6 +103,7 @@ class WorkingTree(Tree):
             leaf.sizes.insert(at, 0)
             leaf.values.insert(at, b"")
             leaf.links.insert(at, None)
+            self._grow(leaf, ENTRY_MEMORY_BYTES + len(key))
         if not is_same:
             self._replace_value(leaf, at, value, link)
         grown, leaf.sizes[at] = size - leaf.sizes[at], size
@@ -102,14 +114,16 @@ class WorkingTree(Tree):
         if is_cold:
             self._store_node(leaf)
         elif is_as_long and not is_same and len(hot) < _HOT_KEYS_MAX:
-            hot[key] = value, size
-        if len(self._changed) > CHANGED_NODES_MAX:
-            self.store_nodes(CHANGED_NODES_MAX)
+            hot[leaf.keys[at]] = value, size
+        if self.changed_bytes > CHANGED_BYTES_MAX:
+            self.store_nodes(len(self._changed))
 
     def _replace_value(self, leaf: Node, at: int, value: bytes, link: bytes | None) -> None:
         """`link` is the hash of a record with a long value, otherwise None."""
-        if type(leaf.values[at]) is int:
-            self._on_drop(name_of(leaf.values[at], leaf.links[at]), self.generation)
+        old = leaf.values[at]
+        if type(old) is int:
+            self._on_drop(name_of(old, leaf.links[at]), self.generation)
+        self._grow(leaf, (len(value) if link is None else 0) - (0 if type(old) is int else len(old)))
         if link is not None:
             self.blocks.write(name_of(self.generation, link), encode_record(leaf.keys[at], value))
         leaf.values[at], leaf.links[at] = value if link is None else self.generation, link
@@ -125,18 +139,18 @@ class WorkingTree(Tree):
         if type(node.values[at]) is int:
             self._on_drop(name_of(node.values[at], node.links[at]), self.generation)
         self._note_change(node, key, -node.sizes[at], -1)
-        _remove_entries(node, slice(at, at + 1))
+        self._remove_entries(node, slice(at, at + 1))
         while not node.keys and (parent := self._changed[node]) is not None:
-            del self._changed[node]
+            self._forget(node)
             node, at = parent, child_for(parent, key)
-            _remove_entries(node, slice(at, at + 1))
+            self._remove_entries(node, slice(at, at + 1))
         if at == 0 and node.keys:
             self._shorten_separators(node, key)
         while (top := self._node(self._top)).height and len(top.keys) == 1:
-            del self._changed[top]
+            self._forget(top)
             child = self._top = top.links[0] if isinstance(top.links[0], Node) else self._open(top.links[0], None)
             self._changed[child] = None
-        self.store_nodes(CHANGED_NODES_MAX)
+        self.store_nodes(len(self._changed))
 
     def _open_path(self, key: bytes) -> Node:
         """Make all nodes from the top to the leaf for `key` changed nodes, and return the leaf."""
@@ -152,8 +166,26 @@ class WorkingTree(Tree):
         node = self.blocks.take_node(name)
         node.generation = self.generation
         self._changed[node] = parent
+        self.changed_bytes += node.memory_bytes
         self._on_drop(name, self.generation)
         return node
+
+    def _forget(self, node: Node) -> Node | None:
+        """The node is changed no longer; returns its parent."""
+        self.changed_bytes -= node.memory_bytes
+        return self._changed.pop(node)
+
+    def _grow(self, node: Node, memory_bytes: int) -> None:
+        node.memory_bytes += memory_bytes
+        self.changed_bytes += memory_bytes
+
+    def _remove_entries(self, node: Node, places: slice) -> int:
+        """Returns the memory that the entries took."""
+        keys, values = node.keys[places], [value for value in node.values[places] if type(value) is bytes]
+        memory_bytes = ENTRY_MEMORY_BYTES * len(keys) + sum(map(len, keys + values))
+        self._grow(node, -memory_bytes)
+        del node.keys[places], node.sizes[places], node.values[places], node.counts[places], node.links[places]
+        return memory_bytes
 
     def _note_change(self, node: Node, key: bytes, grown: int, added: int) -> None:
         """A record of a leaf has `grown` bytes more, and the leaf has `added` records more: tell the ancestors."""
@@ -164,7 +196,9 @@ class WorkingTree(Tree):
                 at = child_for(parent, key)
                 parent.sizes[at] += grown
                 parent.counts[at] += added
-                parent.keys[at] = min(parent.keys[at], key)
+                if key < parent.keys[at]:
+                    self._grow(parent, len(key) - len(parent.keys[at]))
+                    parent.keys[at] = key
             changed.move_to_end(node := parent)
 
     def _shorten_separators(self, node: Node, deleted: bytes) -> None:
@@ -185,16 +219,18 @@ class WorkingTree(Tree):
         moved = slice(min(max(at + 1, len(node.keys) // 2), len(node.keys) - _PART_ENTRIES_MIN), None)
         entries = (node.keys[moved], node.sizes[moved], node.values[moved], node.counts[moved], node.links[moved])
         right = Node(self.generation, node.height, *entries)
-        _remove_entries(node, moved)
+        self._grow(right, NODE_MEMORY_BYTES + self._remove_entries(node, moved))
         self._changed.update({child: right for child in right.links if isinstance(child, Node)})
         parent = self._changed[node]
         if parent is None:
             parent = self._top = Node(self.generation, node.height + 1, [b""], [0], [], [0], [node])
             self._changed[parent], self._changed[node] = None, parent
+            self._grow(parent, NODE_MEMORY_BYTES + ENTRY_MEMORY_BYTES)
         self._changed[right] = parent
         at = child_for(parent, node.keys[0])
         parent.keys.insert(at + 1, right.keys[0] if node.height else _separator(node.keys[-1], right.keys[0]))
         parent.links.insert(at + 1, right)
+        self._grow(parent, ENTRY_MEMORY_BYTES + len(parent.keys[at + 1]))
         parent.sizes[at : at + 1] = sum(node.sizes), sum(right.sizes)
         parent.counts[at : at + 1] = node.count, right.count
         self._split_if_large(parent, at + 1)
@@ -204,8 +240,8 @@ class WorkingTree(Tree):
     # --- hashing
 
     def store_nodes(self, left: int) -> None:
-        """Hash and store the nodes that have been unchanged for longest, until at most `left` changed nodes remain."""
-        while len(self._changed) > left:
+        """Hash and store the nodes that are unchanged for longest, until at most `left` remain and fit in memory."""
+        while len(self._changed) > left or self.changed_bytes > CHANGED_BYTES_MAX:
             self._store_node(next(iter(self._changed)))
 
     def top_name(self) -> bytes:
@@ -229,16 +265,12 @@ class WorkingTree(Tree):
                 self._store_node(link)
         name, block = encode_node(node)
         self.blocks.write(name, block)
-        parent = self._changed.pop(node)
+        parent = self._forget(node)
         if parent is None:
             self._top = name
         else:
             parent.links[child_for(parent, node.keys[0])] = name
         return name
-
-
-def _remove_entries(node: Node, places: slice) -> None:
-    del node.keys[places], node.sizes[places], node.values[places], node.counts[places], node.links[places]
 
 
 def _bytes_of(node: Node) -> int:

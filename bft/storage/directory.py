@@ -12,7 +12,7 @@ directory says so, durably and before any other write, until a record in the WAL
 import asyncio
 import fcntl
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,10 +28,12 @@ from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
 from bft.protocol.messages import Seq
 from bft.storage.disk_space import DiskSpace
 from bft.storage.files import remove, rename, sync_directory, touch
-from bft.storage.records import RecordEncoder, RecordType, WalEntry, decode_records, epoch_begins, of_epoch, retained
+from bft.storage.records import RecordType, WalEntry, decode_records, encode_record, epoch_begins, of_epoch, retained
 from bft.storage.snapshot import Saved, SnapshotStore, salvage_if_reported
 from bft.storage.wal import SEGMENT_BYTES, FileWal, MemoryWal, Wal
+from bft.storage.wal_batches import WalBatches
 from bft.storage.wal_format import Identity
+from bft.storage.wal_segments import load
 
 LOCK: Final = "LOCK"
 LOST: Final = "LOST"
@@ -112,7 +114,9 @@ class DirectoryLock:
 class Recovered:
     """The replica's condition at the last stop."""
 
-    records: Sequence[Record]  # in the order of writing
+    # In the order of writing, and read only as they are taken, once.  That may raise as `DataDirectory.open` does.
+    records: Iterable[Record]
+    record_count: int
     saved: Saved | None  # None: nothing was saved yet
     amnesiac: bool = False  # the replica lost its signed statements
 
@@ -126,9 +130,9 @@ class DataDirectory:
         lock: DirectoryLock,
         wal: Wal,
         snapshots: SnapshotStore | None,
-        records: Sequence[Record] = (),
+        batches: WalBatches | None = None,
     ) -> None:
-        self._encoder = RecordEncoder(records)
+        self.batches = batches  # None with `durability = "memory"`
         self._disk_space = DiskSpace(path)
         self._lock = lock
         self.wal = wal
@@ -136,16 +140,19 @@ class DataDirectory:
 
     def encode(self, record: Record) -> WalEntry:
         """The entry to append to `wal` next."""
-        return self._encoder.encode(record)
+        entry = encode_record(record)
+        if self.batches is not None:
+            self.batches.note(record, entry)
+        return entry
 
     def truncate(self, seq: Seq) -> None:
         """Allow the WAL to drop the records that a saved state of checkpoint `seq` makes needless."""
-        self._encoder.truncate(seq)
         self.wal.truncate(seq)
 
     def enter_epoch(self, limits: Limits) -> None:
         """Take the records of the next epoch, which begins with the saved state."""
-        self._encoder = RecordEncoder()
+        if isinstance(self.wal, FileWal):
+            self.batches = WalBatches(self.wal, limits)
         self.wal.append((epoch_begins(limits.parameters.begins.seq),)).add_done_callback(_ignore)
         if self.snapshots is not None:
             self.snapshots.limits = limits
@@ -206,7 +213,7 @@ class DataDirectory:
                     'cast; set durability to "fsync" or "os"'
                 )
             _consume(marker)
-            return cls(path, lock, MemoryWal(), None), Recovered((), None, lost)
+            return cls(path, lock, MemoryWal(), None), Recovered((), 0, None, lost)
         disk_space = DiskSpace(path)
         if disk_space.free_bytes < _NEXT_SEGMENTS_BYTES and disk_space.use_reserve():
             _log.warning(
@@ -236,8 +243,9 @@ class DataDirectory:
             )
         if saved is not None:
             entries = [entries[i] for i in retained([(entry.type, entry.seq) for entry in entries], seq)]
-        records = decode_records(entries, limits, truncated=seq)
-        return cls(path, lock, wal, snapshots, records), Recovered(records, saved, amnesiac)
+        batches = WalBatches(wal, limits)
+        records = decode_records(load(entries), limits, truncated=seq, index=batches.index)
+        return cls(path, lock, wal, snapshots, batches), Recovered(records, len(entries), saved, amnesiac)
 
     async def close(self) -> None:
         """Write the entries that wait, and unlock."""

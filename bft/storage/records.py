@@ -3,9 +3,9 @@
 Signatures are not verified again: the entries come from the replica's own WAL, and the checksums hold.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import Any, Final
+from typing import Any, Final, Protocol, TypeVar
 
 from msgspec import Struct
 
@@ -14,12 +14,14 @@ from bft.codec.statements import Decoder, prepared_fields, signed_fields
 from bft.codec.wire import array, fields_of, natural, unpack
 from bft.core.effects import (
     Accepted,
+    AcceptedAgain,
     Amnesia,
     Asked,
     CheckpointTaken,
     Committed,
     EnteredView,
     Fetched,
+    FetchedBody,
     LeftView,
     Prepared,
     Proven,
@@ -27,20 +29,11 @@ from bft.core.effects import (
     SigningResumed,
     Stable,
     Stopped,
+    batch_in,
 )
 from bft.errors import DataDirectoryError, ForeignDataError, InvalidMessage
 from bft.messagepack import pack
-from bft.protocol.messages import (
-    Authenticated,
-    Batch,
-    Batches,
-    Digest,
-    Prepare,
-    PrePrepare,
-    Proposal,
-    Seq,
-    StableCheckpoint,
-)
+from bft.protocol.messages import Authenticated, Batches, Bodies, Digest, Prepare, Seq, StableCheckpoint
 
 
 class RecordType(IntEnum):
@@ -58,12 +51,13 @@ class RecordType(IntEnum):
     AMNESIA = 10
     ASKED = 11
     SIGNING_RESUMED = 12
-    ACCEPTED_AGAIN = 13  # in a later view; an earlier entry about this sequence number has the batch
+    ACCEPTED_AGAIN = 13
     EPOCH = 14  # the preceding entries are of earlier epochs, and bind the replica no more
     STOPPED = 15
+    FETCHED_BODY = 16
 
 
-class WalEntry(Struct, frozen=True, gc=False):
+class WalEntry(Struct, frozen=True, weakref=True):
     """A record as stored in the WAL."""
 
     type: int
@@ -71,16 +65,23 @@ class WalEntry(Struct, frozen=True, gc=False):
     payload: bytes
 
 
-_SLOT_TYPES: Final = frozenset(
-    {
-        RecordType.ACCEPTED,
-        RecordType.ACCEPTED_AGAIN,
-        RecordType.PREPARED,
-        RecordType.COMMITTED,
-        RecordType.FETCHED,
-        RecordType.CHECKPOINT_TAKEN,
-    }
-)
+class _Head(Protocol):
+    @property
+    def type(self) -> int: ...
+
+    @property
+    def seq(self) -> int: ...
+
+
+E = TypeVar("E", bound=_Head)
+
+BATCH_TYPES: Final = frozenset({RecordType.ACCEPTED, RecordType.FETCHED, RecordType.FETCHED_BODY})
+_SLOT_TYPES: Final = BATCH_TYPES | {
+    RecordType.ACCEPTED_AGAIN,
+    RecordType.PREPARED,
+    RecordType.COMMITTED,
+    RecordType.CHECKPOINT_TAKEN,
+}
 _VIEW_TYPES: Final = (RecordType.LEFT_VIEW, RecordType.ENTERED_VIEW)
 _RECOVERY_TYPES: Final = frozenset(
     {RecordType.STOPPED, RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED}
@@ -124,7 +125,7 @@ def epoch_begins(after: Seq) -> WalEntry:
     return WalEntry(RecordType.EPOCH, after, b"")
 
 
-def of_epoch(entries: Sequence[WalEntry], after: Seq) -> Sequence[WalEntry] | None:
+def of_epoch(entries: Sequence[E], after: Seq) -> Sequence[E] | None:
     """The entries of the epoch that began after this checkpoint; None if the WAL has nothing of that epoch yet."""
     begun = max((place for place, entry in enumerate(entries) if entry.type == RecordType.EPOCH), default=None)
     if begun is None:
@@ -132,69 +133,43 @@ def of_epoch(entries: Sequence[WalEntry], after: Seq) -> Sequence[WalEntry] | No
     return entries[begun + 1 :] if entries[begun].seq == after else None
 
 
-class RecordEncoder:
-    """Encodes the records of one WAL, and writes each batch once.
+class BatchIndex:
+    """Which batches above the stable checkpoint the records of one WAL have."""
 
-    A new view proposes all batches since the stable checkpoint again.  With the batches' content, the WAL would grow by
-    up to 256 MiB in each view change, and the votes would wait for that write.
-    """
+    def __init__(self) -> None:
+        self._places: set[tuple[Seq, Digest]] = set()
 
-    def __init__(self, held: Iterable[Record] = ()) -> None:
-        self._batches: dict[Seq, set[Digest]] = {}  # in the WAL
-        for record in held:
-            self.encode(record)
+    def __contains__(self, place: tuple[Seq, Digest]) -> bool:
+        return place in self._places
 
-    def encode(self, record: Record) -> WalEntry:
-        """The record's next entry in the WAL."""
-        if isinstance(record, Accepted):
-            header = record.proposal.header.message
-            batches = self._batches.setdefault(header.seq, set())
-            if header.digest in batches:
-                payload = pack((signed_fields(record.proposal.header), _encode_prepare(record)))
-                return WalEntry(RecordType.ACCEPTED_AGAIN, header.seq, payload)
-            batches.add(header.digest)
-        return encode_record(record)
-
-    def truncate(self, seq: Seq) -> None:
-        """The WAL may drop the batches up to `seq`."""
-        self._batches = {later: batches for later, batches in self._batches.items() if later > seq}
+    def note(self, record: Record) -> tuple[Seq, Digest] | None:
+        """The next record; returns the sequence number and the digest of its batch, if it has one."""
+        if isinstance(record, Stable):
+            self._places = {place for place in self._places if place[0] > record.certificate.seq}
+        if (found := batch_in(record)) is None:
+            return None
+        self._places.add(place := (found[0], found[1].digest))
+        return place
 
 
-def decode_records(entries: Iterable[WalEntry], limits: Limits, *, truncated: Seq) -> list[Record]:
-    """The records in the entries of a WAL, without the records up to `truncated` whose batch is gone.
+def decode_records(
+    entries: Iterable[WalEntry], limits: Limits, *, truncated: Seq, index: BatchIndex | None = None
+) -> Iterator[Record]:
+    """The records in the entries of a WAL, one at a time, without the records up to `truncated` whose batch is gone.
 
     Raises DataDirectoryError if a later batch is missing, and ForeignDataError as `decode_record`.
     """
-    batches: dict[tuple[Seq, Digest], Batch] = {}
-    records: list[Record] = []
+    index = index or BatchIndex()
     for entry in entries:
-        if entry.type == RecordType.ACCEPTED_AGAIN:
-            header, prepare = read_accepted_again(entry.payload, limits)
-            batch = batches.get((entry.seq, header.message.digest))
-            if batch is not None:
-                records.append(Accepted(Proposal(header, batch), prepare))
-            elif entry.seq > truncated:  # a replica that forgot the vote could contradict it
-                raise DataDirectoryError(
-                    f"the WAL is damaged: batch {entry.seq} is missing, though a later record refers to it; "
-                    "`bft replica repair` sets this replica's data aside and rejoins from its peers"
-                )
-            continue
         record = decode_record(entry, limits)
-        if isinstance(record, Accepted):
-            batches[entry.seq, record.proposal.header.message.digest] = record.proposal.batch
-        records.append(record)
-    return records
-
-
-def read_accepted_again(
-    payload: bytes, limits: Limits
-) -> tuple[Authenticated[PrePrepare], Authenticated[Prepare] | None]:
-    """The statements in an ACCEPTED_AGAIN entry.  Raises ForeignDataError as `decode_record`."""
-    try:
-        header, prepare = unpack(payload, fields=2, array_max=2)
-        return Decoder(limits).signed_pre_prepare(header), _decode_prepare(prepare, limits)
-    except InvalidMessage as error:
-        raise _unreadable(RecordType.ACCEPTED_AGAIN, error) from error
+        index.note(record)
+        if not isinstance(record, AcceptedAgain) or (entry.seq, record.header.message.digest) in index:
+            yield record
+        elif entry.seq > truncated:  # a replica that forgot the vote could contradict it
+            raise DataDirectoryError(
+                f"the WAL is damaged: batch {entry.seq} is missing, though a later record refers to it; "
+                "`bft replica repair` sets this replica's data aside and rejoins from its peers"
+            )
 
 
 def encode_record(record: Record) -> WalEntry:
@@ -234,7 +209,25 @@ def _read_accepted(payload: bytes, limits: Limits) -> Accepted:
     return Accepted(decode_body(MessageType.PROPOSAL, proposal, limits).unverified, _decode_prepare(prepare, limits))
 
 
-def _encode_prepare(record: Accepted) -> bytes:
+def _write_accepted_again(record: AcceptedAgain) -> bytes:
+    return pack((signed_fields(record.header), _encode_prepare(record)))
+
+
+def _read_accepted_again(payload: bytes, limits: Limits) -> AcceptedAgain:
+    header, prepare = unpack(payload, fields=2, array_max=2)
+    return AcceptedAgain(Decoder(limits).signed_pre_prepare(header), _decode_prepare(prepare, limits))
+
+
+def _write_fetched_body(record: FetchedBody) -> bytes:
+    return pack((record.seq, encode_body(Bodies((record.batch,)))[1]))
+
+
+def _read_fetched_body(payload: bytes, limits: Limits) -> FetchedBody:
+    seq, bodies = unpack(payload, fields=2, array_max=2)
+    return FetchedBody(natural(seq, "seq"), decode_body(MessageType.BODIES, bodies, limits).unverified.batches[0])
+
+
+def _encode_prepare(record: Accepted | AcceptedAgain) -> bytes:
     return b"" if record.prepare is None else encode_body(record.prepare)[1]
 
 
@@ -301,6 +294,8 @@ def _framed(kind: MessageType, record: Callable[[Any], Record]) -> Callable[[byt
 
 _WRITERS: Final[dict[type, tuple[RecordType, Callable[[Any], int], Callable[[Any], bytes]]]] = {
     Accepted: (RecordType.ACCEPTED, lambda r: r.proposal.header.message.seq, _write_accepted),
+    AcceptedAgain: (RecordType.ACCEPTED_AGAIN, lambda r: r.header.message.seq, _write_accepted_again),
+    FetchedBody: (RecordType.FETCHED_BODY, lambda r: r.seq, _write_fetched_body),
     Prepared: (RecordType.PREPARED, lambda r: r.certificate.seq, _write_prepared),
     Committed: (RecordType.COMMITTED, lambda r: r.commits[0].message.seq, _write_committed),
     Fetched: (RecordType.FETCHED, lambda r: r.certified.seq, lambda r: encode_body(Batches((r.certified,)))[1]),
@@ -321,6 +316,8 @@ _WRITERS: Final[dict[type, tuple[RecordType, Callable[[Any], int], Callable[[Any
 
 _READERS: Final[dict[int, Callable[[bytes, Limits], Record]]] = {
     RecordType.ACCEPTED: _read_accepted,
+    RecordType.ACCEPTED_AGAIN: _read_accepted_again,
+    RecordType.FETCHED_BODY: _read_fetched_body,
     RecordType.PREPARED: _read_prepared,
     RecordType.COMMITTED: _read_committed,
     RecordType.FETCHED: _framed(MessageType.BATCHES, lambda m: Fetched(m.batches[0])),

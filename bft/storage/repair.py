@@ -51,7 +51,8 @@ def examine(directory: Path, identity: Identity, limits: Limits) -> list[Finding
         try:
             truncated, entries = segments.read(directory, identity)
             present = of_epoch(entries, limits.parameters.begins.seq) or ()
-            decode_records(present, limits, truncated=truncated)
+            for _ in decode_records(segments.load(present), limits, truncated=truncated):
+                pass
             wal = Finding("wal", True, f"{len(present)} records about batches after {truncated}")
         except ForeignDataError:
             raise

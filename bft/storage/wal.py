@@ -1,7 +1,7 @@
 """The write-ahead log (WAL): all waiting entries are written together and synced once (group commit).
 
 A writer thread commits.  But two thread switches cost more than a sync on a fast disk, so a caller that has time to
-spare may write inline, while the writer thread is idle.  Only one thread at a time uses the files.
+spare may write inline, while the writer thread is idle.  Only one thread at a time writes the files.
 
 The WAL is a sequence of segments of equal size.  Each segment is filled with zeros on disk before use, so that a commit
 only overwrites: no file grows, and a sync has no metadata to write.  Once a saved state covers most of the oldest
@@ -12,18 +12,18 @@ import asyncio
 import os
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 from bft.errors import StorageFailure
 from bft.storage import files
 from bft.storage import wal_segments as segments
 from bft.storage.records import WalEntry
 from bft.storage.wal_format import GroupKind, Identity, WalPosition
-from bft.storage.wal_segments import SegmentPool, WalContent
+from bft.storage.wal_segments import Base, Segment, SegmentPool, StoredEntry, WalContent
 
 SEGMENT_BYTES: Final = 4 << 20
 # A seal is an empty group, and shows that the preceding group was on disk; without a seal, damage to that group would
@@ -36,6 +36,7 @@ SYNC_EXPECTED_NS: Final = 1_000_000  # the estimate before the first sync
 # for the interpreter.
 _RISE: Final = 16
 
+T = TypeVar("T")
 Retention: TypeAlias = Callable[[Sequence[tuple[int, int]], int], list[int]]
 
 
@@ -118,6 +119,7 @@ class FileWal:
         self._base = found.base
         self._closed = found.closed
         self._active = found.active
+        self._files_lock = threading.Lock()  # to change which files the WAL consists of, and to search them
         self._pool = pool
         self._next = pool.have(found.following) if found.following else pool.prepare(found.active.number + 1)
         self._checked: object = None  # the latest `_next` that ended without a failure of the disk
@@ -151,7 +153,7 @@ class FileWal:
         *,
         sync: bool = True,
         segment_bytes: int = SEGMENT_BYTES,
-    ) -> "tuple[FileWal, list[WalEntry]]":
+    ) -> "tuple[FileWal, list[StoredEntry]]":
         """Open the WAL in `directory`, or begin a new WAL, and return the entries.  A torn tail is cut off.
 
         Raises DataDirectoryError for a damaged or foreign file, StorageFailure when the disk fails.
@@ -192,6 +194,17 @@ class FileWal:
     def truncate(self, seq: int) -> None:
         if not self.failed.done():
             self._enqueue(_Job(truncated=seq))
+
+    def search(self, types: Container[int], seq: int, match: Callable[[WalEntry], T | None]) -> T | None:
+        """What `match` makes of the newest written entry about `seq` that it takes.  Raises StorageFailure."""
+        with self._files_lock:
+            parts: list[Base | Segment] = [self._base, *self._closed, self._active]
+            for part in reversed(parts):
+                positions = [at for at in reversed(part.positions) if at.seq == seq and at.type in types]
+                for entry in segments.load([StoredEntry(at.type, seq, part.path, at) for at in positions]):
+                    if (found := match(entry)) is not None:
+                        return found
+        return None
 
     async def close(self) -> None:
         if self._seal_timer is not None:
@@ -317,12 +330,16 @@ class FileWal:
             following = self._pool.prepare(self._active.number + 1).result()  # there may be space by now
         self._write(GroupKind.END)
         os.close(self._active.descriptor)
-        self._closed.append(self._active)
-        self._active = following
+        with self._files_lock:
+            self._closed.append(self._active)
+            self._active = following
         self._next = self._pool.prepare(following.number + 1)
 
     def _truncate(self, seq: int | None) -> None:
         """Drop the oldest segments if at most half of the bytes is still needed; a new base takes that half.
+
+        The base passes through memory, so it takes no more than a segment's size: further segments wait for a later
+        checkpoint, at which they are no longer needed.
 
         The rule decides on each segment separately.  So an entry may be carried over although a later entry supersedes
         it.  That is safe, and a checkpoint looks at the oldest segments only, not at the whole WAL.
@@ -336,7 +353,7 @@ class FileWal:
             positions = self._kept(segment.positions, seq)
             needed += _length(positions)
             held += segment.size
-            if 2 * needed > held:
+            if 2 * needed > held or needed > SEGMENT_BYTES:
                 break
             kept.append(positions)
         count = len(kept) - 1
@@ -346,9 +363,9 @@ class FileWal:
         paths = [old.path, *(segment.path for segment in superseded)]
         entries = [entry for path, part in zip(paths, kept, strict=True) for entry in segments.read_entries(path, part)]
         following = (*self._closed, self._active)[count]
-        self._base = segments.make_base(old.path.parent, self._identity, following.number, seq, entries)
-        # Not earlier: now the new base is durable.
-        self._closed = self._closed[count:]
+        base = segments.make_base(old.path.parent, self._identity, following.number, seq, entries)
+        with self._files_lock:  # not earlier: now the new base is durable
+            self._base, self._closed = base, self._closed[count:]
         files.unlink(old.path)
         self._pool.recycle(paths[1:])
         if self._next.done() and self._next.exception() is not None:

@@ -27,7 +27,7 @@ from msgspec import Struct
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.storage.records import WalEntry
 
-FORMAT_VERSION: Final = 8
+FORMAT_VERSION: Final = 9
 PAGE: Final = 4096  # no write to a page can harm another page
 _PADDING: Final = memoryview(bytes(PAGE))
 _MAGIC: Final = b"bft-log\0"
@@ -248,11 +248,6 @@ def _unreadable(path: Path, offset: int) -> ForeignDataError:
     return ForeignDataError(
         f"{path}: the group at byte {offset} is what was written and cannot be read: run the version that wrote it"
     )
-
-
-def entries_of(data: bytes, positions: Iterable[WalPosition]) -> list[WalEntry]:
-    """The entries at these positions of a file's content."""
-    return [WalEntry(p.type, p.seq, data[p.offset : p.offset + p.length]) for p in positions]
 
 
 def _padded(parts: Sequence[bytes]) -> bytes:

@@ -11,15 +11,17 @@ all entries that are needed, and the old files go only after the new base is dur
 
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
+from itertools import groupby
+from operator import attrgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import structlog
 
-from bft.errors import DataDirectoryError
+from bft.errors import DataDirectoryError, StorageFailure
 from bft.storage import files
 from bft.storage.disk_space import DiskSpace
 from bft.storage.records import WalEntry
@@ -35,7 +37,6 @@ from bft.storage.wal_format import (
     damaged,
     encode_group,
     encode_header,
-    entries_of,
     entry_capacity,
     read_content,
     size_of,
@@ -102,6 +103,15 @@ class Base(NamedTuple):
     positions: list[WalPosition]
 
 
+class StoredEntry(NamedTuple):
+    """An entry whose payload is still in its file, because a WAL may be larger than the memory."""
+
+    type: int
+    seq: int
+    path: Path
+    position: WalPosition
+
+
 @dataclass(slots=True)
 class WalContent:
     """A WAL as read from a directory."""
@@ -110,7 +120,7 @@ class WalContent:
     closed: list[Segment]  # the descriptors are closed too
     active: Segment
     following: Segment | None  # the next segment, if already made
-    entries: list[WalEntry]  # of the base and all segments, in the order of writing
+    entries: list[StoredEntry]  # of the base and all segments, in the order of writing
 
 
 def name(directory: Path, prefix: str, number: int) -> Path:
@@ -127,14 +137,21 @@ def numbered(directory: Path, prefix: str) -> list[tuple[int, Path]]:
     )
 
 
-def read_entries(path: Path, positions: Sequence[WalPosition]) -> list[WalEntry]:
+def read_entries(path: Path, positions: Iterable[WalPosition]) -> Iterator[WalEntry]:
     """The entries at these positions of a file, in order."""
     with path.open("rb") as reader:
-        entries = []
         for position in positions:
             reader.seek(position.offset)
-            entries.append(WalEntry(position.type, position.seq, reader.read(position.length)))
-        return entries
+            yield WalEntry(position.type, position.seq, reader.read(position.length))
+
+
+def load(stored: Iterable[StoredEntry]) -> Iterator[WalEntry]:
+    """Read the entries one at a time, before the next truncation.  Raises StorageFailure."""
+    for path, of_file in groupby(stored, key=attrgetter("path")):
+        try:
+            yield from read_entries(path, (entry.position for entry in of_file))
+        except OSError as error:
+            raise StorageFailure.of_file(path, error) from error
 
 
 def make_base(directory: Path, identity: Identity, number: int, truncated: int, entries: Sequence[WalEntry]) -> Base:
@@ -247,17 +264,15 @@ def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> W
     Raises DataDirectoryError for a damaged or foreign file, OSError when the disk fails.
     """
     bases = numbered(directory, BASE)
-    latest = _read_base(*bases[-1], identity) if bases else None  # first, so that foreign data stays untouched
+    base = _read_base(*bases[-1], identity) if bases else None  # first, so that foreign data stays untouched
     for leftover in directory.glob(f"*{_TEMPORARY}"):
         if leftover.name.startswith((SEGMENT, BASE)):
             files.unlink(leftover)
-    if latest is None:
+    if base is None:
         return _begin(directory, identity, capacity)
-    base, entries = latest
     found = _read_segments(directory, identity, base.number)
     active = _active(found)
-    for each in found[: active + 1]:
-        entries += entries_of(each.data, each.content.positions)
+    entries = _stored(base, found[: active + 1])
     if sync:
         _make_durable(found[: active + 1])
     superseded = (*bases[:-1], *(entry for entry in numbered(directory, SEGMENT) if entry[0] < base.number))
@@ -272,7 +287,7 @@ def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> W
     return WalContent(base, [each.segment() for each in found[:active]], current, following, entries)
 
 
-def read(directory: Path, identity: Identity) -> tuple[int, list[WalEntry]]:
+def read(directory: Path, identity: Identity) -> tuple[int, list[StoredEntry]]:
     """Read the WAL in `directory` and change nothing: the sequence number of the truncation, and the entries.
 
     Raises as `find`.
@@ -281,34 +296,37 @@ def read(directory: Path, identity: Identity) -> tuple[int, list[WalEntry]]:
     if not bases:
         _refuse_records_without_base(directory, identity)
         return 0, []
-    base, entries = _read_base(*bases[-1], identity)
+    base = _read_base(*bases[-1], identity)
     found = _read_segments(directory, identity, base.number)
-    for each in found[: _active(found) + 1]:
-        entries += entries_of(each.data, each.content.positions)
-    return base.truncated, entries
+    return base.truncated, _stored(base, found[: _active(found) + 1])
 
 
-def _read_base(number: int, path: Path, identity: Identity) -> tuple[Base, list[WalEntry]]:
-    data = path.read_bytes()
-    content = read_content(data, path, identity)
+def _read_base(number: int, path: Path, identity: Identity) -> Base:
+    content = read_content(path.read_bytes(), path, identity)
     if not content.ended or (content.header.kind, content.header.number) != (FileKind.BASE, number):
         raise damaged(path, content.size, "its end is missing, or it is another file under this name")
-    return Base(path, number, content.header.extent, content.positions), entries_of(data, content.positions)
+    return Base(path, number, content.header.extent, content.positions)
 
 
-class _Read(NamedTuple):
+@dataclass(slots=True)
+class _Read:
     path: Path
-    data: bytes
     content: Content
+    last_group: bytes  # as it was checked; kept only for the last segment that has groups
 
     def segment(self) -> Segment:
         header, positions, groups, _, size, _ = self.content
         return Segment(self.path, header.number, -1, header.key, header.extent, groups, size, positions)
 
 
+def _stored(base: Base, found: Sequence[_Read]) -> list[StoredEntry]:
+    parts = [(base.path, base.positions), *[(each.path, each.content.positions) for each in found]]
+    return [StoredEntry(at.type, at.seq, path, at) for path, positions in parts for at in positions]
+
+
 def _read_segments(directory: Path, identity: Identity, first: int) -> list[_Read]:
     """Read all segments from number `first` on.  Raises DataDirectoryError if one is missing or damaged."""
-    found = []
+    found: list[_Read] = []
     expected = first
     for number, path in numbered(directory, SEGMENT):
         if number < first:
@@ -321,7 +339,9 @@ def _read_segments(directory: Path, identity: Identity, first: int) -> list[_Rea
         content = read_content(data, path, identity)
         if (content.header.kind, content.header.number) != (FileKind.SEGMENT, number):
             raise damaged(path, 0, f"this is segment {content.header.number} under another name")
-        found.append(_Read(path, data, content))
+        if content.groups and found:
+            found[-1].last_group = b""
+        found.append(_Read(path, content, data[content.last : content.size]))
         expected += 1
     if not found or (found[-1].content.ended):
         raise DataDirectoryError(
@@ -356,8 +376,7 @@ def _make_durable(found: Sequence[_Read]) -> None:
         descriptor = files.open_to_write(each.path)
         try:
             if index == last:
-                content = each.content
-                files.write_at(descriptor, each.data[content.last : content.size], content.last)
+                files.write_at(descriptor, each.last_group, each.content.last)
             files.sync(descriptor)
         finally:
             os.close(descriptor)

@@ -85,6 +85,9 @@ class Connection(asyncio.Protocol):
         if transport is not None and not transport.is_closing() and transport.get_write_buffer_size() < UNSENT_MAX:
             transport.write(frames)
 
+    async def writable(self) -> None:
+        await self._writable.wait()
+
     async def flood(self, pieces: Sequence[bytes]) -> None:
         """Send the pieces again and again, as fast as the replica reads."""
         while True:
@@ -214,6 +217,9 @@ class Tenant:
 
     async def large(self) -> None:
         await self._order((kv.encode_put(b"large%d" % (self._number % 8), LARGE),))
+
+    async def largest(self) -> None:
+        await self._order((kv.encode_put(b"large%d" % (self._number % 8), bytes(1_500_000)),))
 
     async def transactions(self) -> None:
         """Transactions that read many keys and are refused at the last part: the most expensive requests."""

@@ -76,6 +76,7 @@ ATTACKS: Final = {
     "late": Attack(primary="late"),
     # ten hostile tenants
     "ten-large": Attack(("large",) * 10),
+    "ten-largest": Attack(("largest",) * 10),
     "ten-expensive": Attack(("bursts",) * 10),
     "ten-mixed": Attack(_MIXED),
     # both

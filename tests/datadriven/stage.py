@@ -179,7 +179,9 @@ class Stage:
     def do_state(self, a: Arguments) -> list[str]:
         r = self._replica
         phase = "active" if r.active else "changing"
-        sizes = " ".join(f"{name}={size}" for name, size in r.sizes.items())
+        sizes = " ".join(
+            f"{name}={r.sizes[name]}" for name in ("slots", "bodies", "held", "pending", "proposable", "sessions")
+        )
         return [f"view={r.view} {phase} executed={r.last_executed} stable={r.stable.seq} {sizes}"]
 
     def do_blocks_shutdown(self, a: Arguments) -> list[str]:

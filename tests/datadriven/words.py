@@ -119,8 +119,10 @@ class Words:
 
     def record(self, record: effects.Record) -> str:  # noqa: C901, PLR0911, PLR0912 - one line a kind of record
         match record:
-            case effects.Accepted():
-                return f"accepted {self._at(record.proposal.header.message)}"
+            case effects.Accepted() | effects.AcceptedAgain():
+                return f"accepted {self._at(record.header.message)}"
+            case effects.FetchedBody():
+                return f"body seq={record.seq} batch={self.batch(record.batch.digest)}"
             case effects.Prepared():
                 return f"prepared {self._at(record.certificate)}"
             case effects.Committed():

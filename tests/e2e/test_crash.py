@@ -17,13 +17,13 @@ import pytest
 from bft.client import Client, connect
 from bft.codec import Limits
 from bft.config import load_cluster
-from bft.core.effects import Accepted, CheckpointTaken, Prepared
+from bft.core.effects import Accepted, AcceptedAgain, CheckpointTaken, Prepared
 from bft.errors import ExitCode
 from bft.ops import launcher
 from bft.protocol.messages import Commit, Prepare, PrePrepare, Statement
 from bft.storage import wal_segments as segments
-from bft.storage.records import RecordType, decode_record, read_accepted_again
-from bft.storage.wal_format import PAGE, Identity, entries_of, read_content
+from bft.storage.records import decode_record
+from bft.storage.wal_format import PAGE, Identity, read_content
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, load, read_back, wait_until
 from tests.e2e.recording_replica import FRAMES, contradictions, statements
 
@@ -135,18 +135,14 @@ def statements_of_last_group(data: Path, cluster: Cluster, replica: int) -> list
     """The statements in the last group of records that the replica wrote; none if that group is a seal."""
     identity = Identity(load_cluster(cluster.directory).cluster, replica)
     files = [(path.read_bytes(), path) for _, path in segments.numbered(data, segments.SEGMENT)]
-    contents = [(content, whole) for whole, path in files if (content := read_content(whole, path, identity)).groups]
-    content, whole = contents[-1]
+    contents = [(content, path) for whole, path in files if (content := read_content(whole, path, identity)).groups]
+    content, path = contents[-1]
     last = [position for position in content.positions if position.offset > content.last]
     found: list[Statement] = []
-    for entry in entries_of(whole, last):
-        if entry.type == RecordType.ACCEPTED_AGAIN:
-            header, prepare = read_accepted_again(entry.payload, limits_of(cluster))
-            found += [statement.message for statement in (header, prepare) if statement is not None]
-            continue
-        match decode_record(entry, limits_of(cluster)):
-            case Accepted(proposal, prepare):
-                found += [statement.message for statement in (proposal.header, prepare) if statement is not None]
+    for entry in segments.read_entries(path, last):
+        match record := decode_record(entry, limits_of(cluster)):
+            case Accepted() | AcceptedAgain():
+                found += [statement.message for statement in (record.header, record.prepare) if statement is not None]
             case Prepared(_, commit):
                 found.append(commit.message)
             case CheckpointTaken(checkpoint):

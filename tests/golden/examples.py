@@ -39,9 +39,10 @@ from bft.state.snapshot import Snapshot
 from bft.state.store import system_key
 from bft.state.system_records import SystemRecord
 from bft.storage import backup, wal_format
-from bft.storage.records import RecordEncoder, RecordType, WalEntry, decode_records, epoch_begins, of_epoch
+from bft.storage.records import RecordType, WalEntry, decode_records, encode_record, epoch_begins, of_epoch
 from bft.storage.snapshot import STATE, SnapshotStore
 from bft.storage.wal_format import FileKind, GroupKind, Identity
+from bft.storage.wal_segments import read_entries
 from bft_crypto import merkle
 from bft_crypto.certificates import Certificate, Role
 from bft_crypto.digests import sha256
@@ -218,7 +219,7 @@ def _wal(h: History) -> Named:
 
     def read_file(path: Path) -> object:
         content = wal_format.read_content(path.read_bytes(), path, IDENTITY)
-        return content.header[:3], content.groups, wal_format.entries_of(path.read_bytes(), content.positions)
+        return content.header[:3], content.groups, list(read_entries(path, content.positions))
 
     def text_of(entries: Iterable[WalEntry]) -> bytes:
         return "".join(f"{entry.type} {entry.seq} {entry.payload.hex()}".strip() + "\n" for entry in entries).encode()
@@ -233,7 +234,8 @@ def _wal(h: History) -> Named:
 
     written: list[list[fx.Record]] = [
         [accepted],
-        [accepted, fx.Accepted(m.Proposal(s.next_header, s.batch), None)],
+        [accepted, fx.AcceptedAgain(s.next_header, None)],
+        [fx.FetchedBody(65, s.batch)],
         [fx.Prepared(s.prepared, s.commits[2])],
         [fx.Committed(s.commits)],
         [fx.Fetched(m.CertifiedBatch(s.batch, s.commits))],
@@ -248,10 +250,10 @@ def _wal(h: History) -> Named:
         [fx.Stopped(5, frozenset({65, 67}))],
     ]
     for records in written:
-        entries = list(map(RecordEncoder().encode, records))
+        entries = list(map(encode_record, records))
         yield (
             f"{RecordType(entries[-1].type).name}.txt",
-            Example(text_of(entries), lambda path: decode_records(entries_in(path), limits, truncated=0), records),
+            Example(text_of(entries), lambda path: [*decode_records(entries_in(path), limits, truncated=0)], records),
         )
     entries = [WalEntry(1, 3, b"earlier"), epoch_begins(64), WalEntry(1, 65, b"later")]
     yield "EPOCH.txt", Example(text_of(entries), lambda path: of_epoch(entries_in(path), 64), entries[2:])

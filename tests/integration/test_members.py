@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import socket
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -188,3 +189,17 @@ async def test_a_renumbered_replica_that_lost_its_votes_signs_nothing_until_they
             await until(lambda: not cores[-1].recovery_state)
             assert cores[-1].stable.seq > last
             assert cores[-1].view > 0
+
+
+async def test_a_replica_keeps_nothing_of_the_core_of_an_earlier_epoch(tmp_path):
+    """Otherwise each change of the members would add the requests, batches and results of one core to the memory."""
+    make_cluster(tmp_path, members=FOUR, threshold=2, checkpoint_interval=4, window=8)
+    cores: list[weakref.ref[Replica]] = []
+
+    def make_replica(**parts: Any) -> Replica:
+        cores.append(weakref.ref(core := Replica(**parts)))
+        return core
+
+    async with serving(tmp_path, 0, 1, 2), serving(tmp_path, 3, make_replica=make_replica):
+        await decide(tmp_path, CommandKind.MEMBERS, Change(2, leaves="north").encode(), ("east", "south"))
+        await until(lambda: len(cores) == 2 and cores[0]() is None)

@@ -193,8 +193,8 @@ MUTANTS = (
     Mutant(
         "the body of a prepared batch is forgotten",
         "bft/core/message_log.py",
-        "for batch in (self.batch, self.prepared_batch, self.earlier)",
-        "for batch in (self.batch, self.earlier)",
+        "for batch in (self.batch, self.prepared_batch, self.earlier, committed)",
+        "for batch in (self.batch, self.earlier, committed)",
     ),
     Mutant("the lowest prepared view wins", _NEW_VIEW, "certificate.view > best.view", "certificate.view < best.view"),
     Mutant("the lowest checkpoint starts a view", _NEW_VIEW, "return max((v.stable", "return min((v.stable"),
@@ -296,8 +296,8 @@ MUTANTS = (
     Mutant(
         "a lost proposal is not repeated",
         _RETRANSMISSION,
-        "                        self._context.send(peer, proposal)",
-        "                        pass",
+        "self._context.send(peer, proposal)",
+        "pass",
     ),
     Mutant("NEW-VIEW is sent once", _RETRANSMISSION, "self._context.send(sender, known)", "pass"),
     Mutant(
@@ -476,8 +476,8 @@ MUTANTS = (
     Mutant(
         "batches are executed after the end of an epoch",
         _REPLICA,
-        "if certified is None or self._repair.under_way or self._execution.is_over:",
-        "if certified is None or self._repair.under_way:",
+        "if committed is None or self._repair.under_way or self._execution.is_over:",
+        "if committed is None or self._repair.under_way:",
     ),
     Mutant(
         "an epoch ends with two changes of replicas",
@@ -808,13 +808,13 @@ MUTANTS = (
     Mutant(
         "a replica that executes late does not compare its state",
         _REPLICA,
-        "        self._repair_if_diverged()\n        self._execution.archive.trim(",
-        "        self._execution.archive.trim(",
+        "        self._repair_if_diverged()\n        self._trim_archive()",
+        "        self._trim_archive()",
     ),
     Mutant(
         "executed requests still use up their tenant's quota",
         _REQUEST_POOL,
-        "            self.bytes_of[pending.tenant] -= size_of(pending.request)\n",
+        "            self.bytes_of[pending.tenant] -= pending.size\n",
         "",
     ),
     Mutant(
@@ -1126,13 +1126,13 @@ MUTANTS = (
     Mutant(
         "forgotten: a restarted replica is read from before a batch that it had fetched",
         "bft/core/replay.py",
-        "seqs.append(certified.seq)",
+        "self._note_executed(vote.seq)",
         "pass",
     ),
     Mutant(
         "forgotten: a restarted replica is read from before its own last checkpoint",
         "bft/core/replay.py",
-        "seqs.append(checkpoint.message.seq)",
+        "self._note_executed(checkpoint.message.seq)",
         "pass",
     ),
     Mutant(
@@ -1544,8 +1544,8 @@ MUTANTS = (
     Mutant(
         "early replies: to a batch of many operations",
         _EARLY_REPLIES,
-        "for request in batch.requests]) <= EARLY_OPERATIONS_MAX",
-        "for request in batch.requests])",
+        "0 < operations <= EARLY_OPERATIONS_MAX",
+        "0 < operations",
     ),
     Mutant(
         "early replies: a service that is not deterministic goes unnoticed",
@@ -1741,7 +1741,9 @@ MUTANTS = (
         "            if False:\n",
     ),
     Mutant("rounds: one sync releases all rounds", _OUTGOING, " and self._waiting[0].awaited <= self._synced", ""),
-    Mutant("rounds: any number of rounds wait for the disk", _OUTGOING, "len(self._waiting) > SYNCS_MAX", "False"),
+    Mutant(
+        "rounds: any number of rounds wait for the disk", _OUTGOING, "self._written - self._synced > SYNCS_MAX", "False"
+    ),
     Mutant(
         "rounds: the answer to a query does not wait for the disk",
         _ANSWERS,
@@ -1924,5 +1926,57 @@ MUTANTS = (
         "bft/codec/auth.py",
         "decoded.unverified.message.client != client_key",
         "False",
+    ),
+    # --- memory
+    Mutant(
+        "memory: fetched batches are executed during a state transfer",
+        _REPLICA,
+        "None if self._catch_up.transferring else committed",
+        "committed",
+    ),
+    Mutant("memory: no batch is evicted", _REPLICA, "if self._held.is_full:", "if False:"),
+    Mutant(
+        "memory: a batch is evicted before the WAL has it",
+        "bft/core/held_batches.py",
+        "if batch.seq <= stable or self._wal.holds(batch.seq, batch.digest):",
+        "if True:",
+    ),
+    Mutant("memory: the archive offers batches that the WAL has dropped", "bft/core/archive.py", "seq <= lost or ", ""),
+    Mutant("memory: a start holds all batches of the WAL", "bft/core/replay.py", "if self._held.is_full:", "if False:"),
+    Mutant(
+        "memory: a step executes a whole window",
+        _REPLICA,
+        "committed is None or self._step_room_bytes < 0",
+        "committed is None",
+    ),
+    Mutant(
+        "memory: committed batches wait for the next message",
+        _REPLICA,
+        "if self._step_room_bytes < 0 and self._next_committed() else",
+        "if False else",
+    ),
+    Mutant(
+        "memory: early proposals are only counted",
+        "bft/core/early_messages.py",
+        " or sizes[sender] > self._proposal_bytes_max",
+        "",
+    ),
+    Mutant(
+        "memory: a stalled primary takes relays for ever",
+        _BATCHER,
+        "if size > relayed_bytes_max(self._parameters, is_small=estimate.is_small):",
+        "if False:",
+    ),
+    Mutant(
+        "memory: a batch is read back without a look at its digest",
+        "bft/storage/wal_batches.py",
+        " and found[1].digest == digest",
+        "",
+    ),
+    Mutant(
+        "memory: an answer may have any number of large batches",
+        "bft/codec/bodies.py",
+        "if len(batches) > 1 and size > limits.parameters.transfer_bytes_max:",
+        "if False:",
     ),
 )

@@ -31,6 +31,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.service import StateMachine
+from bft.sim.recorded_batches import RecordedBatches
 from bft.sim.symbolic import (
     ClientSigner,
     Registry,
@@ -76,7 +77,11 @@ class Stage:
             signer=self.signers[self.me],
             executor=BatchExecutor(self.parameters, SymbolicAdmission(), state := ReplicatedState(self._service)),
             state=state,
+            wal=RecordedBatches(self.written),
         )
+
+    def written(self) -> list[effects.Record]:
+        return [e.record for e in self.effects if isinstance(e, effects.Persist)]
 
     @property
     def executor(self) -> BatchExecutor:
@@ -110,9 +115,8 @@ class Stage:
 
     def restart(self, *, nonce: int | None = None) -> None:
         """Crash and recover from all persisted records; with a nonce the replica first sends QUERY-STABLE."""
-        records = [e.record for e in self.effects if isinstance(e, effects.Persist)]
         self.replica = self._new_replica()
-        self.replica.recover(records, CheckpointCertificate(()))
+        self.replica.recover(self.written(), CheckpointCertificate(()))
         self.step(Start(nonce))
 
     # --- what others say

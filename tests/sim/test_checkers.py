@@ -23,6 +23,7 @@ from bft.core.effects import (
     ViewChangeStarted,
 )
 from bft.core.events import Received, Tick
+from bft.core.memory import sizes_max
 from bft.protocol.messages import (
     GENESIS,
     NULL_DIGEST,
@@ -43,6 +44,7 @@ from bft.protocol.messages import (
     RequestKind,
     ViewChange,
 )
+from bft.protocol.parameters import Parameters
 from bft.sim.checkers import Checker
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
@@ -65,7 +67,7 @@ class World:
         self.hosts = [self._host(replica) for replica in range(n)]
 
     def _host(self, replica):
-        sizes = {"slots": 0, "bodies": 0, "held": 0, "pending": 0, "proposable": 0, "sessions": 0}
+        sizes = dict.fromkeys(sizes_max(Parameters(n=4)), 0)
         core = SimpleNamespace(
             last_executed=0, view=0, active=True, sizes=sizes, state_root=A, repairing=False, is_over=False
         )
@@ -400,6 +402,14 @@ def test_a_log_beyond_its_window_is_a_violation(world):
     for _ in range(15):
         world.step(0)
     with pytest.raises(Violation, match="17 slots"):
+        world.step(0)
+
+
+def test_more_batches_in_memory_than_the_budget_are_a_violation(world):
+    world.hosts[0].core.sizes["batch_bytes"] = 1 << 30
+    for _ in range(15):
+        world.step(0)
+    with pytest.raises(Violation, match="batch_bytes"):
         world.step(0)
 
 

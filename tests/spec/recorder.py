@@ -102,8 +102,8 @@ class Recorder(AccountabilityChecker):
         host.state.applied.clear()
         for effect in done if host.correct else ():
             match effect:
-                case effects.Persist(effects.Accepted(proposal, _)):
-                    self._hold(host.id, proposal.header.message.seq, proposal.batch)
+                case effects.Persist(record) if (found := effects.batch_in(record)) is not None:
+                    self._hold(host.id, *found)
                 case effects.Executed(seq, _, batch):
                     self._hold(host.id, seq, batch)
                 case effects.SendReply(_, EarlyReply(view, outcome) as reply):
@@ -129,8 +129,8 @@ class Recorder(AccountabilityChecker):
 
     def _on_record(self, me: ReplicaId, record: effects.Record) -> None:
         match record:
-            case effects.Accepted(proposal, prepare):
-                self._on_vote_written(me, (prepare or proposal.header).message)
+            case effects.Accepted() | effects.AcceptedAgain():
+                self._on_vote_written(me, (record.prepare or record.header).message)
             case effects.Prepared(_, commit):
                 self._written.add(commit.message)
                 self.step("Commit", me, self._place(commit.message))

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import Event, Instant, Received, Start
-from bft.core.ports import Executor, Signer, TransferableState
+from bft.core.ports import Executor, Signer, TransferableState, WrittenBatches
 from bft.core.replica import Replica
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Authenticated, Batch, Evidence, Prepare, ReplicaId
@@ -37,8 +37,9 @@ class ByzantineReplica(Replica):
         behaviour: Behaviour,
         chance: random.Random,
         conspiracy: Conspiracy | None = None,
+        wal: WrittenBatches | None = None,
     ) -> None:
-        super().__init__(id=id, parameters=parameters, signer=signer, executor=executor, state=state)
+        super().__init__(id=id, parameters=parameters, signer=signer, executor=executor, state=state, wal=wal)
         self._behaviour = behaviour
         self._chance = chance
         self._conspiracy = conspiracy

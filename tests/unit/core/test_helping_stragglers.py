@@ -6,6 +6,7 @@ from itertools import pairwise
 import pytest
 
 from bft.core.context import CurrentView
+from bft.core.held_batches import HeldBatches, Unwritten
 from bft.core.rejoin_help import StragglerHelper
 from bft.core.view_change import ViewChanges
 from bft.protocol.messages import GENESIS, Batch, Evidence, PrePrepare, ReplicaId, Status, View, ViewChange
@@ -28,7 +29,7 @@ class Replica0:
     def __post_init__(self) -> None:
         self.registry = Registry(self.n)
         self.context = new_context(n=self.n, registry=self.registry)
-        self.view_changes = ViewChanges(self.context, self.current)
+        self.view_changes = ViewChanges(self.context, self.current, HeldBatches(self.context.parameters, Unwritten()))
         self.helper = StragglerHelper(self.context, self.current, view_changes=self.view_changes)
 
     def vote(self, replica: ReplicaId, view: View) -> None:

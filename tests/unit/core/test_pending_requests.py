@@ -60,7 +60,7 @@ def test_of_two_requests_with_one_id_the_first_stays_and_either_settles_both() -
 
 
 def test_all_keys_of_a_tenant_share_one_quota() -> None:
-    backup = with_tenants(1, pending_bytes_per_tenant_max=100_000)
+    backup = with_tenants(1, pending_bytes_per_tenant_max=200_000)
     happened = [backup.step(ClientRequest(request_of(key, 1, size=40_000), "one name")) for key in range(3)]
     assert list(map(rejections, happened)) == [[], [], [Rejection.OVERLOADED]]
 
@@ -136,7 +136,7 @@ def test_relays_under_made_up_keys_get_no_tenant_throttled() -> None:
 
 def test_a_primary_takes_a_relay_though_the_tenants_quota_is_full() -> None:
     """A client without any right deposed correct primaries: the client filled its quota at the primary alone."""
-    primary = with_tenants(0, pending_bytes_per_tenant_max=100_000, pending_bytes_max=100_000)
+    primary = with_tenants(0, pending_bytes_per_tenant_max=200_000, pending_bytes_max=200_000)
     *filling, timed = [request_of(0, number, size=40_000) for number in (1, 2, 3)]
     happened = ask(primary, *filling, timed)
     assert rejections(happened) == [Rejection.OVERLOADED]

@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from bft.core.retransmission import ViewChangeBackoff
-from bft.protocol.messages import Status
+from bft.protocol.messages import Authenticated, Status
 from bft.protocol.parameters import MS, SECOND
 from tests.unit.core.parts import new_context, set_time
 
@@ -19,15 +19,15 @@ class Replica0:
         self._context = new_context()
         self.reminders = ViewChangeBackoff(self._context)
 
-    def sends(self, what: object, *, now_ns: int) -> bool:
+    def sends(self, what: str, *, now_ns: int) -> bool:
         set_time(self._context, now_ns)
-        return self.reminders.is_due(PEER, what)
+        return self.reminders.is_due(PEER, Authenticated(what, what.encode(), b""))
 
     def hear(self, status: Status, *, now_ns: int) -> None:
         set_time(self._context, now_ns)
         self.reminders.on_status(PEER, status)
 
-    def sent_ms(self, what: object, seconds: int, *, status: Status | None = None) -> list[int]:
+    def sent_ms(self, what: str, seconds: int, *, status: Status | None = None) -> list[int]:
         """When the replica sends the message, asked every 100 ms; with a STATUS of the peer each time."""
         times = []
         for now_ms in range(0, seconds * 1000, 100):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.core.effects import Accepted, Convicted, EvidenceFound, Executed, Persist
+from bft.core.effects import Accepted, AcceptedAgain, Convicted, EvidenceFound, Executed, Persist
 from bft.core.events import ClientRequest
 from bft.core.replica import Replica
 from bft.execution.convictions import Convictions
@@ -161,7 +161,8 @@ def test_a_primary_that_crashed_before_it_had_a_re_proposed_batch_puts_nothing_o
     for replica in (2, 3):
         stage.receive(replica, stage.view_change(replica, view=1, prepared=(certificate,)))
     assert stage.replica.active
-    stage.effects = [e for e in stage.effects if not (isinstance(e, Persist) and isinstance(e.record, Accepted))]
+    accepted = Accepted | AcceptedAgain
+    stage.effects = [e for e in stage.effects if not (isinstance(e, Persist) and isinstance(e.record, accepted))]
     stage.restart()
     assert stage.replica.active
     assert not sent(stage.receive(2, proof(stage)), Proposal)

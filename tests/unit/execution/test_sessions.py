@@ -241,26 +241,26 @@ def test_in_a_full_table_only_a_recent_registration_evicts() -> None:
 
 
 def test_cached_results_of_all_sessions_together_are_bounded() -> None:
-    sessions = table(reply_bytes_max=3_000)
+    sessions = table(reply_bytes_max=5_000)
     for number in range(1, 6):
         session = opened(sessions, nonce=number, client=bytes([number]) * 32, position=number << 16)
         execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
-    assert sessions.outcome_bytes <= 3_000
+    assert sessions.outcome_bytes <= 5_000
 
 
 def test_when_cached_results_are_too_many_the_name_with_most_loses_some() -> None:
-    sessions = table(reply_bytes_max=3_900)
+    sessions = table(reply_bytes_max=7_000)
     other = opened(sessions, client=b"o" * 32, position=1)
     execute(sessions, other, request(other, 1), position=2, result=bytes(1000))
     own = [opened(sessions, client=key * 32, name="north", position=key[0] << 16) for key in (b"1", b"2", b"3")]
     for number, session in enumerate(own):
         execute(sessions, session, request(session, 1), position=(100 + number) << 16, result=bytes(1000))
     assert other.outcomes
-    assert sessions.outcome_bytes <= 3_900
+    assert sessions.outcome_bytes <= 7_000
 
 
 def test_cached_results_of_one_clients_sessions_are_bounded_and_cost_no_other_client_any() -> None:
-    sessions = table(tenant_reply_bytes_max=3_000)
+    sessions = table(tenant_reply_bytes_max=5_000)
     other = opened(sessions, nonce=9, client=b"o" * 32, position=1)
     execute(sessions, other, request(other, 1), position=2, result=bytes(1000))
     own = [opened(sessions, nonce=number, position=number << 16) for number in range(1, 6)]
@@ -272,19 +272,28 @@ def test_cached_results_of_one_clients_sessions_are_bounded_and_cost_no_other_cl
 
 def test_a_tenant_with_many_keys_keeps_no_more_results_than_a_tenant_with_one_key() -> None:
     """A tiny request in each session makes the next checkpoint write and hash all these results again."""
-    sessions = table(tenant_reply_bytes_max=3_000)
+    sessions = table(tenant_reply_bytes_max=5_000)
     for number in range(1, 6):
         session = opened(sessions, client=bytes([number]) * 32, name="north", position=number << 16)
         execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
-    assert sessions.outcome_bytes <= 3_000
+    assert sessions.outcome_bytes <= 5_000
 
 
 def test_a_member_with_many_names_keeps_no_more_results_than_one_name() -> None:
-    sessions = table(tenant_reply_bytes_max=3_000)
+    sessions = table(tenant_reply_bytes_max=5_000)
     for number in range(1, 6):
         session = opened(sessions, client=bytes([number]) * 32, name=f"north/{number}", position=number << 16)
         execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
-    assert sessions.outcome_bytes <= 3_000
+    assert sessions.outcome_bytes <= 5_000
+
+
+def test_many_short_results_count_by_their_memory() -> None:
+    sessions = table(tenant_reply_bytes_max=100_000)
+    session = opened(sessions)
+    for number in (1, 2):
+        outcome = Outcome(CLIENT, session.id, number, bytes(32), 1, ReplyStatus.EXECUTED, (b"ok",) * 1024, "", 0)
+        sessions.record(session, number, outcome, acked=0, position=(number + 1) << 16)
+    assert len(session.outcomes) < 2
 
 
 def test_acknowledged_results_are_forgotten() -> None:

@@ -27,7 +27,7 @@ def recover_from(directory: Path, content: dict[bytes, bytes], *, certified: dic
         write(store, certificate(4, certified), content)
         data: Any = SimpleNamespace(snapshots=store)
         state = ReplicatedState(KeyValue())
-        recover(config, data, Recovered((), store.load()), state, unused)
+        recover(config, data, Recovered((), 0, store.load()), state, unused)
 
 
 def test_a_sound_state_that_this_version_cannot_read_is_not_called_damaged(tmp_path):
@@ -63,4 +63,4 @@ def test_a_wrong_genesis_file_is_one_line_that_says_what_to_do(
     data: Any = SimpleNamespace(snapshots=None)
     unused: Any = None
     with pytest.raises(DataDirectoryError, match=rf"\A{config.genesis}: .*{says}.*: copy it again\Z"):
-        recover(config, data, Recovered((), None), ReplicatedState(KeyValue()), unused)
+        recover(config, data, Recovered((), 0, None), ReplicatedState(KeyValue()), unused)

@@ -170,7 +170,7 @@ def test_requests_that_execution_left_out_are_proposed_again_before_later_ones(p
 
 def test_a_request_that_a_new_view_proposes_again_is_in_no_other_batch(primary: Primary) -> None:
     primary.ask("a1 a2")
-    primary.batcher.on_proposed([request("a1"), request("b1")])
+    primary.batcher.on_proposed([request("a1").message.id, request("b1").message.id])
     primary.relay("b1")
     assert primary.take() == "a2"
 

@@ -24,10 +24,11 @@ def test_each_tenant_has_a_queue_in_order_of_arrival(pool: RequestPool) -> None:
     assert pool.head("alice").request == operation(1)
 
 
-def test_a_request_counts_its_bytes_and_a_tiny_request_a_whole_entry(pool: RequestPool) -> None:
+def test_a_request_counts_its_memory_and_a_tiny_request_a_whole_entry(pool: RequestPool) -> None:
     large = operation(5, bytes(100_000))
     pool.add(large, "bob", 5)
-    assert pool.bytes_of == {"alice": 3 * ENTRY_BYTES, "bob": ENTRY_BYTES + len(large.payload)}
+    assert pool.bytes_of["alice"] == 3 * ENTRY_BYTES
+    assert pool.bytes_of["bob"] > ENTRY_BYTES + len(large.payload) + len(large.message.operations[0])
     assert pool.bytes == pool.bytes_of.total()
 
 

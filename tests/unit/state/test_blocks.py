@@ -27,7 +27,7 @@ def test_a_failed_write_is_remembered():
 
 
 def test_a_full_cache_evicts_the_node_that_was_read_longest_ago(monkeypatch):
-    monkeypatch.setattr(blocks_module, "_CACHE_BYTES_MAX", 30_000)
+    monkeypatch.setattr(blocks_module, "CACHE_BYTES_MAX", 30_000)
     blocks = Blocks(counted := CountingStore())
     hot, *others = names_of_kind(snapshot_of(content_of(100), blocks), "leaf")
     blocks.clear_cache()

@@ -6,6 +6,8 @@ from itertools import permutations
 import pytest
 
 from bft.state import garbage
+from bft.state.blocks import Blocks
+from bft.state.nodes import NAME_BYTES, generation_of, name_of
 from bft.state.store import Store
 from tests.seeds import some_of
 from tests.unit.state.trees import LONG, content_of, key, operate, reachable, stored
@@ -83,15 +85,28 @@ def test_a_release_is_worked_off_in_slices():
 
 
 def test_names_beyond_the_bound_on_memory_are_left_to_the_scrub(monkeypatch):
-    monkeypatch.setattr(garbage, "_WAITING_BYTES_MAX", 400)
+    monkeypatch.setattr(garbage, "WAITING_BYTES_MAX", 400)
     store = Store()
     operate(store, content_of(100))
     store.checkpoint()
     operate(store, dict.fromkeys(content_of(100)))
     latest = store.checkpoint()
-    assert len(stored(store.blocks)) - len(collect_all(store)) == 10
+    assert 5 <= len(stored(store.blocks)) - len(collect_all(store)) <= 10
     store.scrub().advance(1 << 30)
     assert stored(store.blocks) == reachable(latest)
+
+
+def test_the_bound_on_memory_is_for_all_snapshots_together_and_the_longest_list_gives_way(monkeypatch):
+    monkeypatch.setattr(garbage, "WAITING_BYTES_MAX", 100 * NAME_BYTES)
+    collector = garbage.GarbageCollector(blocks := Blocks())
+    for generation, count in ((1, 90), (2, 20)):
+        for number in range(count):
+            blocks.write(name := name_of(generation, number.to_bytes(32)), b"")
+            collector.on_drop(name, generation + 1)
+    collector.collect(kept={1, 2})
+    for _ in range(3):
+        collector.collect(kept=set())
+    assert [generation_of(name) for name in stored(blocks)] == [1] * 45
 
 
 def test_a_dropped_block_stays_if_the_adopted_state_has_the_block():

@@ -12,6 +12,7 @@ from bft.state.nodes import is_record
 from bft.state.snapshot import Snapshot
 from bft.state.working_tree import WorkingTree
 from tests.seeds import some_of
+from tests.traced import traced
 from tests.unit.state.trees import (
     LONG,
     CountingStore,
@@ -182,13 +183,29 @@ def test_writing_the_present_values_and_deleting_absent_keys_changes_nothing():
 
 @pytest.mark.parametrize("deletes", [False, True])
 def test_only_a_bounded_number_of_changed_nodes_waits_in_memory(monkeypatch, deletes):
-    monkeypatch.setattr(working_tree, "CHANGED_NODES_MAX", 10)
+    monkeypatch.setattr(working_tree, "CHANGED_BYTES_MAX", 20_000)
     blocks = Blocks(counted := CountingStore())
     tree = WorkingTree(blocks, snapshot_of(content_of(300), blocks) if deletes else None)
     write(tree, {key(i): None if deletes else b"" for i in range(0, 600, 4)})
     counted.writes = 0
     tree.snapshot()
     assert counted.writes <= 10
+
+
+@pytest.mark.parametrize(("key_bytes", "value_bytes"), [(4000, 512), (3, 2), (16, 100)])
+def test_changed_nodes_take_no_more_memory_than_they_count(key_bytes: int, value_bytes: int) -> None:
+    chance = random.Random(0)
+    tree = WorkingTree(Blocks())
+    with traced() as memory:
+        keys = [chance.randbytes(key_bytes) for _ in range(3000)]
+        for each in keys:
+            tree.put(each, chance.randbytes(value_bytes), 1000 + len(each))
+        for each in keys[::3]:
+            tree.delete(each)
+        del keys
+    assert memory.kept <= tree.changed_bytes < 2 * memory.kept
+    tree.snapshot()
+    assert tree.changed_bytes == 0
 
 
 # --- the root

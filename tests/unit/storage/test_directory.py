@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -65,7 +66,7 @@ async def write(path, *records, saved: m.CheckpointCertificate | None = None):
 async def recovered(path):
     data, found = open_directory(path)
     await data.close()
-    return found
+    return replace(found, records=list(found.records))
 
 
 async def test_a_new_replica_starts_from_genesis_and_consumes_the_marker(path):
@@ -237,21 +238,16 @@ async def test_batches_that_were_accepted_again_survive_truncations_and_restarts
     latest: list[fx.Record] = []
     for restart in range(2):
         data, found = open_directory(path)
-        assert [record for record in found.records if isinstance(record, fx.Accepted)] == latest
+        assert list(found.records) == latest
         for seq in range(restart * 16 + 1, restart * 16 + 17):
-            for again in range(max(1, seq - 4), seq + 1):
-                await data.wal.append([data.encode(record) for record in accepted_in(seq % 3, seq=again)])
+            records = [accepted_in(0, seq=seq)[0], *[accepted_in(0, 1, seq=seq - 2)[1]] * (seq > 2)]
+            latest += records
+            await data.wal.append([data.encode(record) for record in records])
             if seq % 4 == 0:
                 data.snapshots.save(stable(seq - 4), TOP)
                 data.truncate(seq - 4)
         await data.close()
-        last = restart * 16 + 16
-        latest = [
-            record
-            for seq in range(last - 7, last + 1)
-            for again in range(max(seq - 4, last - 3), seq + 1)
-            for record in accepted_in(seq % 3, seq=again)
-        ]
+        latest = [record for record in latest if encode_record(record).seq > restart * 16 + 12]
     assert not (path / "base-0000000001").exists()
 
 

@@ -8,7 +8,7 @@ from bft.core import effects as fx
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
-from bft.storage.records import RecordEncoder, RecordType, WalEntry, decode_record, decode_records, encode_record
+from bft.storage.records import RecordType, WalEntry, decode_record, decode_records, encode_record
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 
@@ -41,6 +41,9 @@ EVIDENCE = m.Evidence(COMMITS[0], SIGNERS[0].sign(m.Commit(0, 9, bytes(32), 0)))
     [
         (fx.Accepted(PROPOSAL, CERTIFICATE.prepares[0]), 9),
         (fx.Accepted(PROPOSAL, None), 9),
+        (fx.AcceptedAgain(PROPOSAL.header, CERTIFICATE.prepares[0]), 9),
+        (fx.AcceptedAgain(PROPOSAL.header, None), 9),
+        (fx.FetchedBody(9, PROPOSAL.batch), 9),
         (fx.Prepared(CERTIFICATE, COMMITS[1]), 9),
         (fx.Committed(COMMITS), 9),
         (fx.Fetched(m.CertifiedBatch(PROPOSAL.batch, COMMITS)), 9),
@@ -68,37 +71,23 @@ def accepted_in(*views: int, seq: int = 9) -> list[fx.Record]:
     request = SIGNERS[N].sign(m.Request(CLIENT, 1, seq, 0, m.RequestKind.APPLICATION, (bytes(100_000),)))
     batch = m.Batch(17, (request,))
     headers = [SIGNERS[view].sign(m.PrePrepare(view, seq, batch.digest, view)) for view in views]
-    return [fx.Accepted(m.Proposal(header, batch), SIGNERS[3].sign(m.Prepare(header, 3))) for header in headers]
+    first, *later = [(header, SIGNERS[3].sign(m.Prepare(header, 3))) for header in headers]
+    return [fx.Accepted(m.Proposal(first[0], batch), first[1]), *[fx.AcceptedAgain(*votes) for votes in later]]
 
 
-def test_a_batch_that_new_views_propose_again_is_written_once():
-    records = accepted_in(0, 1, 2)
-    encoder = RecordEncoder()
-    entries = [encoder.encode(record) for record in records]
-    assert sum(len(entry.payload) for entry in entries) < 102_000
-    assert decode_records(entries, LIMITS, truncated=0) == records
-
-
-def test_after_a_restart_a_batch_in_the_wal_is_not_written_again():
-    first, second = accepted_in(0, 1)
-    assert len(RecordEncoder([first]).encode(second).payload) < 1_000
-
-
-def test_a_batch_that_the_wal_may_have_dropped_is_written_again():
-    first, second = accepted_in(0, 1)
-    encoder = RecordEncoder([first, *accepted_in(0, seq=10)])
-    encoder.truncate(9)
-    assert decode_records([encoder.encode(second)], LIMITS, truncated=0) == [second]
-    assert len(encoder.encode(accepted_in(1, seq=10)[0]).payload) < 1_000
+def test_a_later_vote_may_refer_to_the_batch_of_any_record():
+    accepted, again = accepted_in(0, 1)
+    _, batch = fx.batch_in(accepted) or (0, m.NULL_BATCH)
+    for first in (accepted, fx.Fetched(m.CertifiedBatch(batch, COMMITS)), fx.FetchedBody(9, batch)):
+        assert [*decode_records(map(encode_record, (first, again)), LIMITS, truncated=0)] == [first, again]
 
 
 def test_only_a_truncated_batch_may_be_missing():
     """A replica that forgot a later vote could contradict the vote."""
-    encoder = RecordEncoder()
-    _, second = [encoder.encode(record) for record in accepted_in(0, 1)]
-    assert decode_records([second, encode_record(fx.SigningResumed())], LIMITS, truncated=9) == [fx.SigningResumed()]
+    _, second = map(encode_record, accepted_in(0, 1))
+    assert [*decode_records([second, encode_record(fx.SigningResumed())], LIMITS, truncated=9)] == [fx.SigningResumed()]
     with pytest.raises(DataDirectoryError, match="batch 9 is missing"):
-        decode_records([second], LIMITS, truncated=8)
+        list(decode_records([second], LIMITS, truncated=8))
 
 
 def test_an_unknown_record_type_is_refused():

@@ -15,6 +15,7 @@ from bft.storage import wal as log_module
 from bft.storage.records import RecordType, WalEntry, retained
 from bft.storage.wal import FileWal
 from bft.storage.wal_format import PAGE, GroupKind, Identity, Key, encode_group, read_content
+from bft.storage.wal_segments import load
 from tests.integration.fake_replicas import until
 
 OURS = Identity("c", 1)
@@ -27,7 +28,8 @@ def entries(*seqs: int, payload: bytes = b"payload") -> list[WalEntry]:
 
 
 def open_log(directory, identity=OURS, **options):
-    return FileWal.open(directory, identity, retained, **options)
+    wal, stored = FileWal.open(directory, identity, retained, **options)
+    return wal, list(load(stored))
 
 
 async def written(directory, *groups, sealed: bool = True):

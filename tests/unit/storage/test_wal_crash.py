@@ -105,7 +105,8 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
         disk.crash(after, image, chance)
         with pytest.MonkeyPatch.context() as patch:
             again = Disk(image, patch)
-            wal, found = FileWal.open(image, OURS, retained, segment_bytes=SEGMENT_BYTES)
+            wal, stored = FileWal.open(image, OURS, retained, segment_bytes=SEGMENT_BYTES)
+            found = list(segments.load(stored))
             again.note("opened")
             check(found, disk.operations[:after], ())
             if crash % 4 == 0:
@@ -119,7 +120,8 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
             again.crash(later, last, chance)
             with pytest.MonkeyPatch.context() as patch:
                 Disk(last, patch)
-                wal, read = FileWal.open(last, OURS, retained, segment_bytes=SEGMENT_BYTES)
+                wal, stored = FileWal.open(last, OURS, retained, segment_bytes=SEGMENT_BYTES)
+                read = list(segments.load(stored))
                 await wal.close()
             if later > opened:  # the replica acted on every entry that was read once, acknowledged or not
                 check(read, again.operations[:later], found)
@@ -154,7 +156,7 @@ def read(directory: Path) -> list[WalEntry]:
     for segment in (found.active, found.following):
         if segment is not None:
             os.close(segment.descriptor)
-    return found.entries
+    return list(segments.load(found.entries))
 
 
 def is_refused_or_unchanged(directory: Path, entries: list[WalEntry]) -> str | None:

@@ -1,0 +1,51 @@
+"""The limits on the core's memory that follow from the parameters, and the bound on each of `Replica.sizes`."""
+
+from __future__ import annotations
+
+from bft.protocol import footprint
+from bft.protocol.parameters import Parameters
+from bft.scheduling.admission import relayed_bytes_max
+from bft.scheduling.cost import batch_operations_max
+from bft.scheduling.request_pool import ENTRY_BYTES
+
+
+def early_proposal_bytes_max(limits: Parameters) -> int:
+    """The footprint of one sender's early proposals: all that a correct primary has in flight, with one proof."""
+    payload_bytes = max(limits.batch_bytes_max, limits.request_bytes_max)
+    requests = footprint.of_requests_max(limits.batch_requests_max, payload_bytes, batch_operations_max(limits))
+    return limits.pipeline_depth * (footprint.MESSAGE_BYTES + requests) + 2 * footprint.of_view_change_max(limits)
+
+
+def step_bytes_max(limits: Parameters) -> int:
+    """A step executes no further batch once its batches and their outcomes have a larger footprint."""
+    return limits.batch_memory_bytes_max // 8
+
+
+def answer_bytes_max(limits: Parameters) -> int:
+    """The footprint of the batches in one message: a single batch, or several with ``transfer_bytes_max`` in all."""
+    size = limits.transfer_bytes_max
+    several = footprint.MESSAGE_BYTES * limits.window + footprint.PAYLOAD_FACTOR_MAX * size
+    return max(footprint.of_batch_max(limits), several)
+
+
+def sizes_max(limits: Parameters) -> dict[str, int]:
+    """What `Replica.sizes` never exceeds, at a replica whose shell writes each step's records to a WAL."""
+    pending = limits.pending_bytes_max // ENTRY_BYTES
+    # Any peer's proposals may be early, and the primary's may also wait for the clock.
+    early_bytes = limits.n * early_proposal_bytes_max(limits)
+    relayed_bytes = (limits.n - 1) * sum([relayed_bytes_max(limits, is_small=small) for small in (True, False)])
+    return {
+        "slots": limits.window,
+        "bodies": 3 * limits.window,
+        "archived": max(limits.archive_batches_max, limits.window) + limits.checkpoint_interval + limits.window,
+        # One step may bring more: a message, and the early proposals.
+        "batch_bytes": limits.batch_memory_bytes_max + answer_bytes_max(limits) + early_bytes,
+        "held": limits.n * (limits.held_messages_max + limits.held_proposals_max),
+        "held_bytes": early_bytes,
+        "pending": pending,
+        "pending_bytes": limits.pending_bytes_max,
+        "proposable": relayed_bytes // footprint.MESSAGE_BYTES + limits.window * limits.batch_requests_max,
+        "relayed_bytes": relayed_bytes,
+        "sessions": limits.sessions_max,
+        "result_bytes": limits.reply_bytes_max,
+    }

@@ -1,0 +1,77 @@
+"""The memory that a replica needs whatever its clients and f peers do: the table in docs/operating/disks.md.
+
+Each part is the sum of its own limits.  No attack reaches all limits at once, which leaves room for what the allocator
+wastes.
+"""
+
+from typing import Final
+
+from bft.codec.auth import VERIFIED_BYTES_MAX
+from bft.core.equivocation import NEW_VIEWS_MAX, VIEW_CHANGES_MAX
+from bft.core.held_batches import REQUEST_ID
+from bft.core.memory import answer_bytes_max, early_proposal_bytes_max, sizes_max, step_bytes_max
+from bft.execution.replicated_state import RESULT_BYTES_MAX
+from bft.execution.sessions import RECORDED_BYTES_MAX, session_bytes_max
+from bft.protocol import footprint
+from bft.protocol.parameters import Parameters
+from bft.scheduling.admission import TENANTS
+from bft.scheduling.cost import RESULT_BYTE, SMALL
+from bft.service import OPERATION_WORK_MAX
+from bft.state.blocks import CACHE_BYTES_MAX
+from bft.state.garbage import WAITING_BYTES_MAX
+from bft.state.working_tree import CHANGED_BYTES_MAX, HOT_BYTES_MAX
+from bft.storage.wal import SEGMENT_BYTES
+
+# The interpreter with the libraries takes 47 MiB.  The caches of keys and certificates, the lists of revoked
+# certificates, the members' proposals and the audit trail have fixed limits.
+_PROGRAM_BYTES: Final = 72 << 20
+_ID_BYTES: Final = 256  # of a request's id in a set
+# An operation holds its writes until it ends.  The key-value service writes only bytes of the request and bytes that it
+# has read, and to read and to write a byte is a unit of work.
+_OPERATION_BYTES: Final = OPERATION_WORK_MAX
+_TRUNCATION_BYTES: Final = 3 * SEGMENT_BYTES  # the entries of a new base, and two copies
+
+
+def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int]:
+    """The most anonymous memory of each part; connections and the state's unsaved blocks come on top.
+
+    For a replica of the key-value service with a WAL, in a cluster where so many ``tenants`` have sessions.
+    """
+    sizes = sizes_max(limits)
+    in_flight = limits.window * limits.batch_requests_max * _ID_BYTES
+    early_bytes = early_proposal_bytes_max(limits)
+    return {
+        "program": _PROGRAM_BYTES + _TRUNCATION_BYTES,
+        "batches": limits.batch_memory_bytes_max + _evicted_bytes(limits),
+        "votes": _votes_bytes(limits) + VERIFIED_BYTES_MAX,
+        "early proposals": (limits.n - 1) * early_bytes,
+        # The primary has relays, and a backup the proposals that wait for the clock.
+        "requests": sizes["pending_bytes"] + in_flight + max(sizes["relayed_bytes"], early_bytes),
+        "sessions": sizes["result_bytes"] + limits.sessions_max * session_bytes_max(limits),
+        "state": CACHE_BYTES_MAX + CHANGED_BYTES_MAX + HOT_BYTES_MAX + WAITING_BYTES_MAX,
+        "one step": _step_bytes(limits, tenants),
+    }
+
+
+def _evicted_bytes(limits: Parameters) -> int:
+    """Of the batches in the WAL: three in each slot, and those that the next primary fetched for f + 1 choices."""
+    each = footprint.MESSAGE_BYTES + limits.batch_requests_max * REQUEST_ID.size
+    return (3 + (limits.n + 2) // 3) * limits.window * each
+
+
+def _votes_bytes(limits: Parameters) -> int:
+    """The statements in the message log and the archive, the early ones, and those remembered for evidence."""
+    n, window = limits.n, limits.window
+    in_log = 6 * n * window + n * sizes_max(limits)["archived"]
+    remembered = (n - 1) * (2 * limits.held_messages_max + 18 * window)
+    # Of each replica the latest, one in each recent NEW-VIEW, and those for evidence; two in each proof.
+    view_changes = n * (1 + NEW_VIEWS_MAX) + (n - 1) * 2 * VIEW_CHANGES_MAX + 2 * ((n - 1) // 3)
+    return (in_log + remembered) * footprint.STATEMENT_BYTES + view_changes * footprint.of_view_change_max(limits)
+
+
+def _step_bytes(limits: Parameters, tenants: int) -> int:
+    """A message, a batch that is read back, one operation's writes, and the results with their copy in the state."""
+    batches = max(answer_bytes_max(limits), 2 * footprint.of_batch_max(limits))
+    within_cost = limits.batch_cost_max // RESULT_BYTE + limits.result_bytes_max + RESULT_BYTES_MAX
+    results = within_cost + min(tenants, limits.batch_requests_max) * 2 * SMALL
+    return batches + step_bytes_max(limits) + RECORDED_BYTES_MAX + results + max(results, _OPERATION_BYTES)

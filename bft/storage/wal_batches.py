@@ -1,0 +1,49 @@
+"""Reads a batch back from the WAL, for a core that has evicted the batch (`bft.core.held_batches`)."""
+
+from contextlib import suppress
+from functools import partial
+from typing import Final
+from weakref import WeakValueDictionary
+
+from bft.codec import Limits
+from bft.core.effects import Record, batch_in
+from bft.errors import DataDirectoryError, ForeignDataError
+from bft.protocol.messages import Batch, Digest, Seq
+from bft.storage.records import BATCH_TYPES, BatchIndex, WalEntry, decode_record
+from bft.storage.wal import FileWal
+from bft.storage.wal_format import REPAIR
+
+
+class WalBatches:
+    """The core's `WrittenBatches` for one epoch."""
+
+    def __init__(self, wal: FileWal, limits: Limits) -> None:
+        self._wal: Final = wal
+        self._limits: Final = limits
+        self.index: Final = BatchIndex()
+        # The entries on their way to the file.  Whatever carries an entry there holds it until the entry is written.
+        self._unwritten: Final[WeakValueDictionary[tuple[Seq, Digest], WalEntry]] = WeakValueDictionary()
+
+    def note(self, record: Record, entry: WalEntry) -> None:
+        """The record's entry will be appended to the WAL."""
+        if (place := self.index.note(record)) is not None:
+            self._unwritten[place] = entry
+
+    def holds(self, seq: Seq, digest: Digest) -> bool:
+        return (seq, digest) in self.index
+
+    def read(self, seq: Seq, digest: Digest) -> Batch:
+        """Raises StorageFailure, or DataDirectoryError if no entry has the batch: the digest is the checksum."""
+        match = partial(self._batch_with, digest)
+        entry = self._unwritten.get((seq, digest))
+        batch = self._wal.search(BATCH_TYPES, seq, match) if entry is None else match(entry)
+        if batch is None:
+            raise DataDirectoryError(f"the WAL is damaged: batch {seq} is not what was written; {REPAIR}")
+        return batch
+
+    def _batch_with(self, digest: Digest, entry: WalEntry) -> Batch | None:
+        with suppress(ForeignDataError):
+            found = batch_in(decode_record(entry, self._limits))
+            if found is not None and found[1].digest == digest:
+                return found[1]
+        return None

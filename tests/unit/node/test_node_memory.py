@@ -1,0 +1,48 @@
+"""The formula of a replica's memory, and the parts of it that no limit in bytes enforces."""
+
+import re
+from pathlib import Path
+
+from bft import kv
+from bft.execution.replicated_state import ReplicatedState
+from bft.execution.sessions import session_bytes_max
+from bft.kv import KeyValue
+from bft.node.memory import memory_bytes
+from bft.protocol.parameters import Parameters
+from bft.service import OPERATION_WORK_MAX
+from bft.state.store import Store
+from bft.state.system_records import SystemRecords
+from tests.traced import traced
+from tests.unit.execution.test_sessions import execute, opened, request, table
+
+PAGE = Path(__file__).parents[3] / "docs/operating/disks.md"
+
+
+def test_the_manual_has_each_part_with_its_size_for_the_defaults() -> None:
+    rows = dict(re.findall(r"^\| ([a-z ]+) \|.*\| (\d+) \|$", PAGE.read_text(), re.MULTILINE))
+    for part, size in memory_bytes(Parameters(n=4)).items():
+        assert int(rows[part]) == -(-size >> 20), part
+
+
+def test_a_session_that_was_full_of_results_is_small_again() -> None:
+    limits, records = Parameters(n=4), SystemRecords(Store().system)
+    records.put = lambda *_: None  # type: ignore[method-assign]
+    with traced() as memory:
+        sessions = table(tenant_reply_bytes_max=1 << 30)
+        for client in range(50):
+            session = opened(sessions, client=client.to_bytes(32), position=(client + 1) << 32)
+            for number in range(1, limits.session_window + 1):
+                execute(sessions, session, request(session, number), position=session.id + number)
+            execute(sessions, session, request(session, number + 1, acked=number), position=session.id + number + 1)
+        sessions.flush(records)
+    assert memory.kept <= len(sessions) * session_bytes_max(limits) + sessions.outcome_bytes
+
+
+def test_an_operation_that_copies_large_values_holds_about_as_many_bytes_as_it_may_work() -> None:
+    state, keys = ReplicatedState(KeyValue()), [b"%d" % number for number in range(64)]
+    for seq, key in enumerate(keys, start=1):
+        state.apply(kv.encode_put(key, bytes(1_000_000)), client=b"", client_name="ada", seq=seq, time_ns=seq)
+    copies = kv.encode_txn([], [kv.Put(key, b"", keep_value=True) for key in keys])
+    with traced() as memory:
+        state.apply(copies, client=b"", client_name="ada", seq=100, time_ns=100)
+    assert memory.peak < 1.1 * OPERATION_WORK_MAX

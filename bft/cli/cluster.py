@@ -452,3 +452,21 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
         [(str(o.id), *(map(str, claimed_versions(o)) if o.reachable else ("", "no answer"))) for o in seen],
     )
     upgrade_cluster(cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo)
+
+
+@cluster.command(epilog=examples("bft cluster defragment mycluster", "bft cluster defragment mycluster --replica 2"))
+@cluster_directory
+@as_administrator
+@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
+@click.option("--timeout", type=Real(0.1), default=3600.0, show_default=True, help="Seconds to wait for each replica.")
+def defragment(directory: Path, *, identity: str, replica: int | None, timeout: float) -> None:
+    """Give the space of deleted data back to the file system, at each replica of your member in turn.
+
+    A replica uses that space again by itself, but its file does not shrink. Each replica copies its state to a new file
+    and keeps voting meanwhile, so its disk needs space for the copy. An interrupt or a crash does no harm.
+    """
+    from bft.ops.defragmentation import defragment as defragment_replicas
+    from bft.ops.observation import open_present
+
+    cluster = open_present(directory, identity)
+    defragment_replicas(cluster, replica, identity=identity, timeout_s=timeout, report=click.echo)

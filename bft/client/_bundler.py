@@ -34,6 +34,11 @@ class PendingCall(Struct, eq=False):
     deadline: float  # seconds of the event loop's clock
     waiter: Waiter
     kind: RequestKind = RequestKind.APPLICATION  # a request holds operations of one kind
+    goes_alone: bool = False  # the replicas refused a bundle with the call, perhaps for another call's sake
+
+
+def _go_together(first: PendingCall, call: PendingCall) -> bool:
+    return call.kind is first.kind and not (first.goes_alone or call.goes_alone)
 
 
 class Bundler:
@@ -45,6 +50,7 @@ class Bundler:
         self._bytes_max = bundle_bytes_max
         self._queue: deque[PendingCall] = deque()
         self._prune_at = _PRUNE_AT_MIN  # at this length, drop the cancelled calls
+        self._has_singles = False  # some call in the queue may go alone
         self.earliest_deadline = math.inf  # a lower bound
 
     def __len__(self) -> int:
@@ -69,8 +75,21 @@ class Bundler:
             self._queue.appendleft(call)
             self.earliest_deadline = min(self.earliest_deadline, call.deadline)
 
+    def put_back_singly(self, calls: Sequence[PendingCall]) -> None:
+        """Return the calls of a bundle that the replicas had no disk space for, to be sent one by one.
+
+        While such calls wait, the shortest call goes first, so that no renewal of a lease waits for a thousand puts.
+        """
+        for call in calls:
+            call.goes_alone = True
+        self._has_singles = True
+        self.put_back(calls, executed=self._operations_max)
+
     def take(self) -> list[PendingCall]:
         """The next bundle: as many awaited calls as fit, or none.  A call larger than a bundle goes alone."""
+        if self._has_singles:
+            self._queue = deque(sorted(self._queue, key=lambda call: len(call.operation)))
+            self._has_singles = any(call.goes_alone for call in self._queue)
         bundle: list[PendingCall] = []
         size = REQUEST_OVERHEAD_BYTES
         queue = self._queue
@@ -78,7 +97,7 @@ class Bundler:
             call = queue[0]
             if not call.waiter.done():
                 size += len(call.operation) + OPERATION_OVERHEAD_BYTES
-                if bundle and (size > self._bytes_max or call.kind is not bundle[0].kind):
+                if bundle and (size > self._bytes_max or not _go_together(bundle[0], call)):
                     break
                 bundle.append(call)
             queue.popleft()

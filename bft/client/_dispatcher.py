@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from bft.client._bundler import Bundler, PendingCall, Waiter
-from bft.client._errors import NotAuthorised, ResultLost, UpgradeRefused
+from bft.client._errors import DISK_FULL, NotAuthorised, ResultLost, UpgradeRefused
 from bft.client._exchange import Exchange
 from bft.client._ports import Connections
 from bft.client._result import NOTHING, Result
@@ -308,12 +308,13 @@ class Dispatcher:
         is_unfit = refusal.reason in _NOT_ORDERED and exchange.in_place_of is None
         if not is_unfit and refusal.reason not in _NO_CAPACITY:
             return
+        if is_unfit and refusal.reason == Rejection.DISK_FULL and exchange.attempts == 1 and not exchange.to_all:
+            self._send_again(exchange, now)  # the backups refuse the request too, or relay it
         exchange.refused_by[sender] = refusal.reason
-        if len(exchange.refused_by) == self._quorums.weak:
+        if is_unfit and list(exchange.refused_by.values()).count(refusal.reason) == self._quorums.weak:
+            self._withdraw(exchange, refusal.reason, now)
+        elif len(exchange.refused_by) == self._quorums.weak:
             reasons = {*exchange.refused_by.values()}
-            if len(reasons) == 1 and is_unfit:
-                self._withdraw(exchange, refusal.reason, now)
-                return
             exchange.refusal = refusal.reason if len(reasons) == 1 else Rejection.OVERLOADED
             exchange.resend_at = max(exchange.resend_at, now + exchange.backoff.next())
 
@@ -408,11 +409,7 @@ class Dispatcher:
             self._bundler.put_back(exchange.calls[executed:], executed=executed)
         elif outcome.status is ReplyStatus.EXECUTED:
             self._finish(exchange, now)
-            if exchange.withdrawn_for == Rejection.NO_SESSION:  # the replicas that refused were only behind
-                self._bundler.put_back(exchange.calls, executed=len(exchange.calls))
-            else:
-                for call in exchange.calls:
-                    _fail(call.waiter, UpgradeRefused())
+            self._on_withdrawn(exchange.calls, exchange.withdrawn_for)
         elif outcome.status is ReplyStatus.UNKNOWN_SESSION:
             self._lose_session(now)
         elif outcome.status is ReplyStatus.RESULT_DISCARDED:
@@ -446,6 +443,17 @@ class Dispatcher:
         instead = self._exchanges[exchange.number] = self._exchange(nothing, exchange.calls)
         instead.in_place_of, instead.withdrawn_for = exchange, reason
         self._send_first(instead, now)
+
+    def _on_withdrawn(self, calls: list[PendingCall], reason: str) -> None:
+        """The no-op has executed, so the calls never will."""
+        if reason == Rejection.NO_SESSION:  # the replicas that refused were only behind
+            self._bundler.put_back(calls, executed=len(calls))
+        elif reason == Rejection.DISK_FULL and len(calls) > 1:  # a delete or a renewal must not fail with a put
+            self._bundler.put_back_singly(calls)
+        else:
+            is_disk = reason == Rejection.DISK_FULL
+            for call in calls:
+                _fail(call.waiter, ApplicationError(DISK_FULL, _DISK_ADVICE) if is_disk else UpgradeRefused())
 
     def _lose_session(self, now: float) -> None:
         """Open another session. The outstanding requests may have executed before the old session was evicted."""
@@ -485,7 +493,7 @@ class Dispatcher:
                 waiter.set_result(NOTHING)
 
     def _unanswered(self, exchange: Exchange) -> BftError:
-        why = _NO_CAPACITY[exchange.refusal] if exchange.refusal else self._connections.describe_errors()
+        why = _NO_CAPACITY.get(exchange.refusal or exchange.withdrawn_for) or self._connections.describe_errors()
         text = "no result in time, but the operation was sent and may execute"
         return Timeout(f"{text}: {why}" if why else text, ambiguous=True)
 
@@ -509,10 +517,11 @@ def _not_authorised(text: str) -> Callable[[bool], BftError]:
 # Reasons of a refusal after which the request may be accepted later, in words for the caller.
 _NO_CAPACITY: Final[dict[str, str]] = {
     Rejection.OVERLOADED: "the replicas are overloaded",
-    Rejection.DISK_FULL: "the replicas have no disk space for large requests",
+    Rejection.DISK_FULL: "the replicas have no disk space",
 }
 # Reasons of a refusal after which a small no-op takes the request's place.
-_NOT_ORDERED: Final[set[str]] = {Rejection.UPGRADE_REFUSED, Rejection.NO_SESSION}
+_NOT_ORDERED: Final[set[str]] = {Rejection.UPGRADE_REFUSED, Rejection.NO_SESSION, Rejection.DISK_FULL}
+_DISK_ADVICE: Final = "the replicas have no disk space for this operation: delete data, or enlarge their disks"
 
 
 def _fail(waiter: Waiter, error: BftError) -> None:

@@ -1,8 +1,11 @@
 """Errors that only clients raise; all other errors are in `bft.errors`."""
 
 from collections.abc import Mapping
+from typing import Final
 
 from bft.errors import BftError, ExitCode, VerificationFailed
+
+DISK_FULL: Final = "disk_full"  # the code of an ApplicationError for a call that the replicas' disks have no space for
 
 
 class NotAuthorised(BftError):

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from bft import kv
-from bft.client._errors import LeaseLost
+from bft.client._errors import DISK_FULL, LeaseLost
 from bft.client._kv import KeyValueClient
 from bft.errors import ApplicationError, BftError
 
@@ -77,10 +77,11 @@ class Lease:
                 return
             try:
                 await self._client.call(operation, timeout=left)
-            except ApplicationError as error:
-                self._until, self._trouble = 0.0, f"cannot be renewed: {error}"
             except BftError as error:
-                pause_s, self._trouble = RETRY_S, f"{_TOO_LATE}: {error}"
+                if isinstance(error, ApplicationError) and error.code != DISK_FULL:
+                    self._until, self._trouble = 0.0, f"cannot be renewed: {error}"
+                else:
+                    pause_s, self._trouble = RETRY_S, f"{_TOO_LATE}: {error}"
             else:
                 pause_s, self._trouble = self.ttl / RENEWALS, _TOO_LATE
                 if self.remaining:

@@ -6,6 +6,7 @@ from bft.codec.limits import Limits
 from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
 from bft.codec.transport_messages import (
+    Defragment,
     EpochProofs,
     Heartbeat,
     Hello,
@@ -25,6 +26,7 @@ __all__ = [
     "PROTOCOL_VERSION",
     "Claim",
     "Decoded",
+    "Defragment",
     "EpochProofs",
     "FrameMessage",
     "FrameSplitter",

@@ -20,6 +20,7 @@ from bft.codec.limits import (
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
 from bft.codec.transport_messages import (
+    Defragment,
     EpochProofs,
     Heartbeat,
     Hello,
@@ -55,6 +56,7 @@ from bft.protocol.messages import (
     Batches,
     Bodies,
     CertifiedBatch,
+    DiskRoom,
     EarlyReply,
     Evidence,
     FetchBatches,
@@ -147,11 +149,13 @@ def _proof(d: Decoder, fields: tuple[Any, ...]) -> Evidence:
 
 
 def _status(d: Decoder, body: bytes) -> Status:
-    fields = unpack(body, fields=7, array_max=max(d.limits.n, 7))
-    view, active, last_executed, stable, oldest_batch, accused, clock_ns = fields
+    fields = unpack(body, fields=8, array_max=max(d.limits.n, 8))
+    view, active, last_executed, stable, oldest_batch, accused, clock_ns, disk = fields
     array(accused, "accused", at_most=d.limits.n)
     if any(natural(replica, "replica") >= d.limits.n for replica in accused) or list(accused) != sorted(set(accused)):
         raise InvalidMessage("the accused are not replicas in ascending order")
+    if natural(disk, "disk") > DiskRoom.NONE:
+        raise InvalidMessage(f"{disk} says nothing about a disk")
     return Status(
         natural(view, "view"),
         flag(active, "active"),
@@ -160,6 +164,7 @@ def _status(d: Decoder, body: bytes) -> Status:
         natural(oldest_batch, "oldest_batch"),
         accused,
         natural(clock_ns, "clock"),
+        DiskRoom(disk),
     )
 
 
@@ -373,6 +378,7 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.PROVE: _flat(Prove, nonce=natural, key=_bytes(PROVE_KEY)),
     MessageType.PROOF: _flat(ProofAnswer, nonce=natural, proof=_bytes(REPLY)),
     MessageType.INSPECT: _flat(Inspect, nonce=natural),
+    MessageType.DEFRAGMENT: _flat(Defragment, nonce=natural),
     MessageType.INSPECTION: _flat(Inspection, nonce=natural, status=_bytes(REPLY)),
     MessageType.EPOCH_PROOFS: _flat(EpochProofs, proofs=_bytes(EPOCH_PROOFS)),
 }

@@ -6,6 +6,7 @@ from typing import Any, Final, TypeAlias
 
 from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.transport_messages import (
+    Defragment,
     EpochProofs,
     Heartbeat,
     Hello,
@@ -41,7 +42,7 @@ from bft.protocol.messages import (
     Status,
 )
 
-PROTOCOL_VERSION: Final = 6
+PROTOCOL_VERSION: Final = 7
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 
@@ -60,6 +61,7 @@ FrameMessage: TypeAlias = (
     | ProofAnswer
     | Inspect
     | Inspection
+    | Defragment
     | EpochProofs
 )
 
@@ -103,7 +105,7 @@ def _evidence_fields(m: Evidence) -> tuple[Any, ...]:
 
 
 def _status_fields(m: Status) -> tuple[Any, ...]:
-    return (m.view, m.active, m.last_executed, m.stable, m.oldest_batch, m.accused, m.clock_ns)
+    return (m.view, m.active, m.last_executed, m.stable, m.oldest_batch, m.accused, m.clock_ns, int(m.disk))
 
 
 def _batches_fields(m: Batches) -> tuple[Any, ...]:
@@ -156,6 +158,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Prove: (MessageType.PROVE, lambda m: (m.nonce, m.key)),
     ProofAnswer: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),
     Inspect: (MessageType.INSPECT, lambda m: (m.nonce,)),
+    Defragment: (MessageType.DEFRAGMENT, lambda m: (m.nonce,)),
     Inspection: (MessageType.INSPECTION, lambda m: (m.nonce, m.status)),
     EpochProofs: (MessageType.EPOCH_PROOFS, lambda m: (m.proofs,)),
 }

@@ -97,7 +97,7 @@ class Limits:
             MessageType.NEW_VIEW: signed(new_view),
             MessageType.PROPOSAL: 1 + signed(PRE_PREPARE) + batch,
             MessageType.EVIDENCE: evidence,
-            MessageType.STATUS: 1 + 1 + 5 * INTEGER + len(pack(tuple(range(p.n)))),
+            MessageType.STATUS: 1 + 2 + 5 * INTEGER + len(pack(tuple(range(p.n)))),
             MessageType.FETCH_BATCHES: 1 + INTEGER,
             MessageType.BATCHES: bodies + p.window * commits,
             MessageType.FETCH_BODIES: 1 + HEAD + p.window * DIGEST,
@@ -145,6 +145,7 @@ class Limits:
                     MessageType.PROVE: 1 + INTEGER + HEAD + PROVE_KEY + 2,
                     MessageType.FETCH_STATE: framed[MessageType.FETCH_STATE],  # of administrators
                     MessageType.INSPECT: 1 + INTEGER + 2,  # likewise
+                    MessageType.DEFRAGMENT: 1 + INTEGER + 2,
                 }
             ),
             sdk=MappingProxyType(

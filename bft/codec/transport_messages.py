@@ -95,6 +95,12 @@ class Inspect(Struct, frozen=True):
     nonce: int
 
 
+class Defragment(Struct, frozen=True):
+    """DEFRAGMENT: an administrator asks a replica of its own member to shrink the state's file; answered as INSPECT."""
+
+    nonce: int
+
+
 class Inspection(Struct, frozen=True):
     """INSPECTION: answers INSPECT by the document that the administrators' port has at /status; not signed."""
 

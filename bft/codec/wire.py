@@ -59,6 +59,7 @@ class MessageType(IntEnum):
     EPOCH_PROOFS = 56
     WATCH_ANSWER = 57
     HEARTBEAT = 58
+    DEFRAGMENT = 59
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

@@ -246,6 +246,7 @@ class Rejection(StrEnum):
     UPGRADE_REFUSED = "this replica does not know that version of execution, or the client may not upgrade"
     CLIENT_CONNECTIONS = "this client has too many connections"
     ALL_CONNECTIONS = "too many connections"
+    OTHER_MEMBER = "only an administrator of the replica's own member may do that"
     NO_RIGHT = "a backup takes the right to read all keys"
 
 

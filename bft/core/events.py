@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from bft.protocol.messages import Authenticated, ClientKey, PeerMessage, ReplicaId, Request, Seq
 from bft.scheduling.cost import Tenant
+from bft.scheduling.disk_guard import DiskUse
 
 
 class Instant(Struct, frozen=True, gc=False):
@@ -68,6 +69,12 @@ class SnapshotSaved(Struct, frozen=True, gc=False):
     seq: Seq
 
 
+class DiskMeasured(Struct, frozen=True, gc=False):
+    """The space on the replica's disk, when its `DiskRoom` has changed."""
+
+    use: DiskUse
+
+
 class StateDamaged(Struct, frozen=True, gc=False):
     """The replica has lost a part of its state, and has to fetch the stable checkpoint."""
 
@@ -93,4 +100,5 @@ Event: TypeAlias = (
     | Connected
     | ClientGone
     | Throttled
+    | DiskMeasured
 )

@@ -9,12 +9,14 @@ from bft.core.ports import ExecutedBatch, Executor
 from bft.invariants import invariant
 from bft.protocol.messages import Batch, Seq
 from bft.protocol.parameters import Parameters
+from bft.scheduling.disk_guard import TRANSIENT_BYTES
 
 
 class Execution:
     """Keeps the executor and the archive of executed batches in step."""
 
     def __init__(self, parameters: Parameters, executor: Executor) -> None:
+        self._interval = parameters.checkpoint_interval
         self.executor = executor
         self.archive = BatchArchive(parameters)
 
@@ -33,14 +35,22 @@ class Execution:
         end = self.executor.epoch_end
         return end is not None and seq <= end
 
-    def execute(self, committed: CommittedBatch) -> tuple[Batch, ExecutedBatch]:
+    def frees_space(self, seq: Seq) -> bool:
+        """Whether an empty batch at ``seq`` brings a checkpoint nearer that frees much disk space.
+
+        That follows from the executed batches, so a backup accepts such a batch whatever it knows of the disks.
+        """
+        following = (self.last_executed // self._interval + 1) * self._interval
+        return seq <= following and self.executor.transient_bytes >= TRANSIENT_BYTES
+
+    def execute(self, committed: CommittedBatch, *, with_disk_costs: bool = False) -> tuple[Batch, ExecutedBatch]:
         """Execute the next batch; only ``last_executed + 1`` may come."""
         seq = committed.batch.seq
         invariant(seq == self.last_executed + 1, f"executing {seq} after {self.last_executed}")
         invariant(not self.is_over, f"executing {seq} after the end of the epoch")
         self.archive.add(committed)
         batch = committed.batch.load()
-        return batch, self.executor.execute(batch)
+        return batch, self.executor.execute(batch, with_disk_costs=with_disk_costs)
 
     def adopt(self, seq: Seq) -> None:
         """The state is now the state of checkpoint ``seq``: continue from there."""

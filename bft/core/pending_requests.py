@@ -1,7 +1,7 @@
 """A request's way from its arrival to its execution: into the pool, then to the batcher or to a timer.
 
 The primary and the backups judge a request by the same rule, `PendingRequests.refusal`.  So no backup waits for a
-request that a correct primary refuses.
+request that a correct primary refuses.  `DiskGuard` judges by what each replica has seen, and so judges no relay.
 """
 
 from __future__ import annotations
@@ -14,10 +14,11 @@ from bft.core.ports import Disposition, ExecutedBatch, Executor, Upgrade
 from bft.core.replies import send_replies
 from bft.core.request_timers import RequestTimers
 from bft.core.state_transfer import Repair
-from bft.protocol.messages import Authenticated, Batch, ReplicaId, Request, RequestId, Seq
+from bft.protocol.messages import Authenticated, Batch, DiskRoom, ReplicaId, Request, RequestId, Seq
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
+from bft.scheduling.disk_guard import DiskCost, DiskGuard, DiskUse
 from bft.scheduling.request_pool import RequestPool, size_of
 
 
@@ -32,6 +33,7 @@ class PendingRequests:
         self._expected = ExpectedCosts(context.parameters.request_timeout_ns, executor.tenant_of)
         self.pool = RequestPool()
         self._throttled: set[Tenant] = set()
+        self.disk = DiskGuard(quorum=context.quorums.quorum, silence_max_ns=context.parameters.silence_max_ns)
         self._begin_anew()
 
     def _begin_anew(self) -> None:
@@ -40,6 +42,7 @@ class PendingRequests:
         self.pool.put_back([pending.id for pending in self.pool])
         self.batcher = Batcher(context.parameters, self.pool, self._throttled, self._expected)
         self.timers = RequestTimers(context, self._current, self.pool, self._expected)
+        self._drop_for_disk()
 
     def refusal(self, request: Authenticated[Request]) -> Rejection | None:
         """Why the request need not be ordered, by the replica's present state."""
@@ -59,7 +62,7 @@ class PendingRequests:
     def on_request(self, request: Authenticated[Request], tenant: Tenant) -> None:
         """A request from the client's own connection."""
         context, client = self._context, request.message.client
-        reason = self.refusal(request) or self._add(request, tenant)
+        reason = self.refusal(request) or self._admit(request, tenant)
         if reason is Rejection.ALREADY_EXECUTED:
             context.reject(client, request, reason)
             outcome = self._executor.last_reply(request)
@@ -74,14 +77,25 @@ class PendingRequests:
             if tenant is not None and not self.refusal(request):
                 self._add(request, tenant)
 
-    def _add(self, request: Authenticated[Request], tenant: Tenant) -> Rejection | None:
+    def _admit(self, request: Authenticated[Request], tenant: Tenant) -> Rejection | None:
+        """The dry run is part of handling the client's frame, so the tenant pays for it."""
+        if not self.disk.is_low or self.pool.get(request.message.id) is not None:
+            return self._add(request, tenant)
+        if self._repair.under_way:
+            return Rejection.OVERLOADED
+        foreseen = self._executor.foresee(request)
+        return self._add(request, tenant, foreseen) if self.disk.admits(foreseen) else Rejection.DISK_FULL
+
+    def _add(
+        self, request: Authenticated[Request], tenant: Tenant, foreseen: DiskCost | None = None
+    ) -> Rejection | None:
         """A second request with the same id is the client's fault: the first stays, and either settles both."""
         known = self.pool.get(request.message.id)
         if known is not None:
             return None if known.request.digest == request.digest else Rejection.CONFLICTING
         if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters):
             return Rejection.OVERLOADED
-        self.pool.add(request, tenant, self._context.now_ns)
+        self.pool.add(request, tenant, self._context.now_ns, foreseen)
         self.batcher.on_request(request)
         return None
 
@@ -101,9 +115,9 @@ class PendingRequests:
         self._throttled.clear()
         self._throttled.update(tenants)
 
-    def take(self, bytes_max: int) -> tuple[Authenticated[Request], ...]:
+    def take(self, bytes_max: int, *, written_max: float) -> tuple[Authenticated[Request], ...]:
         """As primary, the requests of the next batch; see `Batcher.take`."""
-        taken = self.batcher.take(bytes_max, self._context.now_ns)
+        taken = self.batcher.take(bytes_max, self._context.now_ns, written_max=written_max)
         if costs := tuple([(tenant, cost) for _, tenant, cost in taken if tenant is not None]):
             self._context.note(Proposed(costs))
         return tuple([request for request, _, _ in taken])
@@ -129,6 +143,10 @@ class PendingRequests:
     def on_executed(self, batch: Batch, executed: ExecutedBatch) -> None:
         """Forget the executed requests, and note which tenants proved expensive."""
         now_ns = self._context.now_ns
+        for request, disk_cost in executed.disk_costs:
+            pending = self.pool.get(request.message.id)
+            is_same = pending is not None and pending.request.digest == request.digest
+            self.disk.on_executed(disk_cost, pending.foreseen if pending and is_same else None)
         if self.pool or self.batcher:
             done = [request.message.id for request in executed.requests]
             # In this state the primary refuses these relays, though a later batch may give the permission back.
@@ -142,6 +160,29 @@ class PendingRequests:
             if surplus and self._expected.note(tenant, surplus, now_ns):
                 self.batcher.on_expensive(tenant, now_ns)
                 self.timers.on_expensive(tenant)
+        self._drop_for_disk()
+
+    def on_disk_measured(self, use: DiskUse) -> None:
+        before = self.disk.room
+        self.disk.on_measured(use, self._context.now_ns)
+        if self.disk.room > before:
+            self._drop_for_disk()
+
+    def on_disk_report(self, sender: ReplicaId, room: DiskRoom) -> None:
+        before = self.disk.room
+        self.disk.on_report(sender, room, self._context.now_ns)
+        if self.disk.room > before:
+            self._drop_for_disk()
+
+    def _drop_for_disk(self) -> None:
+        """While disk space is low, forget the queued requests that no dry run admits now; their clients send again.
+
+        A timer that runs goes on.  Otherwise a peer that changes its report would save a faulty primary.
+        """
+        if self.disk.is_low:
+            for pending in [pending for queue in self.pool.queues.values() for pending in queue.values()]:
+                if pending.foreseen is None or not self.disk.admits(pending.foreseen):
+                    self.pool.remove(pending.id)
 
     def on_state(self) -> None:
         """A state transfer passed over batches, which may have held any pending request."""

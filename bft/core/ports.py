@@ -22,6 +22,7 @@ from bft.protocol.messages import (
     SignedMessage,
 )
 from bft.scheduling.cost import Tenant
+from bft.scheduling.disk_guard import DiskCost
 
 S = TypeVar("S", bound=SignedMessage)
 
@@ -71,6 +72,7 @@ class ExecutedBatch(Struct, frozen=True):
     surpluses: tuple[tuple[Tenant, int], ...]  # of each request that ran for the first time (`bft.scheduling.cost`)
     operations: int  # executed for the first time
     convicted: tuple[ReplicaId, ...] = ()  # for the first time
+    disk_costs: tuple[tuple[Authenticated[Request], DiskCost], ...] = ()  # if asked for; of new requests in a session
 
 
 class Executor(Protocol):
@@ -82,12 +84,21 @@ class Executor(Protocol):
     last_executed: Seq
     time_ns: int  # the agreed clock: strictly increasing from batch to batch
 
-    def execute(self, batch: Batch) -> ExecutedBatch:
+    def execute(self, batch: Batch, *, with_disk_costs: bool = False) -> ExecutedBatch:
         """Execute the batch that committed at ``last_executed + 1``."""
         ...
 
     def dry_run(self, batch: Batch) -> tuple[Outcome, ...]:
         """The first outcomes that ``execute`` would return now, as many as are cheap to tell; changes nothing."""
+        ...
+
+    def foresee(self, request: Authenticated[Request]) -> DiskCost:
+        """About the disk cost that the request would have now; takes as long as execution, and changes nothing."""
+        ...
+
+    @property
+    def transient_bytes(self) -> int:
+        """About the disk space that the next checkpoint frees: requests in the WAL, results, and replaced blocks."""
         ...
 
     def checkpoint(self) -> Digest:

@@ -7,6 +7,7 @@ parts.  ``docs/consensus.md`` tells the same in words.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Container, Iterable
 
 from bft.core import effects
@@ -22,6 +23,7 @@ from bft.core.events import (
     ClientGone,
     ClientRequest,
     Connected,
+    DiskMeasured,
     Event,
     Instant,
     Received,
@@ -40,7 +42,7 @@ from bft.core.memory import step_bytes_max
 from bft.core.new_view import starting_checkpoint
 from bft.core.ordering import Ordering
 from bft.core.pending_requests import PendingRequests
-from bft.core.ports import Disposition, Executor, Signer, TransferableState, Upgrade, WrittenBatches
+from bft.core.ports import Executor, Signer, TransferableState, Upgrade, WrittenBatches
 from bft.core.quorum import Quorums
 from bft.core.rejoin_help import AmnesiacHelper, RequestedViewChange, StragglerHelper
 from bft.core.replay import Replay
@@ -62,6 +64,7 @@ from bft.protocol.messages import (
     CheckpointCertificate,
     Commit,
     Digest,
+    DiskRoom,
     Evidence,
     FetchBatches,
     FetchBodies,
@@ -83,6 +86,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import MS, Parameters
 from bft.scheduling.cost import Tenant
+from bft.scheduling.disk_guard import TRANSIENT_BYTES, DiskGuard, DiskUse
 from bft_crypto.digests import sha256
 
 _AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits for an earlier batch is not looked at more often
@@ -164,6 +168,7 @@ class Replica:
         self._status_due_ns = 0  # monotonic
         self._returning_until_ns = 0  # likewise, after a restart
         self._executed_at_last_status: Seq = -1
+        self._is_idle = False  # since the last request, a whole interval of STATUS has passed without a batch
         self._passed_in_replay: list[tuple[Seq, Digest]] = []  # checkpoints, with the root of the local state there
         self._readable_from = parameters.begins.seq  # before, reads were answered from states up to here
         self._handlers: dict[type, Callable[..., None]] = {
@@ -251,11 +256,9 @@ class Replica:
             case Tick(backlog_ns):
                 self._on_tick(backlog_ns)
             case SnapshotSaved(seq):
-                self._checkpoints.saved(seq)
-                self._leadership_transfer.on_saved(seq)
-                for voted in () if self._context.recovering else self._checkpoints.resume_signing():
-                    self._check_stable(voted)
-                self._truncate_wal()
+                self._on_saved(seq)
+            case DiskMeasured(use):
+                self._on_disk_measured(use)
             case StateDamaged():
                 self._begin_repair(self.stable.root)
             case TransferLeadership():
@@ -331,24 +334,37 @@ class Replica:
     def _next_batch(self, proofs: tuple[Evidence, ...]) -> Batch:
         reading_ns = self._clock.propose_ns(self._ordering.log)
         bytes_max = self._ordering.bytes_allowed(last_executed=self.last_executed)
-        return Batch(self._context.wall_ns, self._pending.take(bytes_max), proofs, reading_ns)
+        requests = self._pending.take(bytes_max, written_max=self._written_max())
+        return Batch(self._context.wall_ns, requests, proofs, reading_ns)
+
+    def _written_max(self) -> float:
+        """While disk space is tight, the queues wait for the batch in flight and for a checkpoint that frees space."""
+        if not self.disk.is_tight:
+            return math.inf
+        following = self._ordering.next_seq
+        return 0 if following > self.last_executed + 1 or self._execution.frees_space(following) else TRANSIENT_BYTES
 
     def _needs_empty_batch(self) -> bool:
         """Whether an empty batch is due: something expires, or a checkpoint is needed.
 
-        An amnesiac needs a checkpoint, and so does a primary that is about to transfer leadership.  Few empty batches
-        are in flight at a time, so that the pipeline always has capacity for requests.
+        An amnesiac needs a checkpoint, and so do a primary that is about to transfer leadership and a low disk.  Few
+        empty batches are in flight at a time, so that the pipeline always has capacity for requests.
         """
         following = self._ordering.next_seq
         if self._execution.wants_batch(following):  # many at once, because all replicas wait for the end
             return True
         in_flight = following - 1 - self.last_executed
         several = max(1, self._context.parameters.pipeline_depth // 2)
-        if in_flight < several and self._leadership_transfer.wants_batch(following):
+        if in_flight < several and (self._leadership_transfer.wants_batch(following) or self._disk_wants(following)):
             return True  # a single batch at a time would take a busy cluster too long
         if in_flight:
             return False
         return self._amnesiac_helper.wants_batch(following) or self._clock.due_in_ns(self._ordering.log) == 0
+
+    def _disk_wants(self, seq: Seq) -> bool:
+        """Whether an empty batch helps a low disk.  A single replica's claim counts only while the cluster is idle."""
+        is_wanted = self.disk.is_tight or (self._is_idle and self.disk.least is not DiskRoom.AMPLE)
+        return is_wanted and self._execution.frees_space(seq)
 
     def _on_proposal(self, sender: ReplicaId, proposal: Proposal) -> None:
         """Handle the primary's PRE-PREPARE and batch."""
@@ -374,6 +390,7 @@ class Replica:
             bool(batch.requests)
             or self._amnesiac_helper.wants_batch(header.seq)
             or self._execution.wants_batch(header.seq)
+            or self._execution.frees_space(header.seq)
             or header.seq <= self._amnesia.until
             or self._clock.is_due(batch, self._ordering.log)
         )
@@ -459,8 +476,9 @@ class Replica:
     def _execute(self, committed: CommittedBatch) -> None:
         """Execute a batch, answer the clients, and take a checkpoint when due."""
         seq, view = committed.batch.seq, committed.commits[0].message.view
-        batch, executed = self._execution.execute(committed)
+        batch, executed = self._execution.execute(committed, with_disk_costs=self.disk.is_low)
         self._step_room_bytes -= committed.batch.footprint + sum(map(footprint.of_outcome, executed.outcomes))
+        self._is_idle &= not executed.requests
         self._pending.answer(executed, seq)
         self._early_replies.on_executed(batch, executed)
         age_ns = self._ordering.age_ns(seq)
@@ -531,6 +549,13 @@ class Replica:
         self._state_server.release(certificate.seq)
         self._truncate_wal()
         self._repair_if_diverged()
+
+    def _on_saved(self, seq: Seq) -> None:
+        self._checkpoints.saved(seq)
+        self._leadership_transfer.on_saved(seq)
+        for voted in () if self._context.recovering else self._checkpoints.resume_signing():
+            self._check_stable(voted)
+        self._truncate_wal()
 
     def _truncate_wal(self) -> None:
         if (seq := self._checkpoints.truncatable()) is not None:
@@ -912,6 +937,7 @@ class Replica:
         if behind and (is_stalled or is_lagging) and not self._catch_up.transferring:
             self._catch_up_now()
         self._executed_at_last_status = executed
+        self._is_idle |= is_stalled
         self._requested_view_change = self._requested_view_change or self._straggler_helper.view_wanted()
         busy = behind or self._pending.pool or self._early or self._ahead or self._retransmission.has_unfinished()
         interval_ns = parameters.status_interval_ns if busy else parameters.idle_status_interval_ns
@@ -925,11 +951,19 @@ class Replica:
         return self._ordering.is_primary and not self._context.recovering and self._clock.hears_quorum()
 
     def _status(self) -> Status:
-        return self._retransmission.status(clock_ns=self._clock.report_ns())
+        return self._retransmission.status(clock_ns=self._clock.report_ns(), disk=self.disk.own)
+
+    def _on_disk_measured(self, use: DiskUse) -> None:
+        """The peers learn of a change at once, because the writes go on until they know."""
+        reported = self.disk.own
+        self._pending.on_disk_measured(use)
+        if self.disk.own is not reported:
+            self._context.broadcast(self._status())
 
     def _on_status(self, sender: ReplicaId, status: Status) -> None:
         """A peer reports its position."""
         self._clock.on_status(sender, status)
+        self._pending.on_disk_report(sender, status.disk)
         self._catch_up.on_status(sender, status)
         self._state_server.on_status(status)
         self._straggler_helper.on_status(sender, status)
@@ -942,6 +976,11 @@ class Replica:
     def waiting_tenants(self) -> Container[Tenant]:
         """A live view of the tenants with requests that are not executed yet."""
         return self._pending.pool.bytes_of.keys()
+
+    @property
+    def disk(self) -> DiskGuard:
+        """How much space the disks have."""
+        return self._pending.disk
 
     @property
     def id(self) -> ReplicaId:
@@ -1034,10 +1073,6 @@ class Replica:
         if self._execution.is_over:
             return False
         return self.knows_admission and not self._context.recovering and self.last_executed >= self._readable_from
-
-    def has_executed(self, request: Request) -> bool:
-        """Whether the client asks again for a result."""
-        return self._executor.judge(request) is Disposition.EXECUTED
 
     @property
     def recovery_state(self) -> str:

@@ -21,6 +21,7 @@ from bft.protocol.messages import (
     Batches,
     Bodies,
     Digest,
+    DiskRoom,
     FetchBatches,
     FetchBodies,
     Proposal,
@@ -158,7 +159,7 @@ class Retransmission:
 
     # --- STATUS
 
-    def status(self, *, clock_ns: int) -> Status:
+    def status(self, *, clock_ns: int, disk: DiskRoom) -> Status:
         """The replica's position."""
         return Status(
             self._current.view,
@@ -168,6 +169,7 @@ class Retransmission:
             self._execution.archive.oldest or self._execution.last_executed + 1,
             self._context.guilty.accused,
             clock_ns,
+            disk,
         )
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:

@@ -60,6 +60,10 @@ SESSION_EXPIRED: Final = Refused(Status.UNKNOWN, "mutex: session is expired")
 NOT_LEADER: Final = Refused(Status.UNKNOWN, "election: not leader")
 NO_LEADER_ELECTED: Final = Refused(Status.UNKNOWN, "election: no leader")
 LEADER_MISSING: Final = Refused(Status.UNKNOWN, '"leader" field must be provided')
+NO_DEFRAGMENTATION: Final = Refused(
+    Status.UNIMPLEMENTED,
+    "a gateway has no data: an administrator shrinks the replicas' files with `bft cluster defragment`",
+)
 ONLY_NOSPACE: Final = Refused(Status.INVALID_ARGUMENT, "this store has only the alarm NOSPACE")
 
 _OF_SERVICE: Final = {
@@ -70,6 +74,7 @@ _OF_SERVICE: Final = {
     "future_revision": FUTURE,
     "no_key": KEY_NOT_FOUND,
     "no_space": NO_SPACE,
+    "disk_full": NO_SPACE,
     "quota_exceeded": NO_SPACE,
     "no_lease": LEASE_NOT_FOUND,
     "lease_exists": LEASE_EXISTS,

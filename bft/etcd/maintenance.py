@@ -6,7 +6,7 @@ from zlib import crc32
 
 from bft import kv
 from bft.etcd.descriptors import added
-from bft.etcd.errors import AUTH_OFF, NO_ROOT, ONLY_NOSPACE, SERVICE_NOT_FOUND
+from bft.etcd.errors import AUTH_OFF, NO_DEFRAGMENTATION, NO_ROOT, ONLY_NOSPACE, SERVICE_NOT_FOUND
 from bft.etcd.gateway import RAFT_TERM, Gateway, member_id
 from bft.etcd.messages import (
     AlarmAction,
@@ -96,8 +96,8 @@ class MaintenanceService:
         return HealthResponse(status=1)
 
     async def defragment(self, _: Empty) -> HeaderOnly:
-        """Nothing to do."""
-        return HeaderOnly()
+        """Refuse, because only a replica's own administrator may have the replica copy its state."""
+        raise NO_DEFRAGMENTATION
 
     # --- Cluster ------------------------------------------------------------------------------------------------------
 

@@ -29,9 +29,13 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import Parameters
 from bft.scheduling import cost
 from bft.scheduling.cost import SMALL, Tenant
+from bft.scheduling.disk_guard import DiskCost
 from bft.state.system_records import SystemRecord
 
 _SESSION_WORK = 64  # to look for a session's certificate in the lists of revoked certificates
+_REFUSAL_BYTES = 100  # about the result of an admin command that is refused, as a client's no-op is
+
+_Tally = tuple[int, int, int]  # see `Store.tally`
 
 
 class BatchExecutor:
@@ -48,8 +52,10 @@ class BatchExecutor:
         self.time_ns = 0  # the agreed clock: strictly increasing from batch to batch
         self.wall_ns = 0  # the wall clock of the latest batch's primary: judges certificates and registrations
         self._work = 0  # of the latest request
+        self._disk_costs: list[tuple[Authenticated[Request], DiskCost]] | None = None  # of the batch, if wanted
+        self._logged_bytes = 0  # of requests and results, since the last checkpoint
 
-    def execute(self, batch: Batch) -> ExecutedBatch:
+    def execute(self, batch: Batch, *, with_disk_costs: bool = False) -> ExecutedBatch:
         """Execute the batch that committed at ``last_executed + 1``.
 
         Once the requests have cost ``batch_cost_max``, each tenant gets only as much as one small request may cost, and
@@ -60,6 +66,8 @@ class BatchExecutor:
         self.time_ns, self.wall_ns = self._times_of(batch)
         self.last_executed = seq
         self.state.pass_time(seq=seq, time_ns=self.time_ns)
+        self._disk_costs = [] if with_disk_costs else None
+        self._logged_bytes += batch.size
         executed: list[Authenticated[Request]] = []
         outcomes: list[Outcome] = []
         surpluses: list[tuple[Tenant, int]] = []
@@ -92,7 +100,8 @@ class BatchExecutor:
             self.state.commit_records()
             self.sessions.recorded_bytes = 0
         self.state.hash_ahead(-seq % self._parameters.checkpoint_interval)
-        return ExecutedBatch(tuple(executed), tuple(outcomes), tuple(surpluses), operations, convicted)
+        disk_costs = tuple(self._disk_costs or ())
+        return ExecutedBatch(tuple(executed), tuple(outcomes), tuple(surpluses), operations, convicted, disk_costs)
 
     def _times_of(self, batch: Batch) -> tuple[int, int]:
         """The agreed clock and the wall clock while the next batch is executed."""
@@ -139,6 +148,34 @@ class BatchExecutor:
             )
         return tuple(outcomes)
 
+    def foresee(self, request: Authenticated[Request]) -> DiskCost:
+        """About the disk cost that a fresh request would have now; changes nothing."""
+        m = request.message
+        session = None if m.kind is RequestKind.REGISTER else self.sessions.find(m)
+        if session is None or _is_administration(m, session):
+            return DiskCost()
+        state = self.state.scratch()
+        before = state.tally
+        if m.kind is RequestKind.APPLICATION:
+            results, _ = state.apply_all(
+                m.operations,
+                client=m.client,
+                client_name=session.name,
+                seq=self.last_executed + 1,
+                time_ns=self.time_ns + 1,
+                budget=self._parameters.result_bytes_max,
+            )
+            size = sum(map(len, results))
+        else:
+            size = len(state.policy.record) if m.kind is RequestKind.POLICY else _REFUSAL_BYTES
+        cached = session.stored_bytes, session.stored_bytes_after(m.acked, size)
+        return _disk_cost(session.tenant, len(request.payload) + size, before, state.tally, cached)
+
+    @property
+    def transient_bytes(self) -> int:
+        """About the disk space that the next checkpoint frees."""
+        return self._logged_bytes + self.state.tally[1]
+
     def upgrade_in(self, request: Request) -> Upgrade | None:
         """The verdict on the request's upgrade; None for any other request.
 
@@ -181,7 +218,7 @@ class BatchExecutor:
     def checkpoint(self) -> Digest:
         """Root of the state after ``last_executed``, held for state transfer until released."""
         self._flush()
-        self.sessions.recorded_bytes = 0
+        self.sessions.recorded_bytes = self._logged_bytes = 0
         return self.state.checkpoint(self.last_executed)
 
     def root(self) -> Digest:
@@ -197,7 +234,7 @@ class BatchExecutor:
 
     def adopt(self, seq: Seq) -> None:
         """The state is now the state of checkpoint ``seq``: continue from there."""
-        self.last_executed = seq
+        self.last_executed, self._logged_bytes = seq, 0
         wall = self.state.records.get(SystemRecord.WALL_CLOCK) or b""
         clock = self.state.records.get(SystemRecord.AGREED_CLOCK) or b""
         self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
@@ -222,6 +259,7 @@ class BatchExecutor:
             return self._no_op_outcome(request, disposition), 0
         if message.kind != RequestKind.APPLICATION:
             return self._apply_admin_command(request, session, position=position), 1
+        before = None if self._disk_costs is None else self.state.tally
         results, self._work = self.state.apply_all(
             message.operations,
             client=message.client,
@@ -235,8 +273,25 @@ class BatchExecutor:
             self._work = SMALL + cost.declared(request)
             return None, 0
         outcome = self._outcome(request, ReplyStatus.EXECUTED, tuple(results), session.name)
-        self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
+        self._record(request, session, outcome, position=position, before=before)
         return outcome, len(results)
+
+    def _record(
+        self,
+        request: Authenticated[Request],
+        session: Session,
+        outcome: Outcome,
+        *,
+        position: int,
+        before: _Tally | None,
+    ) -> None:
+        """Cache the outcome, and note the request's disk cost."""
+        message, held = request.message, session.stored_bytes
+        self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
+        self._logged_bytes += outcome.result_bytes
+        if self._disk_costs is not None and before and not _is_administration(message, session):
+            size, cached = len(request.payload) + outcome.result_bytes, (held, session.stored_bytes)
+            self._disk_costs.append((request, _disk_cost(session.tenant, size, before, self.state.tally, cached)))
 
     def _apply_admin_command(self, request: Authenticated[Request], session: Session, *, position: int) -> Outcome:
         """Only the first operation is executed, as if that operation's result had used up the request's budget."""
@@ -246,7 +301,7 @@ class BatchExecutor:
         done = self.admin_commands.execute(message, session.certified, at)
         self._work = done.work
         outcome = self._outcome(request, ReplyStatus.EXECUTED, (done.result,), session.name)
-        self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
+        self._record(request, session, outcome, position=position, before=self.state.tally)
         # Only after the answer is on record, because the issuer's own session may end.
         if self.admin_commands.revocations.lists is not lists:
             self._work += _SESSION_WORK * len(self.sessions)
@@ -322,3 +377,13 @@ class BatchExecutor:
     ) -> Outcome:
         m, seq = request.message, self.last_executed
         return Outcome(m.client, m.session, m.number, request.digest, seq, status, results, name, self.wall_ns)
+
+
+def _is_administration(request: Request, session: Session) -> bool:
+    """Whether the request is an administrator's admin command, which a low disk must not hinder."""
+    return request.kind is not RequestKind.APPLICATION and session.certified.is_administrator
+
+
+def _disk_cost(tenant: Tenant, logged_bytes: int, before: _Tally, after: _Tally, cached: tuple[int, int]) -> DiskCost:
+    grown, replaced, credit = after[0] - before[0], after[1] - before[1], after[2] - before[2]
+    return DiskCost(tenant, logged_bytes + max(0, grown + replaced), grown, max(0, credit), *cached)

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Self
 from bft.execution.event_log import EventLog
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
+from bft.messagepack import bytes_of
 from bft.service import ApplicationError, Context, Grants, Poll, ReadContext, StateMachine
 from bft.service.grants import shown
 from bft.service.results import encode_error, encode_ok
@@ -221,7 +222,7 @@ class ReplicatedState:
     def _service_due_ns(self) -> int | None:
         if self._due_is_stale:
             # Otherwise the answer would depend on queries, which replicas do not share.
-            self._store.application.work = 0
+            self._store.begin_query()
             try:
                 self._due_ns = _checked_time(self._service.due_ns(self._read_view))
             except BaseException as bug:
@@ -235,6 +236,7 @@ class ReplicatedState:
         """Begin a batch: readers see the new time, and the service does the work that is due, at no tenant's cost."""
         self._last_seq, self._last_time_ns = seq, time_ns
         self._events.remove_due(time_ns)
+        self._store.begin_batch()
         if self._service_due_ns is None or self._service_due_ns > time_ns:
             return
         store = self._store.application
@@ -401,7 +403,7 @@ class ReplicatedState:
             return Poll(self._error_result(error))
 
     def _read_context(self, client: bytes, client_name: str) -> ReadContext:
-        self._store.application.work = 0
+        self._store.begin_query()
         return ReadContext(
             store=self._read_view,
             time_ns=self._last_time_ns,
@@ -418,6 +420,16 @@ class ReplicatedState:
     def store_bytes(self) -> int:
         """Return the size of the service's data, as counted against `store_bytes_max`."""
         return self._store.application.size
+
+    @property
+    def tally(self) -> tuple[int, int, int]:
+        """See `Store.tally`."""
+        return self._store.tally
+
+    @property
+    def unstored_bytes(self) -> int:
+        """About the disk space that the changes in memory will take."""
+        return self._store.unstored_bytes
 
     @property
     def store_bytes_max(self) -> int:
@@ -474,7 +486,7 @@ class ReplicatedState:
     @property
     def nearly_full(self) -> list[tuple[str, str, int, int]]:
         """See `StateMachine.nearly_full`; the first hundred."""
-        self._store.application.work = 0
+        self._store.begin_query()
         try:
             limits = chain(self._service.nearly_full(self._read_view), self._events.nearly_full(self.versions.service))
             return list(islice(limits, _NEARLY_FULL_MAX))
@@ -539,6 +551,7 @@ class ReplicatedState:
     def _record_position(self) -> None:
         position = _Position(self._operations, self._last_seq, self._last_time_ns)
         self.records.put(SystemRecord.POSITION, _position_record(position, self.versions))
+        self.records.put(SystemRecord.LONG_KEYS, bytes_of(self._store.long_keys) if self._store.long_keys else None)
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
         """Forget the checkpoints before `seq`, except the checkpoints in `keep`."""
@@ -702,7 +715,8 @@ class ReplicatedState:
         restored = snapshot.get(SystemRecord.LOST_REVISIONS.tree_key())
         space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
         policy = snapshot.get(SystemRecord.POLICY.tree_key())
-        self._store.load(snapshot)
+        long_keys = snapshot.get(SystemRecord.LONG_KEYS.tree_key())
+        self._store.load(snapshot, long_keys=int.from_bytes(long_keys or b""))
         self._events.load()
         self._enforce(Policy.decode(policy) if policy else Policy())
         self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)

@@ -21,6 +21,7 @@ from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.names import tenant_of
 
 RECORDED_BYTES_MAX = 4 << 20  # of results that wait for the checkpoint, which must not stall the clients
+_STORED_BYTES = 128  # of an outcome on disk, besides the results
 _RECORD_BYTES = 1024  # to write a record takes as long as to write so many more bytes
 
 
@@ -36,7 +37,8 @@ class Session:
     window: int = 0  # bitmap, fewer than session_window bits
     last_used: int = 0  # position of the last executed request in the total order: the eviction order
     outcomes: dict[int, Outcome] = field(default_factory=dict)  # cached, by number; 0 is the registration
-    outcome_bytes: int = 0
+    outcome_bytes: int = 0  # their footprint
+    stored_bytes: int = 0  # about their space on disk
     flushed: set[int] = field(default_factory=set, compare=False)  # the numbers whose outcomes have records
     tenant: str = field(init=False)
 
@@ -74,18 +76,30 @@ class Session:
 
     def keep(self, number: int, outcome: Outcome, *, most: int, bytes_max: int) -> None:
         """Cache a result; the lowest numbers are evicted when the session's results grow too many or too large."""
-        self.outcomes[number] = outcome
-        self.outcome_bytes += footprint.of_outcome(outcome)
+        self.add(number, outcome)
         while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
             self._forget(min(self.outcomes))
+
+    def add(self, number: int, outcome: Outcome) -> None:
+        """Cache a result, and evict none."""
+        self.outcomes[number] = outcome
+        self.outcome_bytes += footprint.of_outcome(outcome)
+        self.stored_bytes += _STORED_BYTES + outcome.result_bytes
+
+    def stored_bytes_after(self, acked: int, result_bytes: int) -> int:
+        """``stored_bytes`` after a request with such results, at most."""
+        kept = [outcome.result_bytes for number, outcome in self.outcomes.items() if number > acked]
+        return _STORED_BYTES * (len(kept) + 1) + sum(kept) + result_bytes
 
     def forget_all(self) -> None:
         """Drop every cached result."""
         self.outcomes.clear()
-        self.outcome_bytes = 0
+        self.outcome_bytes = self.stored_bytes = 0
 
     def _forget(self, number: int) -> None:
-        self.outcome_bytes -= footprint.of_outcome(self.outcomes.pop(number))
+        outcome = self.outcomes.pop(number)
+        self.outcome_bytes -= footprint.of_outcome(outcome)
+        self.stored_bytes -= _STORED_BYTES + outcome.result_bytes
 
 
 class Sessions:
@@ -217,8 +231,7 @@ class Sessions:
         sessions = {suffix: _decode(value) for suffix, value in records.items(SystemRecord.SESSION)}
         for suffix, value in records.items(SystemRecord.CACHED_OUTCOME):
             session, number = sessions[suffix[:8]], int.from_bytes(suffix[8:])
-            session.outcomes[number] = outcome = _decode_outcome(session, value)
-            session.outcome_bytes += footprint.of_outcome(outcome)
+            session.add(number, _decode_outcome(session, value))
             session.flushed.add(number)
         for session in sorted(sessions.values(), key=lambda s: s.last_used):
             self._insert(session)

@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final, NoReturn
 
@@ -13,9 +12,9 @@ from bft.core.effects import Record
 from bft.node.spare_time import SpareTime
 from bft.protocol.messages import CheckpointCertificate, Seq
 from bft.rounds.saves import Saves
+from bft.scheduling.disk_guard import DiskUse
 from bft.storage.directory import DataDirectory
 from bft.storage.disk_space import DiskFull
-from bft.storage.snapshot import SnapshotStore
 
 _log = structlog.get_logger()
 
@@ -37,8 +36,12 @@ class DataDisk:
         return self._data.wal.bytes_written
 
     @property
-    def is_low(self) -> bool:
-        return self._data.is_short_of_space
+    def unsaved_bytes(self) -> int:
+        return 0 if self._data.snapshots is None else self._data.snapshots.blocks.unsaved_bytes
+
+    def measure(self, *, unstored_bytes: int) -> DiskUse | None:
+        """Raises StorageFailure."""
+        return None if self._data.snapshots is None else self._data.snapshots.disk_use(unstored_bytes=unstored_bytes)
 
     # --- the WAL
 
@@ -88,7 +91,8 @@ class DataDisk:
             self._is_commit_due.clear()
             seq, began = self._saved, time.monotonic()
             try:
-                await _commit_all(store)
+                if store is not None:
+                    await store.commit()
             except DiskFull as error:
                 _log.warning("no snapshot saved, and the WAL grows: delete data, or free disk space", error=str(error))
                 saves.on_disk_full()
@@ -98,16 +102,3 @@ class DataDisk:
                 store.on_durable()
                 _log.debug("snapshot saved", seq=seq, seconds=round(time.monotonic() - began, 3))
             saves.on_committed()
-
-
-async def _commit_all(store: SnapshotStore | None) -> None:
-    """Return once all writes so far are durable."""
-    if store is None:
-        return
-    blocks = store.blocks
-    enough = blocks.commits_until_saved
-    while blocks.commits < enough and (commit := blocks.begin_commit()) is not None:
-        with suppress(Exception):  # `end_commit` raises the failure, in our words
-            await asyncio.shield(asyncio.wrap_future(commit))
-        if blocks.is_under_way(commit):  # otherwise a write has ended the commit meanwhile
-            blocks.end_commit()

@@ -6,6 +6,7 @@ wastes.
 
 from typing import Final
 
+from bft.codec import Limits, MessageType
 from bft.codec.auth import VERIFIED_BYTES_MAX
 from bft.core.equivocation import NEW_VIEWS_MAX, VIEW_CHANGES_MAX
 from bft.core.held_batches import REQUEST_ID
@@ -14,12 +15,15 @@ from bft.execution.replicated_state import RESULT_BYTES_MAX
 from bft.execution.sessions import RECORDED_BYTES_MAX, session_bytes_max
 from bft.protocol import footprint
 from bft.protocol.parameters import Parameters
+from bft.rounds.accounts import clients_bytes_max, peers_bytes_max
+from bft.rounds.outgoing import LATE_BYTES_MAX, SYNCS_MAX
 from bft.scheduling.admission import TENANTS
 from bft.scheduling.cost import RESULT_BYTE, SMALL
 from bft.service import OPERATION_WORK_MAX
 from bft.state.blocks import CACHE_BYTES_MAX
 from bft.state.garbage import WAITING_BYTES_MAX
 from bft.state.working_tree import CHANGED_BYTES_MAX, HOT_BYTES_MAX
+from bft.storage.block_file import COMMIT_BYTES
 from bft.storage.wal import SEGMENT_BYTES
 
 # The interpreter with the libraries takes 47 MiB.  The caches of keys and certificates, the lists of revoked
@@ -33,15 +37,17 @@ _TRUNCATION_BYTES: Final = 3 * SEGMENT_BYTES  # the entries of a new base, and t
 
 
 def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int]:
-    """The most anonymous memory of each part; connections and the state's unsaved blocks come on top.
+    """The most anonymous memory of each part.
 
     For a replica of the key-value service with a WAL, in a cluster where so many ``tenants`` have sessions.
     """
-    sizes = sizes_max(limits)
+    sizes, frames = sizes_max(limits), Limits.of(limits)
     in_flight = limits.window * limits.batch_requests_max * _ID_BYTES
     early_bytes = early_proposal_bytes_max(limits)
     return {
         "program": _PROGRAM_BYTES + _TRUNCATION_BYTES,
+        "clients and strangers": clients_bytes_max(frames),
+        "peers": peers_bytes_max(frames),
         "batches": limits.batch_memory_bytes_max + _evicted_bytes(limits),
         "votes": _votes_bytes(limits) + VERIFIED_BYTES_MAX,
         "early proposals": (limits.n - 1) * early_bytes,
@@ -49,6 +55,7 @@ def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int
         "requests": sizes["pending_bytes"] + in_flight + max(sizes["relayed_bytes"], early_bytes),
         "sessions": sizes["result_bytes"] + limits.sessions_max * session_bytes_max(limits),
         "state": CACHE_BYTES_MAX + CHANGED_BYTES_MAX + HOT_BYTES_MAX + WAITING_BYTES_MAX,
+        "unwritten": 2 * COMMIT_BYTES + LATE_BYTES_MAX + (SYNCS_MAX + 1) * 2 * frames.peer[MessageType.PROPOSAL],
         "one step": _step_bytes(limits, tenants),
     }
 

@@ -101,8 +101,9 @@ class StatusCollector(Collector):
         disk = status["disk"]
         yield GaugeMetricFamily("bft_disk_free_bytes", "Free space on the data disk", value=disk["free_bytes"])
         yield GaugeMetricFamily(
-            "bft_disk_space_low", "1 if large requests are refused to save disk space", value=disk["space_low"]
+            "bft_disk_free_page_bytes", "Free space inside the state's file", value=disk["free_page_bytes"]
         )
+        yield GaugeMetricFamily("bft_disk_space_low", "1 if the data disk is nearly full", value=disk["space_low"])
         yield CounterMetricFamily("bft_wal_syncs", "Group commits of the WAL", value=status["wal"]["syncs"])
         yield CounterMetricFamily("bft_wal_sync_seconds", "Time spent in WAL syncs", value=status["wal"]["sync_s"])
         yield CounterMetricFamily("bft_wal_bytes", "Bytes written to the WAL", value=status["wal"]["bytes"])

@@ -26,6 +26,7 @@ from bft.net.schedule import Schedule
 from bft.node.admission import CertificateAdmission
 from bft.node.allocator import FreeMemory
 from bft.node.disk import DataDisk
+from bft.node.disk_keeper import DiskKeeper
 from bft.node.history import History
 from bft.node.identity import OwnIdentity
 from bft.node.observations import Observations
@@ -142,6 +143,9 @@ class Node:
         self.counters: Final = self._observations.counters
         self._free_memory = FreeMemory()
         self._disk = DataDisk(self.data, self._on_synced, self._on_truncated)
+        self._disk_keeper = DiskKeeper(self.data, self._state)
+        self.defragment: Final = self._disk_keeper.ask_to_defragment
+        self.member: Final = cluster.replicas[config.id].member
         authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
         ports = Ports(process=self, clock=time, disk=self._disk, opener=authenticator, encode=encode_frame)
         self.rounds: Final[Rounds] = Rounds(self.core, self.executor, cluster.parameters, ports)
@@ -164,6 +168,7 @@ class Node:
             executor=self.executor,
             data=self.data,
             scrubber=self._scrubber,
+            disk=self._disk_keeper,
             network=self.network,
             rounds=self.rounds,
             signer=signer,
@@ -207,6 +212,7 @@ class Node:
             tasks.create_task(self._disk.run_commits(self.rounds.saves))
             tasks.create_task(self._disk.fail_with_wal())
             tasks.create_task(self._scrubber.run())
+            tasks.create_task(self._disk_keeper.run())
             tasks.create_task(self._observations.history.run(self._status.standing))
             tasks.create_task(self.network.serve())
             following = await self._over

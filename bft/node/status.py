@@ -13,9 +13,11 @@ from bft.config import ReplicaConfig
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.net.network import Network
+from bft.node.disk_keeper import DiskKeeper
 from bft.node.observations import Observations
 from bft.node.runtime import Runtime
 from bft.node.scrub import Scrubber
+from bft.protocol.messages import DiskRoom
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.samples import Standing
 from bft.rounds.accounts import Account, Resource
@@ -50,6 +52,7 @@ class StatusReport:
     scrubber: Scrubber
     network: Network
     rounds: Rounds
+    disk: DiskKeeper
     signer: KeySigner
     authenticator: Authenticator
     observations: Observations
@@ -61,6 +64,7 @@ class StatusReport:
         state, log, rounds, network = self.executor.state, self.data.wal, self.rounds, self.network
         gate, connections = rounds.gate, rounds.connections
         revocations = self.executor.admin_commands.revocations.encoded
+        file_bytes, used_bytes = (0, 0) if self.data.snapshots is None else self.data.snapshots.blocks.sizes
         return {
             "id": core.id,
             "cluster": config.cluster.cluster,
@@ -129,9 +133,14 @@ class StatusReport:
             "phase_us": self.observations.phases.medians_us(),
             "disk": {
                 "free_bytes": self.data.free_bytes,
-                "space_low": int(self.data.is_short_of_space),
+                "file_bytes": file_bytes,
+                "free_page_bytes": file_bytes - used_bytes,
+                "space_low": int(core.disk.own >= DiskRoom.LOW),
+                "space_tight": int(core.disk.own is DiskRoom.TIGHT),
+                "writes_refused": int(core.disk.is_low),
                 "waiting_ms": log.waiting_ns // MS,
             },
+            "defragmentation": self.disk.document(),
             "wal": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
             "history": list(self.observations.history.samples),
         }

@@ -123,14 +123,19 @@ def _beginning_with(backup: files.Backup, terms: Terms, directory: Path, *, now_
 
 
 async def _advance_to_checkpoint(cluster: Path, identity: str) -> int:
-    """Send requests without effect until a checkpoint is due, and return the checkpoint's sequence number."""
+    """As `advance_to_checkpoint`, for an administrator that may take a backup."""
     async with connect(cluster, identity=identity) as client:
         admin, name = Admin(client), client.status().client
         grants = (await admin.policy()).of(name)
         if grants is not None and not grants.may("read", b"", None):
             raise NotAuthorised(f"a backup takes the right to read all keys, as of the role root: {name} lacks it")
-        interval, seq = client.cluster.parameters.checkpoint_interval, (await admin.audit(_NO_LINE)).seq
-        due = -(-seq // interval) * interval
-        while seq < due:
-            seq = (await admin.audit(_NO_LINE)).seq
+        return await advance_to_checkpoint(admin, client.cluster)
+
+
+async def advance_to_checkpoint(admin: Admin, cluster: ClusterConfig) -> int:
+    """Send requests without effect until a checkpoint is due, and return the checkpoint's sequence number."""
+    interval, seq = cluster.parameters.checkpoint_interval, (await admin.audit(_NO_LINE)).seq
+    due = -(-seq // interval) * interval
+    while seq < due:
+        seq = (await admin.audit(_NO_LINE)).seq
     return due

@@ -198,6 +198,8 @@ _STATUS: Final[dict[str, Reader]] = {
         "queues": _counters,
         "waits_ms": _counters,
         "disk": _counters,
+        "defragmentation": _object({"is_running": _flag, "failure": _text}),
+        "snapshot_seq": _natural,
         "phase_us": _counters,
         "history": _list(_sample, at_most=SAMPLES_MAX),
     }.items()

@@ -281,6 +281,15 @@ class Evidence(Struct, frozen=True, gc=False):
         return tagged(b"bft-evidence-v1", self.first.digest, self.second.digest)
 
 
+class DiskRoom(IntEnum):
+    """How much space a disk has left (`bft.scheduling.disk_guard`)."""
+
+    AMPLE = 0
+    TIGHT = 1  # enough for the state, and for a short WAL
+    LOW = 2  # enough for deletes
+    NONE = 3  # half of the reserve is gone
+
+
 class Status(Struct, frozen=True, gc=False):
     """STATUS: the sender's progress. TOCS'02 §4.6 (retransmission by status messages)
 
@@ -295,6 +304,7 @@ class Status(Struct, frozen=True, gc=False):
     oldest_batch: Seq  # lowest sequence number whose certified batch the sender can serve; last_executed + 1 if none
     accused: tuple[ReplicaId, ...] = ()  # the replicas against which the sender holds proofs, ascending
     clock_ns: int = 0  # the sender's reading of the agreed clock
+    disk: DiskRoom = DiskRoom.AMPLE  # the sender's own
 
 
 class FetchBatches(Struct, frozen=True, gc=False):

@@ -36,8 +36,8 @@ class Resource(IntEnum):
 CONNECTIONS, INCOMING, WAITING, OUTGOING = Resource
 
 TENANT_MAX: Final = (512, 8 << 20, 8 << 20, 8 << 20)  # by resource
-TENANTS_MAX: Final = (512, 48 << 20, 32 << 20, 48 << 20)
-PEER_MAX: Final = (2, 16 << 20, 0, 16 << 20)
+TENANTS_MAX: Final = (512, 40 << 20, 16 << 20, 32 << 20)
+PEER_MAX: Final = (2, 12 << 20, 0, 12 << 20)
 CONNECTION_BYTES: Final = 128 << 10  # of a client's connection: TLS, and a piece in each direction
 _NOTICED_BYTES: Final = 16 << 10  # if less is freed, the connections that wait for room are not looked at
 
@@ -194,17 +194,20 @@ class Accounts:
         account.blocked.clear()
 
 
-def memory_bytes(limits: Limits) -> int:
-    """The most memory that all accounts hold, the strangers' included.
+def clients_bytes_max(limits: Limits) -> int:
+    """The most memory that the tenants' accounts and the strangers' account hold."""
+    tenants_max = _limits_of(limits)[1]
+    return STRANGERS_BYTES_MAX + tenants_max[CONNECTIONS] * CONNECTION_BYTES + sum(tenants_max[INCOMING:])
 
-    An answer is queued while the account is within its limit, so one answer may exceed each limit.  A frame has a
-    second copy while it is decoded, and a third while the answer is encoded.
+
+def peers_bytes_max(limits: Limits) -> int:
+    """Likewise the peers' accounts, and the frame at hand.
+
+    A frame is queued while the account is within its limit, so one frame may exceed each limit.  A frame has a second
+    copy while it is decoded, and a third while the answer is encoded.
     """
-    _, tenants_max, peer_max = _limits_of(limits)
     longest = max(limits.peer.values())
-    of_tenants = tenants_max[CONNECTIONS] * CONNECTION_BYTES + sum(tenants_max[INCOMING:])
-    of_peer = sum(peer_max[INCOMING:]) + longest
-    return STRANGERS_BYTES_MAX + of_tenants + (limits.n - 1) * of_peer + 3 * longest
+    return (limits.n - 1) * (sum(_limits_of(limits)[2][INCOMING:]) + longest) + 3 * longest
 
 
 def _limits_of(limits: Limits) -> list[tuple[int, ...]]:

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from bft.codec import Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Watch, WatchAnswer
+from bft.codec import Defragment, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Watch, WatchAnswer
 from bft.core.effects import Rejection
 from bft.core.events import Instant
 from bft.core.replica import Replica
@@ -89,14 +89,22 @@ class Answers:
                 self._on_watch(connection, question, now.monotonic_ns)
             case Prove(nonce, key):
                 self._outgoing.answer(connection, ProofAnswer(nonce, self._proof(connection, key)))
-            case Inspect(nonce):  # at once, because the disk that the round waits for may be the problem
-                self._outgoing.answer_at_once(
-                    connection, Inspection(nonce, json.dumps(self._process.status()).encode())
-                )
+            case Inspect(nonce):
+                self._inspect(connection, nonce)
+            # A copy of the state takes the disk's space and time, so no member decides that for another.
+            case Defragment(nonce) if connection.remote.subject.member == self._process.member:
+                self._process.defragment()
+                self._inspect(connection, nonce)
+            case Defragment():
+                self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.OTHER_MEMBER))
             case FetchState() if self._state.may_read_all_state(connection.remote.subject.name):
                 self._outgoing.answer_at_once(connection, self._core.read_state(question, now))
             case FetchState():
                 self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_RIGHT))
+
+    def _inspect(self, connection: Connection, nonce: int) -> None:
+        """Answer at once, because the disk that the round waits for may be the problem."""
+        self._outgoing.answer_at_once(connection, Inspection(nonce, json.dumps(self._process.status()).encode()))
 
     def _on_query(self, connection: Connection, query: Query) -> None:
         """Answer once everything is executed that was prepared before, so that no quorum of answers misses a write."""

@@ -4,7 +4,7 @@ from collections import Counter
 from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
 
-from bft.codec import Inspect, MessageType, Prove, Query, Watch
+from bft.codec import Defragment, Inspect, MessageType, Prove, Query, Watch
 from bft.core.events import ClientRequest, Received
 from bft.core.replica import Replica
 from bft.errors import InvalidMessage, rejection_reason
@@ -32,12 +32,16 @@ _ANSWERS: Final[dict[int, type]] = {  # large, and useful only if this replica a
     MessageType.STATE_CHUNK: StateChunk,
     MessageType.REPLY_STABLE: ReplyStable,
 }
-_ADMIN_ONLY: Final[dict[int, str]] = {MessageType.INSPECT: "the status", MessageType.FETCH_STATE: "the whole state"}
+_ADMIN_ONLY: Final[dict[int, str]] = {
+    MessageType.INSPECT: "reads the status",
+    MessageType.FETCH_STATE: "reads the whole state",
+    MessageType.DEFRAGMENT: "defragments",
+}
 _QUESTIONS: Final = frozenset({MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, *_ADMIN_ONLY})
 _LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
 _NAMES: Final = {int(kind): kind.name for kind in MessageType}
 
-Question: TypeAlias = Query | Watch | Prove | Inspect | FetchState
+Question: TypeAlias = Query | Watch | Prove | Inspect | Defragment | FetchState
 
 
 class Gate:
@@ -94,7 +98,7 @@ class Gate:
         if frame.type not in _QUESTIONS:
             raise InvalidMessage("a client sends requests, queries and watches")
         if frame.type in _ADMIN_ONLY and connection.remote.subject.role is not Role.ADMIN:
-            raise InvalidMessage(f"only an administrator reads {_ADMIN_ONLY[frame.type]}")
+            raise InvalidMessage(f"only an administrator {_ADMIN_ONLY[frame.type]}")
         question: Question = self._opener.open_question(frame.type, frame.body)
         return question
 

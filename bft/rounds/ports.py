@@ -18,6 +18,7 @@ from bft.protocol.messages import (
     Request,
     Seq,
 )
+from bft.scheduling.disk_guard import DiskUse
 from bft.state.snapshot import Snapshot
 from bft_crypto.certificates import Subject
 
@@ -107,7 +108,13 @@ class Disk(Protocol):
         ...
 
     @property
-    def is_low(self) -> bool: ...
+    def unsaved_bytes(self) -> int:
+        """About the space that the blocks in memory will take."""
+        ...
+
+    def measure(self, *, unstored_bytes: int) -> DiskUse | None:
+        """The space on the disk, if so many further bytes are to be saved; None if nothing is ever saved."""
+        ...
 
     def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
         """Write to the WAL, and call `Outgoing.on_synced(number)` when these and all earlier records are durable.
@@ -132,6 +139,11 @@ class Disk(Protocol):
 class Process(Protocol):
     """The process around the rounds."""
 
+    @property
+    def member(self) -> str:
+        """The member that runs the replica."""
+        ...
+
     def wake(self) -> None:
         """Call `Rounds.run` soon."""
         ...
@@ -146,6 +158,10 @@ class Process(Protocol):
 
     def status(self) -> Any:
         """The status for administrators, fit for JSON."""
+        ...
+
+    def defragment(self) -> None:
+        """Give the free pages of the state's file back to the file system, soon."""
         ...
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:

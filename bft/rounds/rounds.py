@@ -16,7 +16,7 @@ from bft.core.effects import Effect, Record, Rejection
 from bft.core.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.protocol.messages import CheckpointCertificate, Refusal
+from bft.protocol.messages import CheckpointCertificate
 from bft.protocol.parameters import MS, Parameters
 from bft.rounds.accounts import Connection, Frame
 from bft.rounds.answers import Answers
@@ -30,7 +30,6 @@ from bft.rounds.turns import Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
 SWEEP_NS: Final = 250 * MS  # between two looks at the watches that expire, and at the connections that wait for room
-_SMALL_BYTES: Final = 4096
 _PROGRESS: Final = frozenset({fx.Useful, fx.Executed, fx.CatchingUp})  # a peer's frame with such an effect was useful
 
 
@@ -47,7 +46,6 @@ class Rounds:
         self._state = state = executor.state
         self._process = ports.process
         self._clock = ports.clock
-        self._disk = ports.disk
         self._local: list[Event] = []  # the replica's own events, for the next round
         self._is_lost = False  # the saved state lacks blocks
         self._now = Instant(0, 0)  # when the round began
@@ -139,6 +137,8 @@ class Rounds:
         if (throttled := self.shares.throttled(began_ns).keys()) != self._throttled:
             self._throttled = frozenset(throttled)
             self._local.append(Throttled(self._throttled))
+        if measured := self.saves.measure_if_due(began_ns):
+            self._local.append(measured)
         while self._local:
             event = self._local.pop(0)
             self._gather(event, core.absorb(event, now))
@@ -184,7 +184,7 @@ class Rounds:
             self._gather(opened, effects)
             return Work.ASKED if _PROGRESS.isdisjoint(map(type, effects)) else Work.USEFUL
         if isinstance(opened, ClientRequest):
-            effects = self._refuse_if_disk_is_low(opened) or self._core.absorb(opened, self._now)
+            effects = self._core.absorb(opened, self._now)
             self._gather(opened, effects)
             return Work.ASKED if effects else Work.USEFUL  # an effect is a refusal, or a repeated result
         if opened is not None:
@@ -202,15 +202,6 @@ class Rounds:
         return (
             Work.WATCHED if connection.is_open and self.answers.poll_watch(connection, self._now.monotonic_ns) else None
         )
-
-    def _refuse_if_disk_is_low(self, event: ClientRequest) -> list[Effect]:
-        request = event.request.message
-        if len(event.request.payload) <= _SMALL_BYTES or not self._disk.is_low or self._core.has_executed(request):
-            return []
-        return [
-            fx.Rejected(request.client, type(request).__name__, Rejection.DISK_FULL),
-            fx.SendReply(request.client, Refusal(request.session, request.number, Rejection.DISK_FULL)),
-        ]
 
     # --- effects
 

@@ -1,17 +1,20 @@
-"""Which state is saved, and when a save counts as durable.  The core cuts the WAL only after that."""
+"""Which state is saved, when a save counts as durable so that the WAL may be cut, and when the disk is measured."""
 
 from collections.abc import Callable
 from typing import Final
 
-from bft.core.events import Event, SnapshotSaved
+from bft.core.events import DiskMeasured, Event, SnapshotSaved
 from bft.execution.replicated_state import ReplicatedState
-from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
-from bft.protocol.parameters import SECOND
+from bft.protocol.messages import GENESIS, CheckpointCertificate, DiskRoom, Seq
+from bft.protocol.parameters import MS, SECOND
 from bft.rounds.ports import Ports
+from bft.scheduling.disk_guard import room_of
 
 LAG_BYTES_MAX: Final = 64 << 20  # that the WAL may grow while a stable checkpoint is not durable
 RETRY_NS: Final = 2 * SECOND  # after this time a full disk may have free space
 _FETCHED_EVERY_NS: Final = SECOND  # a crash loses the blocks that a state transfer received in this time
+_MEASURED_EVERY_NS: Final = 100 * MS
+_MEASURED_EVERY_BYTES: Final = 256 << 10
 
 
 class Saves:
@@ -31,6 +34,8 @@ class Saves:
         self._commit: tuple[Seq | None, int] | None = None  # under way: `_written` and the WAL's bytes at its beginning
         self._is_disk_full = False
         self._next_ns = 0  # monotonic: the earliest commit for fetched blocks, or on a full disk
+        self._measured = 0, 0  # when the disk is due again, monotonic; and the bytes written before
+        self._room = DiskRoom.AMPLE  # as the core was told
 
     def on_recovered(self, certificate: CheckpointCertificate) -> None:
         """The state that was on the disk at the start."""
@@ -44,6 +49,19 @@ class Saves:
         """
         is_saving = self._written is not None and not self._is_disk_full
         return is_saving and self._disk.wal_bytes - self._wal_bytes > LAG_BYTES_MAX
+
+    def measure_if_due(self, now_ns: int) -> DiskMeasured | None:
+        """Measure the disk after some time or some writes; returns an event if the core has to know the result."""
+        disk, unstored_bytes = self._disk, self._state.unstored_bytes
+        written = disk.wal_bytes + disk.unsaved_bytes + unstored_bytes
+        if now_ns < self._measured[0] and abs(written - self._measured[1]) < _MEASURED_EVERY_BYTES:
+            return None
+        self._measured = now_ns + _MEASURED_EVERY_NS, written
+        use = disk.measure(unstored_bytes=unstored_bytes)
+        if use is None or room_of(use) is self._room:
+            return None
+        self._room = room_of(use)
+        return DiskMeasured(use)
 
     def want(self, seq: Seq) -> None:
         """Save the state at checkpoint `seq` soon after `seq` is stable, unless a later checkpoint overtakes `seq`."""

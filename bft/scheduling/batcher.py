@@ -5,6 +5,7 @@ Only the first rule matters for the bound on delay.  Turns and throttling share 
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
@@ -96,15 +97,18 @@ class Batcher:
         queues = self._pool.queues
         return len(self._ready_relays(now_ns)) + sum([len(queues[tenant]) for tenant in self._ready_tenants(now_ns)])
 
-    def take(self, bytes_max: int, now_ns: int) -> list[tuple[Authenticated[Request], Tenant | None, int]]:
+    def take(
+        self, bytes_max: int, now_ns: int, *, written_max: float = math.inf
+    ) -> list[tuple[Authenticated[Request], Tenant | None, int]]:
         """The next batch's requests, each with tenant and declared cost; only a single request exceeds ``bytes_max``.
 
         The requests declare at most half the cost that a batch may have, so that execution seldom leaves one out.
+        No request is taken from a queue once those from the queues are foreseen to write ``written_max`` bytes.
         """
         taken: list[tuple[Authenticated[Request], Tenant | None, int]] = []
         expensive: set[RequestId] = set()
         size = cost = 0
-        for request, tenant in self._candidates(now_ns):
+        for request, tenant in self._candidates(now_ns, written_max):
             own = declared(request)
             size, cost = size + len(request.payload), cost + own
             is_full = 2 * cost > self._parameters.batch_cost_max or len(taken) == self._parameters.batch_requests_max
@@ -117,7 +121,7 @@ class Batcher:
         self._expensive |= expensive
         return taken
 
-    def _candidates(self, now_ns: int) -> Iterator[tuple[Authenticated[Request], Tenant | None]]:
+    def _candidates(self, now_ns: int, written_max: float) -> Iterator[tuple[Authenticated[Request], Tenant | None]]:
         """Requests in the order of proposing.  The caller proposes each request before asking for the next."""
         for relay in sorted(self._ready_relays(now_ns), key=lambda relay: (not relay.estimate.is_small, relay.paid_ns)):
             if relay.request.message.id not in self._in_flight:
@@ -125,7 +129,11 @@ class Batcher:
         pool = self._pool
         while tenants := self._ready_tenants(now_ns):
             for tenant in tenants:
-                yield pool.head(tenant).request, tenant
+                if written_max <= 0:
+                    return
+                pending = pool.head(tenant)
+                written_max -= pending.foreseen.written if pending.foreseen else 0
+                yield pending.request, tenant
                 if tenant in pool.queues:
                     pool.queues.move_to_end(tenant)
 

@@ -11,6 +11,7 @@ from msgspec import Struct
 from bft.protocol import footprint
 from bft.protocol.messages import Authenticated, ClientKey, Request, RequestId
 from bft.scheduling.cost import Tenant
+from bft.scheduling.disk_guard import DiskCost
 
 ENTRY_BYTES: Final = 4096  # the least that a request counts, so that a bound on bytes also bounds the number
 _QUEUED_BYTES: Final = 1024  # of a request's entries in the pool, and of its timer
@@ -29,6 +30,7 @@ class PendingRequest(Struct, gc=False):
     tenant: Tenant  # of the connection that brought the request
     arrived_ns: int  # monotonic
     size: int  # `size_of` the request
+    foreseen: DiskCost | None = None  # by which the request was admitted while disk space was low
 
 
 class RequestPool:
@@ -58,9 +60,11 @@ class RequestPool:
         """The first request in the tenant's queue, which must exist."""
         return next(iter(self.queues[tenant].values()))
 
-    def add(self, request: Authenticated[Request], tenant: Tenant, now_ns: int) -> None:
+    def add(
+        self, request: Authenticated[Request], tenant: Tenant, now_ns: int, foreseen: DiskCost | None = None
+    ) -> None:
         """Append a request with a new id to the tenant's queue."""
-        pending = PendingRequest(request, request.message.id, tenant, now_ns, size_of(request))
+        pending = PendingRequest(request, request.message.id, tenant, now_ns, size_of(request), foreseen)
         self._by_id[pending.id] = self._queue_of(tenant)[pending.id] = pending
         self.bytes_of[tenant] += pending.size
         self.bytes += pending.size

@@ -8,9 +8,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from bft.protocol.messages import ReplicaId
+from bft.scheduling.disk_guard import RESERVE_BYTES, DiskUse
 from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.disk import DiskCopy
-from bft.sim.hosts import Host
+from bft.sim.hosts import AMPLE_DISK, Host
 from bft.sim.network import Address, Network
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
@@ -18,6 +19,7 @@ from bft.sim.twins import Groups
 
 _TRANSFER_POLL_NS = 10 * MS
 _TRANSFER_MAX_NS = 8 * SECOND  # as in `bft.node`
+_SHORT_DISKS = (DiskUse(0, 1 << 30, 0, 0), DiskUse(0, 0, 0, 0), DiskUse(-RESERVE_BYTES, 0, 0, 0))  # tight, low, none
 Note = Callable[[str], None]
 
 
@@ -81,6 +83,7 @@ class Faults:
             ("lost-disk", options.lost_disks, self._lose_disk),
             ("rollback", options.rollbacks, self._copy_disk),
             ("damage", options.damages, self._damage_state),
+            ("low-disk", options.low_disks, self._fill_disks),
         )
         for kind, count, strike in kinds:
             for index in range(count):
@@ -110,6 +113,7 @@ class Faults:
         self._note("heal")
         for host in self._hosts:
             self._install(host)
+            host.disk_use = AMPLE_DISK
             host.resume()
             host.restart()
 
@@ -294,6 +298,17 @@ class Faults:
         if not self.is_healed and host.correct and having > 1 and not repairing and host.can_repair:
             self._note(f"the state of {host.id} is damaged")
             host.damage(self._random)
+
+    def _fill_disks(self) -> None:
+        victims = self._random.sample(self._hosts, self._random.randint(1, len(self._hosts)))
+        for host in () if self.is_healed else victims:
+            self._note(f"the disk of {host.id} is nearly full")
+            host.disk_use = self._random.choice(_SHORT_DISKS)
+            self._while_faulty(self._random.randrange(100 * MS, 5 * SECOND), self._free_disk, host)
+
+    def _free_disk(self, host: Host) -> None:
+        self._note(f"the disk of {host.id} has space")
+        host.disk_use = AMPLE_DISK
 
     def _stop_for_good(self, host: Host) -> None:
         self._note(f"{host.id} stops for good")

@@ -17,6 +17,7 @@ from bft.invariants import InvariantViolated
 from bft.protocol.messages import CheckpointCertificate, ClientKey, ReplicaId, Seq
 from bft.rounds.ports import Ports, Remote
 from bft.rounds.rounds import Rounds
+from bft.scheduling.disk_guard import DiskUse
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.clock import Clock
@@ -32,6 +33,7 @@ from bft.sim.symbolic import Registry, Sealed, SymbolicSigner, symbolic_replica
 from bft.sim.transport import SimulatedTransport
 from bft.state.snapshot import Snapshot
 
+AMPLE_DISK = DiskUse(1 << 40, 0, 0, 0)
 _OPERATION_NS = 10_000  # to execute an operation, where work takes time
 _FRAME_NS = 20_000  # to read a frame, and a nanosecond for each byte
 _SCRUB_CHANCE = 0.03  # of a slice of the scrub, after a round
@@ -106,6 +108,7 @@ class Host:
         self.behaviour = behaviour
         self.correct = behaviour is None
         self.disk = Disk()
+        self.disk_use = AMPLE_DISK  # as the faults say, whatever is written
         self.incarnation = 0
         self._continues = False
         self.stopped = False  # for good
@@ -340,8 +343,12 @@ class Host:
     def on_replied(self, seq: Seq) -> None:
         pass
 
+    member = ""
+
     def status(self) -> None:
-        """No simulated client asks for the status, or for a proof."""
+        """No simulated client asks for the status, a defragmentation or a proof."""
+
+    defragment = status
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return b""
@@ -414,8 +421,10 @@ class Host:
 
     # --- the disk -------------------------------------------------------------------------------------------------
 
-    wal_bytes = 0  # so the replica never waits for a save
-    is_low = False
+    wal_bytes = unsaved_bytes = 0  # so the replica never waits for a save
+
+    def measure(self, *, unstored_bytes: int) -> DiskUse:
+        return self.disk_use
 
     def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
         for record in records:

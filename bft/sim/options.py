@@ -36,6 +36,7 @@ class Family(StrEnum):
     LOST_DISK = "lost-disk"
     ROLLBACK = "rollback"
     DAMAGE = "damage"
+    LOW_DISK = "low-disk"
     PLANNED_STOP = "planned-stop"
     POWER_LOSS = "power-loss"
     RECONFIGURATION = "reconfiguration"
@@ -65,6 +66,7 @@ _DRAWN_SEPARATELY = (
     Family.TWINS,
     *_DISK_FAMILIES,
     Family.DAMAGE,
+    Family.LOW_DISK,
     Family.PLANNED_STOP,
     Family.POWER_LOSS,
     Family.RECONFIGURATION,
@@ -135,6 +137,7 @@ class SimOptions:
     lost_disks: int = 0  # each strikes only while fewer than f replicas are faulty otherwise
     rollbacks: int = 0  # likewise: an older copy of the disk is put in place
     damages: int = 0  # wrong values, and blocks lost on disk; at one replica at a time, once per incarnation
+    low_disks: int = 0  # any replicas at once measure little space, so that requests are judged by dry runs
     crash_stop: tuple[int, ...] = ()  # replicas that stop for good, at some time of the fault phase
     cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): isolated in both directions
     byzantine: tuple[tuple[int, str], ...] = ()  # (replica, behaviour), active to the end
@@ -185,13 +188,13 @@ class SimOptions:
         rollbacks = disks.randint(1, 4) if Family.ROLLBACK in on else 0
         damage = random.Random(f"damage {seed} {n}")
         on |= {Family.DAMAGE} if damage.random() < 0.3 and n > 1 and Family.DAMAGE in families else set()
+        space = random.Random(f"low disks {seed} {n}")
         planned = random.Random(f"planned stops {seed} {n}")
-        on |= {Family.PLANNED_STOP} if planned.random() < 0.3 and Family.PLANNED_STOP in families else set()
         power = random.Random(f"power losses {seed} {n}")
-        on |= {Family.POWER_LOSS} if power.random() < 0.4 and Family.POWER_LOSS in families else set()
+        odds = ((Family.LOW_DISK, space, 0.25), (Family.PLANNED_STOP, planned, 0.3), (Family.POWER_LOSS, power, 0.4))
+        on |= {family for family, own, likelihood in odds if own.random() < likelihood and family in families}
         store = random.Random(f"store {seed} {n}")
-        round_ = random.Random(f"round {seed} {n}")
-        batches = random.Random(f"batches {seed} {n}")
+        round_, batches = random.Random(f"round {seed} {n}"), random.Random(f"batches {seed} {n}")
         large = batches.random() < 0.2  # a proposal then waits until the batch is worth a round of votes
         interval = chance.choice((2, 4, 8))
         clients = chance.choice((1, 2, 4))
@@ -245,6 +248,7 @@ class SimOptions:
             lost_disks=lost_disks,
             rollbacks=rollbacks,
             damages=damage.randint(1, 4) if Family.DAMAGE in on else 0,
+            low_disks=space.randint(1, 4) if Family.LOW_DISK in on else 0,
             crash_stop=tuple(sorted(stopped)),
             byzantine=tuple(sorted(zip(byzantine, texts, strict=True))),
             keyed=seed % _KEYED_EVERY == 0,

@@ -26,6 +26,7 @@ _COUNTED = {  # field of SimOptions: name of the faults
     "lost_disks": "lost-disk",
     "rollbacks": "rollback",
     "damages": "damage",
+    "low_disks": "low-disk",
     "planned_stops": "planned-stop",
     "power_losses": "power-loss",
 }

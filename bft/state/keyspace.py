@@ -1,7 +1,7 @@
 """The keys under one prefix of the working tree, behind the writes that can still be undone."""
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from copy import copy
 from heapq import merge
 from itertools import islice
@@ -11,6 +11,7 @@ from typing import Final, Self
 from bft.service import ApplicationError, ReadStore
 from bft.state.nodes import Node
 from bft.state.overlay import Overlay
+from bft.state.path_work import PaidNodes
 from bft.state.quotas import Excess, Limits, Quotas, Usage
 from bft.state.tree import Tree
 from bft.state.working_tree import WorkingTree
@@ -18,14 +19,14 @@ from bft.state.working_tree import WorkingTree
 KEY_BYTES_MAX: Final = 4096
 VALUE_BYTES_MAX: Final = 2 << 20
 _KEY_OVERHEAD: Final = 512  # bytes that a key counts for the store's size, in addition to the key and the value
+_KEY_CREDIT: Final = 1024  # see `key_credit`
 
 # --- work: one unit is about 5 ns of CPU time, or one byte of a result ------------------------------------------
 _READ_WORK: Final = 1024  # a path through the tree, whose leaf comes from the page cache
 _RANGE_WORK: Final = 1024
 _RANGE_KEY_WORK: Final = 512  # also for a key that the range skips, because the operation has deleted the key
 _WRITE_WORK: Final = 2048  # the leaf is hashed, and goes to the disk
-_BYTES_OF_WORK_SHIFT: Final = 1  # two bytes of a value are one unit
-_LONG_KEY_BYTES: Final = 512  # a key counts as another write for each so many bytes, because long keys make large nodes
+_BYTES_OF_WORK_SHIFT: Final = 1  # two bytes of a key or a value are one unit
 _USAGE_WORK: Final = 8192  # two paths, with the sums along them
 # A large value is read from its block even if the caller looks at no byte of the value.
 _LOADED_BYTES: Final = 8192
@@ -33,6 +34,7 @@ _LOAD_WORK: Final = 1024
 _REMEMBERED_BYTES_MAX: Final = 1024
 
 _Record = tuple[bytes, int] | tuple[None, None]  # the value, and the bytes that key and value count as
+_Run = tuple[Node, range]
 _NONE: Final = (None, None)
 
 
@@ -41,16 +43,20 @@ class KeySpace:
 
     Keys are held with the prefix, as in the tree.  Writes wait here until `commit` makes them, in key order.
 
-    `work` is the cost of the current operation or query so far.  The cost depends on the calls and on the content
-    alone, and so is the same at every replica.  Every call that takes `work` past `work_max` raises ApplicationError.
+    `work` is the cost of the current operation or query so far.  The cost depends on the tree and on the batch's
+    calls alone, so all replicas count alike.  Every call that takes `work` past `work_max` raises ApplicationError.
 
     `size` is the size of the content in bytes, without the keys that begin with a prefix in `uncounted`.
+
+    `key_credit` rises when such a counted key goes, and falls when one comes: by the key's length, and by as much as
+    notes about its removal may take in a history or in events.
     """
 
     def __init__(self, prefix: bytes, tree: WorkingTree, *, work_max: int, uncounted: tuple[bytes, ...] = ()) -> None:
         self._tree: WorkingTree | Overlay = tree
         self.size = 0
-        self._size_before = 0  # the current operation
+        self.key_credit = 0
+        self._before = 0, 0  # the current operation: those two
         self._quotas: Quotas | None = None  # of prefixed keys
         outermost = {
             each for each in uncounted if not any(each != other and each.startswith(other) for other in uncounted)
@@ -59,12 +65,36 @@ class KeySpace:
         self.work = 0
         self.work_max = work_max
         self._was_too_much = False  # the work of some operation
+        self._paid: PaidNodes | None = None  # for the current operation or query; None in an even tree
+        self._paid_by_batch: PaidNodes | None = None
         self._prefix: Final = prefix
         self._end: Final = _end_of(prefix)
         self._changed: dict[bytes, _Record] = {}  # not in the tree yet
         self._ordered: list[bytes] = []  # the keys that were changed first, sorted when a range needed them
         self._read_records: dict[bytes, _Record] = {}  # short ones, in this operation: a write often follows a read
         self._is_open = False  # outside an operation, a service may write nothing
+
+    # --- work -----------------------------------------------------------------------------------------------------
+
+    def begin_batch(self, *, is_even: bool) -> None:
+        """The following operations share the price of their paths, which is nothing if the tree `is_even` now."""
+        self._paid_by_batch = None if is_even else PaidNodes()
+
+    def begin_query(self, *, is_even: bool) -> None:
+        """Count the work of a read outside any operation.  Replicas answer different queries, so nothing is shared."""
+        self.work, self._paid = 0, None if is_even else PaidNodes()
+
+    def charge(self, work: int) -> None:
+        """See `ReadStore.charge`."""
+        self.work += work
+        if self.work > self.work_max:
+            self._was_too_much = True
+            raise ApplicationError("too_much_work", "one operation reads or writes too much: divide it")
+
+    def _charge_paths(self, keys: Iterable[bytes]) -> None:
+        if self._paid is not None:
+            for key in keys:
+                self.charge(self._tree.path_work(key, self._paid, is_write=False))
 
     # --- reads ----------------------------------------------------------------------------------------------------
 
@@ -86,6 +116,7 @@ class KeySpace:
         self.charge(_RANGE_WORK)
         low = self._prefix + start
         high = self._end if end is None else self._prefix + end
+        self._charge_paths([high if reverse else low])
         return islice(self._records(low, high, reverse=reverse), None if limit is None else max(0, limit))
 
     def count(self, start: bytes = b"", end: bytes | None = None) -> tuple[int, int]:
@@ -94,22 +125,18 @@ class KeySpace:
         high = max(low, self._end if end is None else self._prefix + end)
         written = self._changed_keys(low, high)
         self.charge(_USAGE_WORK + _READ_WORK * len(written))
+        self._charge_paths([low, high, *written])
         size, keys = self._tree.usage(low, high)
         for key in written:
             old, new = self._tree.size_of(key), self._changed[key][1]
             size, keys = size + (new or 0) - (old or 0), keys + (new is not None) - (old is not None)
         return keys, size + keys * _KEY_OVERHEAD
 
-    def charge(self, work: int) -> None:
-        """See `ReadStore.charge`."""
-        self.work += work
-        if self.work > self.work_max:
-            self._was_too_much = True
-            raise ApplicationError("too_much_work", "one operation reads or writes too much: divide it")
-
     def _read(self, key: bytes) -> bytes | None:
         record = self._changed.get(key) or self._read_records.get(key)
         if record is None:
+            if self._paid is not None:
+                self.charge(self._tree.path_work(key, self._paid, is_write=False))
             record = self._tree.find(key)
             if self._is_open and len(record[0] or b"") <= _REMEMBERED_BYTES_MAX:
                 self._read_records[key] = record
@@ -123,6 +150,8 @@ class KeySpace:
         """Yield the tree's records and the records that were written before the first step, with their values now."""
         changed, tree, strip = self._changed, self._tree, len(self._prefix)
         runs = tree.runs(low, high, reverse=reverse)
+        if self._paid is not None:
+            runs = map(self._charged_run, runs)
         places: Iterator[tuple[bytes, Node | None, int]] = (
             (leaf.keys[at], leaf, at) for leaf, run in runs for at in run
         )
@@ -138,6 +167,10 @@ class KeySpace:
             self.charge(_RANGE_KEY_WORK + (len(key) + len(value or b"") >> _BYTES_OF_WORK_SHIFT))
             if value is not None:
                 yield key[strip:], value
+
+    def _charged_run(self, run: _Run) -> _Run:
+        self._charge_paths(run[0].keys[:1])
+        return run
 
     def _changed_keys(self, low: bytes, high: bytes) -> list[bytes]:
         ordered = self._ordered
@@ -158,10 +191,14 @@ class KeySpace:
         if counts_as is not None and (type(counts_as) is not int or not 0 <= counts_as <= VALUE_BYTES_MAX):
             raise ValueError(f"a value counts as 0..{VALUE_BYTES_MAX} bytes")
         key = self._prefix + key
-        self.charge(_WRITE_WORK * (1 + len(key) // _LONG_KEY_BYTES) + (size >> _BYTES_OF_WORK_SHIFT))
+        self.charge(_WRITE_WORK + (len(key) + size >> _BYTES_OF_WORK_SHIFT))
+        if self._paid is not None:
+            self.charge(self._tree.path_work(key, self._paid, is_write=True))
         size = len(key) + (size if counts_as is None else counts_as)
         if not key.startswith(self._uncounted):
             old = self._size_of(key)
+            if old is None:
+                self.key_credit -= len(key) + _KEY_CREDIT
             if grown := size + _KEY_OVERHEAD if old is None else size - old:
                 self.size += grown
                 if self._quotas is not None:
@@ -172,13 +209,16 @@ class KeySpace:
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
         key = self._prefix + key
-        self.charge(_WRITE_WORK * (1 + len(key) // _LONG_KEY_BYTES))
+        self.charge(_WRITE_WORK)
+        if self._paid is not None:
+            self.charge(self._tree.path_work(key, self._paid, is_write=True))
         old = self._size_of(key)
         if old is None:
             return False
         if not key.startswith(self._uncounted):
             size = old + _KEY_OVERHEAD
             self.size -= size
+            self.key_credit += len(key) + _KEY_CREDIT
             if self._quotas is not None:
                 self._quotas.count(key, -size, -1)
         self._changed[key] = _NONE
@@ -187,15 +227,15 @@ class KeySpace:
     def begin(self) -> None:
         """Open an operation: writes are possible until `commit` or `rollback`."""
         self._is_open = True
-        self._size_before = self.size
-        self.work = 0
+        self._before = self.size, self.key_credit
+        self.work, self._paid = 0, self._paid_by_batch
         if self._quotas is not None:
             self._quotas.begin()
 
     @property
     def growth(self) -> int:
         """Return by how many bytes the current operation made the content larger."""
-        return self.size - self._size_before
+        return self.size - self._before[0]
 
     def commit(self) -> None:
         """Close the operation, and give the writes to the tree.  Raises StorageFailure if the disk fails."""
@@ -209,7 +249,7 @@ class KeySpace:
 
     def rollback(self) -> None:
         """Close the operation, and forget its writes."""
-        self.size = self._size_before
+        self.size, self.key_credit = self._before
         if self._quotas is not None:
             self._quotas.rollback()
         self._close()
@@ -249,10 +289,10 @@ class KeySpace:
 
     # --- a dry run ----------------------------------------------------------------------------------------------------
 
-    def scratch(self) -> Self:
-        """A copy whose committed writes stay in an overlay.  Not during an operation."""
+    def scratch(self, overlay: Overlay) -> Self:
+        """A copy whose committed writes stay in the overlay of the tree.  Not during a batch."""
         scratch: Self = copy(self)
-        scratch._tree, scratch._was_too_much = Overlay(self._tree), False
+        scratch._tree, scratch._was_too_much = overlay, False
         scratch._quotas = None if self._quotas is None else self._quotas.copy()
         scratch._close()
         return scratch

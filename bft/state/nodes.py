@@ -30,6 +30,7 @@ from bft.messagepack import pack, typed_reader
 HASH_BYTES: Final = 32
 GENERATION_BYTES: Final = 8
 NAME_BYTES: Final = GENERATION_BYTES + HASH_BYTES
+PAGE_BYTES: Final = 4096
 RECORD: Final = b"\x00"
 LEAF: Final = b"\x01"
 INNER: Final = b"\x02"
@@ -52,7 +53,12 @@ class Node(Struct, eq=False, gc=False):
     values: list[Any]  # of a leaf: a short value, or the generation of the record's block
     counts: list[int]  # of an inner node: the records below each child
     links: list[Any]  # the records' hashes or the children's names; `WorkingTree` has other things here meanwhile
-    memory_bytes: int = 0  # about what the node takes; whoever changes the node keeps this up
+    memory_bytes: int = 0  # about what the node takes; of a changed node, a function of its keys and values alone
+
+    @property
+    def disk_bytes(self) -> int:
+        """About the space that the node takes: a page, unless the keys are long."""
+        return max(PAGE_BYTES, sum(map(len, self.keys)))
 
     @property
     def count(self) -> int:

@@ -4,18 +4,19 @@ from collections.abc import Iterator
 from typing import Final
 
 from bft.state.nodes import Node
+from bft.state.path_work import PaidNodes
 from bft.state.quotas import Usage
-from bft.state.tree import Tree
+from bft.state.working_tree import WorkingTree
 
 
 class Overlay:
     """Behaves as a working tree would after the writes, as long as `is_exact`.
 
-    A range does not show the writes.  So a range over a written key ends the exactness, and the caller discards what
-    was computed from the range.
+    A range does not show the writes, and a path does not show how the writes would have changed the nodes.  So a range
+    over a written key ends the exactness, as does any path after a write, and the caller discards what it computed.
     """
 
-    def __init__(self, base: "Tree | Overlay") -> None:
+    def __init__(self, base: WorkingTree) -> None:
         self._base: Final = base
         self._written: Final[dict[bytes, tuple[bytes, int] | tuple[None, None]]] = {}
         self.is_exact = True
@@ -45,6 +46,14 @@ class Overlay:
     def usage(self, low: bytes, high: bytes) -> Usage:
         self._note_range(low, high)
         return self._base.usage(low, high)
+
+    def path_work(self, key: bytes, paid: PaidNodes, *, is_write: bool) -> int:
+        self.is_exact &= not self._written
+        return self._base.path_work(key, paid, is_write=is_write)
+
+    def foresee(self) -> tuple[int, int]:
+        """See `WorkingTree.foresee`."""
+        return self._base.foresee({key: value for key, (value, _) in self._written.items()})
 
     def _note_range(self, low: bytes, high: bytes) -> None:
         if any(low <= key < high for key in self._written):

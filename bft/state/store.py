@@ -10,6 +10,7 @@ from bft.state.blocks import Blocks
 from bft.state.garbage import GarbageCollector
 from bft.state.keyspace import KeySpace
 from bft.state.nodes import GENERATION_BYTES, Node, record_outline
+from bft.state.overlay import Overlay
 from bft.state.remnants import Remnants
 from bft.state.scrub import Scrub
 from bft.state.snapshot import Snapshot
@@ -55,17 +56,48 @@ class Store:
         self._outlines: dict[bytes, tuple[bytes | None, bytes]] = {}  # so that `digest` hashes a value only once
         self._garbage: Final = GarbageCollector(self.blocks)
         self._tree = WorkingTree(self.blocks, None, self._garbage.on_drop)
+        self._overlay: Overlay | None = None  # of a scratch copy
         self.application = KeySpace(_APPLICATION_PREFIX, self._tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted)
         self.events = KeySpace(_EVENT_PREFIX, self._tree, work_max=sys.maxsize)
         self.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
 
     def scratch(self) -> Self:
-        """A copy for a dry run, of which only the key spaces may be used."""
-        scratch = copy(self)
-        scratch.application = self.application.scratch()
-        scratch.events = self.events.scratch()
+        """A copy for a dry run of the next batch, of which only the key spaces may be used."""
+        scratch: Self = copy(self)
+        scratch._overlay = overlay = Overlay(self._tree)
+        scratch.application = self.application.scratch(overlay)
+        scratch.events = self.events.scratch(overlay)
         scratch.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)  # never committed
+        scratch.begin_batch()
         return scratch
+
+    # --- work
+
+    def begin_batch(self) -> None:
+        """See `KeySpace.begin_batch`."""
+        self.application.begin_batch(is_even=self._tree.is_even)
+
+    def begin_query(self) -> None:
+        """See `KeySpace.begin_query`."""
+        self.application.begin_query(is_even=self._tree.is_even)
+
+    @property
+    def long_keys(self) -> int:
+        """How many long keys the tree has: a number that `load` needs again."""
+        return self._tree.long_keys
+
+    # --- space
+
+    @property
+    def tally(self) -> tuple[int, int, int]:
+        """`WorkingTree.grown`, `WorkingTree.replaced` and `KeySpace.key_credit`; of a scratch copy, as foreseen."""
+        grown, replaced = (0, 0) if self._overlay is None else self._overlay.foresee()
+        return self._tree.grown + grown, self._tree.replaced + replaced, self.application.key_credit
+
+    @property
+    def unstored_bytes(self) -> int:
+        """See `WorkingTree.unstored_bytes`."""
+        return self._tree.unstored_bytes
 
     # --- hashing
 
@@ -105,7 +137,7 @@ class Store:
         for top in (self._tree.top_name(), *[snapshot.name for snapshot in self.kept()]):
             self.remnants.add(top)
 
-    def load(self, snapshot: Snapshot) -> None:
+    def load(self, snapshot: Snapshot, *, long_keys: int = 0) -> None:
         """Replace everything by `snapshot`; ValueError, and nothing changed, if a key has no space."""
         spaces = (self.application, self.events, self.system)
         if sum([space.count_in(snapshot) for space in spaces]) != snapshot.usage().keys:
@@ -117,6 +149,7 @@ class Store:
         self.blocks.clear_cache()
         self._garbage.clear()
         self._tree = WorkingTree(self.blocks, snapshot, self._garbage.on_drop)
+        self._tree.long_keys = long_keys
         for space in spaces:
             space.load(self._tree)
 

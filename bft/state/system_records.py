@@ -22,6 +22,7 @@ class SystemRecord(Enum):
     POSITION = b"execution/position", _KEPT  # the number of executed operations, and the versions in force
     SPACE_AT_REFUSAL = b"execution/full", _KEPT  # see `Context.is_full`
     LOST_REVISIONS = b"execution/restored", _KEPT  # see `Context.lost_revisions`
+    LONG_KEYS = b"execution/long-keys", _KEPT  # see `Store.long_keys`
     WALL_CLOCK = b"clock", _KEPT
     AGREED_CLOCK = b"agreed-clock", _KEPT
     SESSION = b"session/", _DROPPED  # a session's id is a position in the old cluster's history

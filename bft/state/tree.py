@@ -6,6 +6,7 @@ from typing import Final
 
 from bft.state.blocks import Blocks
 from bft.state.nodes import Node, name_of, record_value
+from bft.state.path_work import PAID_PATH_WORK, PaidNodes
 from bft.state.quotas import Usage
 
 
@@ -63,6 +64,15 @@ class Tree:
         """Count the records in a range and the bytes that they count as, by reading two paths."""
         before, until = self._usage_before(low), self._usage_before(high)
         return Usage(until.bytes - before.bytes, until.keys - before.keys)
+
+    def path_work(self, key: bytes, paid: PaidNodes, *, is_write: bool) -> int:
+        """Pay for the path to the leaf in which `key` is, or would be: see `bft.state.path_work`."""
+        if paid.has(self._leaf_for(key), is_write=is_write):
+            return PAID_PATH_WORK
+        path = [node := self._node(self._top)]
+        while node.height:
+            path.append(node := self._node(node.links[child_for(node, key)]))
+        return paid.pay(path, is_write=is_write)
 
     def _node(self, link: bytes | Node) -> Node:
         return link if isinstance(link, Node) else self.blocks.node(link)

@@ -10,14 +10,15 @@ rebalancing in multiway search trees", TODS'14), because each part of a split ha
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from hashlib import sha256
-from typing import Final
+from typing import Any, Final
 
 from bft.state.blocks import Blocks
 from bft.state.nodes import (
     ENTRY_MEMORY_BYTES,
     NODE_MEMORY_BYTES,
+    PAGE_BYTES,
     Node,
     encode_node,
     encode_record,
@@ -25,6 +26,7 @@ from bft.state.nodes import (
     name_of,
     record_outline,
 )
+from bft.state.path_work import EVEN_HEIGHT_MAX, EVEN_LONG_KEYS_MAX, LONG_KEY_BYTES
 from bft.state.snapshot import Snapshot
 from bft.state.tree import Tree, child_for
 
@@ -56,15 +58,43 @@ class WorkingTree(Tree):
     ) -> None:
         """Begin with `base`, otherwise empty.  `on_drop` gets each block that the tree loses, and the generation."""
         self.generation = 1 if base is None else base.generation + 1  # of the next snapshot
-        top = Node(self.generation, 0, [], [], [], [], []) if base is None else base.name
+        top = Node(self.generation, 0, [], [], [], [], [], NODE_MEMORY_BYTES) if base is None else base.name
         super().__init__(blocks, top)
         self._on_drop: Final = on_drop
         # Each changed node with its parent; the node that has been unchanged for longest comes first.
         self._changed: Final[OrderedDict[Node, Node | None]] = OrderedDict({top: None} if isinstance(top, Node) else {})
-        self.changed_bytes = 0  # of memory
+        self.changed_bytes = NODE_MEMORY_BYTES * len(self._changed)  # of memory
         self._hot: Final[dict[bytes, tuple[bytes, int]]] = {}  # value and size
+        self.long_keys = 0  # how many the tree has; the owner keeps the number with each snapshot
+        self.grown = 0  # bytes of the records, since the base
+        self.replaced = 0  # bytes of the latest snapshot's blocks that the tree has no more, and the disk still has
 
     # --- reads
+
+    @property
+    def is_even(self) -> bool:
+        """Whether all paths are short and all nodes small: see `bft.state.path_work`."""
+        return self.long_keys <= EVEN_LONG_KEYS_MAX and self._node(self._top).height <= EVEN_HEIGHT_MAX
+
+    @property
+    def unstored_bytes(self) -> int:
+        """About the space that the changed nodes will take."""
+        return len(self._changed) * PAGE_BYTES * (1 if self.long_keys <= EVEN_LONG_KEYS_MAX else 2 * _PART_ENTRIES_MIN)
+
+    def foresee(self, writes: Mapping[bytes, bytes | None]) -> tuple[int, int]:
+        """About how much these writes (None: a delete) would add to `grown`, and at most to `replaced`."""
+        grown, replaced, leaves = 0, 0, set()
+        for key, value in writes.items():
+            leaf = self._leaf_for(key)
+            at = bisect_left(leaf.keys, key)
+            if (first := tuple(leaf.keys[:1])) not in leaves:
+                leaves.add(first)
+                replaced += leaf.disk_bytes
+            if at < len(leaf.keys) and leaf.keys[at] == key:
+                grown -= _RECORD_BYTES + len(key) + _length_at(leaf, at)
+                replaced += _length_at(leaf, at) if type(leaf.values[at]) is int else 0
+            grown += 0 if value is None else _RECORD_BYTES + len(key) + len(value)
+        return grown, replaced
 
     def find(self, key: bytes) -> tuple[bytes, int] | tuple[None, None]:
         return self._hot.get(key) or super().find(key)
@@ -104,6 +134,9 @@ class WorkingTree(Tree):
             leaf.values.insert(at, b"")
             leaf.links.insert(at, None)
             self._grow(leaf, ENTRY_MEMORY_BYTES + len(key))
+            self.grown += _RECORD_BYTES + len(key)
+            if len(key) > LONG_KEY_BYTES:
+                self.long_keys += 1
         if not is_same:
             self._replace_value(leaf, at, value, link)
         grown, leaf.sizes[at] = size - leaf.sizes[at], size
@@ -121,12 +154,19 @@ class WorkingTree(Tree):
     def _replace_value(self, leaf: Node, at: int, value: bytes, link: bytes | None) -> None:
         """`link` is the hash of a record with a long value, otherwise None."""
         old = leaf.values[at]
-        if type(old) is int:
-            self._on_drop(name_of(old, leaf.links[at]), self.generation)
-        self._grow(leaf, (len(value) if link is None else 0) - (0 if type(old) is int else len(old)))
+        short_bytes = len(old) if type(old) is bytes else 0
+        self.grown += len(value) - (self._drop_long_value(leaf, at) if type(old) is int else short_bytes)
+        self._grow(leaf, (len(value) if link is None else 0) - short_bytes)
         if link is not None:
             self.blocks.write(name_of(self.generation, link), encode_record(leaf.keys[at], value))
         leaf.values[at], leaf.links[at] = value if link is None else self.generation, link
+
+    def _drop_long_value(self, leaf: Node, at: int) -> int:
+        """Return the value's length."""
+        length = _length_at(leaf, at)
+        self.replaced += length * (leaf.values[at] != self.generation)
+        self._on_drop(name_of(leaf.values[at], leaf.links[at]), self.generation)
+        return length
 
     def delete(self, key: bytes) -> None:
         """Remove a key, if the key exists."""
@@ -135,9 +175,10 @@ class WorkingTree(Tree):
         at = bisect_left(leaf.keys, key)
         if at == len(leaf.keys) or leaf.keys[at] != key:
             return
+        self.long_keys -= len(key) > LONG_KEY_BYTES
         node = self._open_path(key)
-        if type(node.values[at]) is int:
-            self._on_drop(name_of(node.values[at], node.links[at]), self.generation)
+        old = node.values[at]
+        self.grown -= _RECORD_BYTES + len(key) + (self._drop_long_value(node, at) if type(old) is int else len(old))
         self._note_change(node, key, -node.sizes[at], -1)
         self._remove_entries(node, slice(at, at + 1))
         while not node.keys and (parent := self._changed[node]) is not None:
@@ -164,8 +205,11 @@ class WorkingTree(Tree):
 
     def _open(self, name: bytes, parent: Node | None) -> Node:
         node = self.blocks.take_node(name)
+        if node.generation != self.generation:
+            self.replaced += node.disk_bytes if self.long_keys else PAGE_BYTES
         node.generation = self.generation
         self._changed[node] = parent
+        node.memory_bytes = NODE_MEMORY_BYTES + _entry_memory_bytes(node.keys, node.values)
         self.changed_bytes += node.memory_bytes
         self._on_drop(name, self.generation)
         return node
@@ -181,8 +225,7 @@ class WorkingTree(Tree):
 
     def _remove_entries(self, node: Node, places: slice) -> int:
         """Returns the memory that the entries took."""
-        keys, values = node.keys[places], [value for value in node.values[places] if type(value) is bytes]
-        memory_bytes = ENTRY_MEMORY_BYTES * len(keys) + sum(map(len, keys + values))
+        memory_bytes = _entry_memory_bytes(node.keys[places], node.values[places])
         self._grow(node, -memory_bytes)
         del node.keys[places], node.sizes[places], node.values[places], node.counts[places], node.links[places]
         return memory_bytes
@@ -210,7 +253,9 @@ class WorkingTree(Tree):
         while at == 0 and (parent := self._changed[node]) is not None:
             node, at = parent, child_for(parent, deleted)
             if not first.startswith(node.keys[at]):
-                node.keys[at] = _separator(node.keys[at], first)
+                separator = _separator(node.keys[at], first)
+                self._grow(node, len(separator) - len(node.keys[at]))
+                node.keys[at] = separator
 
     def _split_if_large(self, node: Node, at: int) -> None:
         """Split after the entry `at`, but not before the middle.  So keys that come in order leave full nodes."""
@@ -251,7 +296,7 @@ class WorkingTree(Tree):
     def snapshot(self) -> Snapshot:
         """Return the tree as it is now.  If anything has changed since the last snapshot, a new generation begins."""
         name = self.top_name()
-        self.generation = generation_of(name) + 1
+        self.generation, self.replaced = generation_of(name) + 1, 0
         return Snapshot(self.blocks, name)
 
     def _store_node(self, node: Node) -> bytes:
@@ -273,12 +318,20 @@ class WorkingTree(Tree):
         return name
 
 
+def _length_at(leaf: Node, at: int) -> int:
+    """The length of a value; of a long value, the length that it counts as."""
+    value = leaf.values[at]
+    return len(value) if type(value) is bytes else leaf.sizes[at] - len(leaf.keys[at])
+
+
+def _entry_memory_bytes(keys: list[bytes], values: list[Any]) -> int:
+    return ENTRY_MEMORY_BYTES * len(keys) + sum(map(len, keys + [value for value in values if type(value) is bytes]))
+
+
 def _bytes_of(node: Node) -> int:
-    """About the length of the node's block."""
-    keys = sum(map(len, node.keys))
-    if node.height:
-        return keys + _CHILD_BYTES * len(node.keys)
-    return keys + _RECORD_BYTES * len(node.keys) + sum([len(value) for value in node.values if type(value) is bytes])
+    """About the length of a changed node's block.  That decides on splits, so `memory_bytes` has to be exact."""
+    each = _CHILD_BYTES if node.height else _RECORD_BYTES
+    return node.memory_bytes - NODE_MEMORY_BYTES - (ENTRY_MEMORY_BYTES - each) * len(node.keys)
 
 
 def _separator(left: bytes, right: bytes) -> bytes:

@@ -35,7 +35,7 @@ from bft.state.nodes import GENERATION_BYTES, decode_node
 from bft.state.snapshot import Snapshot, named_blocks
 from bft.storage.files import sync_directory
 
-FORMAT_VERSION: Final = 5
+FORMAT_VERSION: Final = 6
 _MAGIC: Final = b"bft-back"
 _HEADER: Final = struct.Struct(">8sII")
 _NUMBER_BYTES: Final = 4

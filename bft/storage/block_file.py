@@ -10,11 +10,11 @@ no later write.  A thread writes and syncs the commit's pages, while the caller 
 import os
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import google_crc32c as crc32c
 import lmdb
@@ -30,7 +30,7 @@ HEAD: Final = b"head"  # the name of a row that is no block, like REMNANTS
 COMMIT_BYTES: Final = 48 << 20  # of memory for a commit, with LMDB's copy: so many unsaved writes begin a commit
 _SCRATCH_COMMIT_BYTES: Final = 12 << 20
 _ROW_BYTES: Final = 4096  # of that memory: LMDB copies a page for a row
-_UNSAVED_ON_FULL_DISK: Final = 8  # times as much may wait while the disk is full
+_COPIES: Final = 3  # of a block's content in that memory: the content, the row, and LMDB's copy
 _RETRY_S: Final = 1.0  # after this time a full disk may have free space
 _MAP_BYTES: Final = 64 << 20  # of address space, at least; the file is only as large as the content
 _OWN_MEMORY_BYTES: Final = 1 << 30  # of a replica, besides the page cache
@@ -43,7 +43,8 @@ _DAMAGE: Final = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError
 class BlockFile:
     """A `BlockStore` in a directory, for one thread.  A write raises StorageFailure or StateDamage if a commit failed.
 
-    Back-pressure: a write waits for the commit that is under way once the next commit is full too.
+    Back-pressure: a write waits for the commit that is under way once the next commit is full too.  So the unsaved
+    writes take the memory of two commits at most.  On a full disk, a write beyond that raises DiskFull.
     """
 
     def __init__(self, path: Path, disk_space: DiskSpace, *, sync: bool, commit_bytes: int = COMMIT_BYTES) -> None:
@@ -55,12 +56,14 @@ class BlockFile:
         self._waiting: dict[bytes, bytes | None] = {}  # for the next commit; None: to be deleted
         self._waiting_bytes = 0  # of memory, as in COMMIT_BYTES
         self._writing: dict[bytes, bytes | None] = {}  # of the commit that is under way
+        self._writing_bytes = 0
         self._commit: Future[None] | None = None
         self._full_until = 0.0  # monotonic: no write begins a commit before, because the disk was full
         self._failure: BaseException | None = None  # after a failed commit the file is never written again
         self._reread_to = 0  # in the file
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="state")
         self.commits = 0  # that are durable
+        self.on_commit: Callable[[Iterable[bytes]], None] | None = None  # gets the names, once `row` shows the writes
         self._open()
 
     def _open(self) -> None:
@@ -109,16 +112,28 @@ class BlockFile:
         except lmdb.Error as error:  # after a bad page the reader fails for good, whoever has asked
             raise self._translated(error) from error
 
-    def has_row(self, name: bytes) -> bool:
-        """Whether the file has a row of this name, sound or not.  Raises StateDamage."""
+    def row(self, name: bytes) -> bytes | None:
+        """The row of this name in the last commit, sound or not.  Raises StateDamage."""
         try:
-            return self._reader.get(name) is not None
+            row: bytes | None = self._reader.get(name)
         except lmdb.Error as error:
             raise self._translated(error) from error
+        return row
+
+    def row_after(self, name: bytes) -> tuple[bytes, bytes] | None:
+        """As `row`, for the next name; with that name."""
+        try:
+            cursor = self._reader.cursor()
+            found: tuple[bytes, bytes] | None = cursor.item() if cursor.set_range(name + b"\0") else None
+        except lmdb.Error as error:
+            raise self._translated(error) from error
+        if found is not None and found[0] <= name:
+            raise StateDamage(f"{self.path}: the rows are not in order")
+        return found
 
     def put(self, name: bytes, content: bytes | None) -> None:
         self._note(name, content)
-        if self._waiting_bytes >= self._commit_bytes:
+        if self._waiting_bytes >= self._commit_bytes or self._is_at_limit:
             self._make_room()
 
     def delete(self, name: bytes) -> None:
@@ -155,7 +170,8 @@ class BlockFile:
             raise self._failure
         if self._commit is None and self._waiting:
             room = self._used_bytes + 4 * self._waiting_bytes + _MAP_BYTES // 2
-            self._writing, self._waiting, self._waiting_bytes = self._waiting, {}, 0
+            self._writing, self._writing_bytes = self._waiting, self._waiting_bytes
+            self._waiting, self._waiting_bytes = {}, 0
             try:
                 if room > self._env.info()["map_size"]:
                     self._remap(2 * room)
@@ -164,6 +180,17 @@ class BlockFile:
                 self._commit = Future()
                 self._commit.set_exception(error)
         return self._commit
+
+    def is_committing(self) -> bool:
+        """Whether a commit is under way.  Ends a commit that has succeeded meanwhile, and never waits."""
+        if self._commit is not None and self._commit.done() and self._commit.exception() is None:
+            self._end_commit()
+        return self._commit is not None
+
+    @property
+    def unsaved_bytes(self) -> int:
+        """About the disk space that the unsaved writes will take."""
+        return (self._waiting_bytes + self._writing_bytes) // _COPIES
 
     def is_under_way(self, commit: "Future[None]") -> bool:
         return commit is self._commit
@@ -189,15 +216,18 @@ class BlockFile:
         self._waiting[name] = content
         self._waiting_bytes += _memory_of(content)
 
+    @property
+    def _is_at_limit(self) -> bool:
+        return self._waiting_bytes + self._writing_bytes >= 2 * self._commit_bytes
+
     def _make_room(self) -> None:
-        """On a full disk the writes wait in memory, because only later deletes can free space."""
-        may_wait = self._waiting_bytes < _UNSAVED_ON_FULL_DISK * self._commit_bytes
-        if may_wait and time.monotonic() < self._full_until:
+        """On a full disk the writes wait in memory up to the limit, because space may become free."""
+        if not self._is_at_limit and time.monotonic() < self._full_until:
             return
         try:
             self.end_commit()
         except DiskFull:
-            if not may_wait:
+            if self._is_at_limit:
                 raise
             return
         self.begin_commit()
@@ -224,11 +254,13 @@ class BlockFile:
         if commit is None:
             return
         error = commit.exception()
-        written, self._writing = self._writing, {}
+        written, self._writing, self._writing_bytes = self._writing, {}, 0
         if error is None:
             self._reader.abort()
             self._reader = self._env.begin()
             self.commits += 1
+            if self.on_commit is not None:
+                self.on_commit(written)
             return
         for name in written.keys() - self._waiting.keys():
             self._note(name, written[name])
@@ -254,19 +286,16 @@ class BlockFile:
         pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         return (self.path / DATA_FILE).stat().st_size, pages * stat["psize"]
 
-    def compact(self, scratch: Path) -> None:
-        """Replace the file by a copy without free pages, made in the empty directory `scratch`.  Raises as `flush`."""
-        self.end_commit()
+    def replace_by(self, copy: Path) -> BinaryIO:
+        """Go on with a durable copy of the last commit; return the old file, to be closed.  Raises StorageFailure."""
         try:
-            self._env.copy(str(scratch), compact=True)
-            with (scratch / DATA_FILE).open("rb") as copy:
-                os.fchmod(copy.fileno(), 0o600)
-                os.fsync(copy.fileno())
+            old = (self.path / DATA_FILE).open("rb", buffering=0)
             self._env.close()
-            (scratch / DATA_FILE).replace(self.path / DATA_FILE)
-        except (OSError, lmdb.Error) as error:
+            copy.replace(self.path / DATA_FILE)
+        except OSError as error:
             raise self._translated(error) from error
         self._open()
+        return old
 
     def reread_part(self) -> None:
         """Have the page cache read the next part of the file from the disk again, so that the scrub sees the disk."""
@@ -334,7 +363,7 @@ def _crc_of(name: bytes, content: bytes) -> bytes:
 
 
 def _memory_of(content: bytes | None) -> int:
-    return _ROW_BYTES + 3 * len(content or b"")  # the content, the row, and LMDB's copy
+    return _ROW_BYTES + _COPIES * len(content or b"")
 
 
 def _reread(file: Path, start: int, end: int) -> None:

@@ -158,14 +158,6 @@ class DataDirectory:
             self.snapshots.limits = limits
 
     @property
-    def is_short_of_space(self) -> bool:
-        """Whether the disk has too little space to save the WAL's content as state while the WAL grows.
-
-        The WAL can drop nothing that is not saved, so a replica that used this space would be stuck.
-        """
-        return self.snapshots is not None and self.free_bytes < self.wal.held_bytes + _NEXT_SEGMENTS_BYTES
-
-    @property
     def free_bytes(self) -> int:
         """The disk space that is left for the replica."""
         return self._disk_space.free_bytes

@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from bft.errors import StorageFailure
+from bft.scheduling.disk_guard import RESERVE_BYTES
 
 RESERVE: Final = "reserve"
-RESERVE_BYTES: Final = 16 << 20  # four WAL segments: some hundred batches of small operations
-AMPLE_BYTES: Final = 2 * RESERVE_BYTES  # with less left, the disk is not asked for a reserve
+_AMPLE_BYTES: Final = 2 * RESERVE_BYTES  # with less left, the disk is not asked for a reserve
 _FULL_BYTES: Final = 1 << 20  # with less left, a failed write is blamed on a full disk
 
 
@@ -37,12 +37,17 @@ class DiskSpace:
         return found.f_bavail * found.f_frsize
 
     @property
+    def available_bytes(self) -> int:
+        """The space that is left for the replica, with the reserve if that is there."""
+        return self.free_bytes + RESERVE_BYTES * self._reserve.exists()
+
+    @property
     def is_full(self) -> bool:
         return self.free_bytes < _FULL_BYTES
 
     def keep_reserve(self) -> None:
         """Make the reserve if the file is missing and the disk has ample space."""
-        if not self._reserve.exists() and self.free_bytes >= AMPLE_BYTES:
+        if not self._reserve.exists() and self.free_bytes >= _AMPLE_BYTES:
             self._make_reserve()
 
     def use_reserve(self) -> bool:

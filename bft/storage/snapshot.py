@@ -7,6 +7,7 @@ The head is written like a block, after the snapshot's blocks and before any blo
 So after a crash the file has the whole snapshot that its head names.  Integers are big endian.
 """
 
+import asyncio
 import shutil
 import struct
 from contextlib import suppress
@@ -19,23 +20,23 @@ from bft.core.effects import Stable
 from bft.errors import DataDirectoryError, ForeignDataError, StorageFailure
 from bft.protocol.messages import CheckpointCertificate
 from bft.protocol.parameters import Beginning
+from bft.scheduling.disk_guard import RESERVE_BYTES, DiskUse, lacking_for_copy
 from bft.state.blocks import StateDamage
 from bft.state.nodes import GENERATION_BYTES, NAME_BYTES
 from bft.storage.block_file import DATA_FILE, HEAD, BlockFile
-from bft.storage.disk_space import AMPLE_BYTES, RESERVE_BYTES, DiskFull, DiskSpace
+from bft.storage.defragmentation import NotDefragmented, defragment
+from bft.storage.disk_space import DiskSpace
 from bft.storage.files import remove, sync_directory, touch
 from bft.storage.records import RecordType, WalEntry, decode_record, encode_record
 from bft.storage.salvage import Reading, read_all
 from bft.storage.wal_format import Identity, other_format
 
-FORMAT_VERSION: Final = 6
+FORMAT_VERSION: Final = 7
 STATE: Final = "state"
 DAMAGE_REPORT: Final = "damage"  # beside STATE; if not empty, the next start copies the sound blocks to a new file
 _SALVAGED: Final = "salvaged"  # in STATE: the head's snapshot may lack blocks
 _REWRITTEN: Final = "state.tmp"  # a new file, until it replaces the old file
 _HEAD: Final = struct.Struct(f">IQ{NAME_BYTES}sII")
-_SLACK: Final = 4  # file size over the size of the pages in use: with less, a compact copy is not worth the time
-_SLACK_BYTES: Final = 8 << 20
 _REPAIR: Final = "run `bft replica repair` to discard it and rejoin from the others"
 
 
@@ -101,7 +102,7 @@ class SnapshotStore:
         with suppress(StateDamage):
             if (head := self.blocks.get(HEAD)) is not None:
                 return self._decode(head)
-            if not self.blocks.has_row(HEAD):
+            if self.blocks.row(HEAD) is None:
                 return None
         raise self._damaged("its head is not what was written")
 
@@ -111,31 +112,44 @@ class SnapshotStore:
         fields = (FORMAT_VERSION, certificate.seq, name, self._identity.replica, len(cluster))
         self.blocks.put(HEAD, _HEAD.pack(*fields) + cluster + encode_record(Stable(certificate)).payload)
 
-    def on_durable(self) -> None:
-        """A saved state is durable.  Frees disk space if the disk needs space and much was deleted.
+    async def commit(self) -> None:
+        """Return once all writes so far are durable.  Raises as `BlockFile.flush`."""
+        blocks = self.blocks
+        enough = blocks.commits_until_saved
+        while blocks.commits < enough and (commit := blocks.begin_commit()) is not None:
+            with suppress(Exception):  # `end_commit` raises the failure, in our words
+                await asyncio.shield(asyncio.wrap_future(commit))
+            if blocks.is_under_way(commit):  # otherwise a write has ended the commit meanwhile
+                blocks.end_commit()
 
-        Raises StorageFailure.
-        """
+    def on_durable(self) -> None:
+        """A saved state is durable.  Raises StorageFailure."""
         try:
             if (self.path / _SALVAGED).exists():
                 remove(self.path / _SALVAGED)
-            size, in_use = self.blocks.sizes
-            if size > _SLACK_BYTES + _SLACK * in_use and self._disk_space.free_bytes < size + AMPLE_BYTES:
-                with suppress(DiskFull):
-                    self._compact(in_use)
             self._disk_space.keep_reserve()
         except OSError as error:
             raise StorageFailure.of_file(self.path, error) from error
 
-    def _compact(self, in_use: int) -> None:
-        if in_use > self._disk_space.free_bytes + RESERVE_BYTES:
-            return
-        with self._disk_space.reserve_in_use():
-            self._scratch.mkdir(mode=0o700)
-            try:
-                self.blocks.compact(self._scratch)
-            finally:
-                shutil.rmtree(self._scratch)
+    def disk_use(self, *, unstored_bytes: int = 0) -> DiskUse:
+        """The disk's numbers; `unstored_bytes` are not blocks yet.  Raises StorageFailure."""
+        try:
+            self.blocks.is_committing()  # so that a finished commit does not count twice
+            size, used = self.blocks.sizes
+            free = self._disk_space.available_bytes - RESERVE_BYTES
+        except OSError as error:
+            raise StorageFailure.of_file(self.path, error) from error
+        return DiskUse(free, size - used, used, self.blocks.unsaved_bytes + unstored_bytes)
+
+    async def defragment(self) -> None:
+        """Give the free pages back to the file system.  Raises as `bft.storage.defragmentation.defragment`."""
+        if (lacking := lacking_for_copy(self.disk_use())) > 0:
+            raise NotDefragmented(
+                f"a copy of the state needs {(lacking >> 20) + 1} MiB more than the disk has left: delete more data, "
+                "or enlarge the disk"
+            )
+        await defragment(self.blocks, self._scratch, self._disk_space)
+        self._disk_space.keep_reserve()
 
     def close(self) -> None:
         self.blocks.close()

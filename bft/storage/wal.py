@@ -30,7 +30,7 @@ SEGMENT_BYTES: Final = 4 << 20
 # look like a torn write.  The WAL writes a seal after so long without another group.  An operation takes less time, so
 # the seal costs nothing under load, even with a single caller.
 SEAL_AFTER_S: Final = 0.05
-CLOSED_MIN: Final = 3  # full segments; with fewer, truncation is not worth the work
+CLOSED_MIN: Final = 3  # full segments; with fewer, truncation is worth the work only on a disk that is short of space
 SYNC_EXPECTED_NS: Final = 1_000_000  # the estimate before the first sync
 # The estimate rises by this fraction of a sync's excess time: in the writer thread, much of the time was spent waiting
 # for the interpreter.
@@ -47,11 +47,6 @@ class Wal(Protocol):
     sync_ns: int  # total time of the group commits
     bytes_written: int
     failed: "asyncio.Future[StorageFailure]"  # done once the WAL cannot be written any more
-
-    @property
-    def held_bytes(self) -> int:
-        """The size of all groups in the segments."""
-        ...
 
     @property
     def waiting_ns(self) -> int:
@@ -81,7 +76,6 @@ class MemoryWal:
     syncs = 0
     sync_ns = 0
     bytes_written = 0
-    held_bytes = 0
     waiting_ns = 0
 
     def __init__(self) -> None:
@@ -164,10 +158,6 @@ class FileWal:
         except OSError as error:
             raise StorageFailure.of_file(directory, error) from error
         return cls(found, pool, identity, retention, sync=sync), found.entries
-
-    @property
-    def held_bytes(self) -> int:
-        return sum(segment.size for segment in (*self._closed, self._active))
 
     @property
     def waiting_ns(self) -> int:
@@ -344,7 +334,7 @@ class FileWal:
         The rule decides on each segment separately.  So an entry may be carried over although a later entry supersedes
         it.  That is safe, and a checkpoint looks at the oldest segments only, not at the whole WAL.
         """
-        if seq is None or len(self._closed) < CLOSED_MIN:
+        if seq is None or not self._closed or (len(self._closed) < CLOSED_MIN and self._pool.has_ample_space):
             return
         kept = [self._kept(self._base.positions, seq)]
         needed = _length(kept[0])

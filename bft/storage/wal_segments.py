@@ -229,6 +229,11 @@ class SegmentPool:
         """Finish the work that was begun."""
         self._worker.shutdown(wait=True)
 
+    @property
+    def has_ample_space(self) -> bool:
+        """Whether the disk can afford segments that are of no use any more."""
+        return DiskSpace(self._directory).free_bytes >= _AMPLE * SPARES_MAX * self._capacity
+
     def _prepare(self, number: int) -> Segment:
         while self._spares:
             spare = self._spares.pop()
@@ -239,13 +244,15 @@ class SegmentPool:
             return make_segment(self._directory, self._identity, number, self._capacity, None)
         except OSError as error:
             if is_disk_full(error):
-                _log.warning("no disk space for the next WAL segment: the replica stops when this one is full")
                 name(self._directory, SEGMENT, number).with_suffix(_TEMPORARY).unlink(missing_ok=True)
+                if DiskSpace(self._directory).use_reserve():
+                    return self._prepare(number)
+                _log.warning("no disk space for the next WAL segment: the replica stops when this one is full")
             raise
 
     def _recycle(self, superseded: Sequence[Path]) -> None:
         spares_max = SPARES_MAX
-        if DiskSpace(self._directory).free_bytes < _AMPLE * SPARES_MAX * self._capacity:
+        if not self.has_ample_space:
             spares_max = 0
             while self._spares:
                 files.unlink(self._spares.pop())

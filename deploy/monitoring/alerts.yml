@@ -76,7 +76,7 @@ groups:
         expr: bft_disk_space_low == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses large requests: delete data from the store, or enlarge the disk."
+          summary: "The disk of {{ $labels.instance }} is nearly full: delete data from the store, or enlarge the disk."
       - alert: BftDiskFillingUp
         expr: bft_disk_free_bytes < 2e9 and predict_linear(bft_disk_free_bytes[6h], 86400) < 0
         for: 30m

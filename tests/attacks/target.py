@@ -15,6 +15,7 @@ from subprocess import PIPE
 from typing import Any, Final, cast
 
 import bft
+from bft.node.memory import memory_bytes
 from bft.ops import launcher
 from bft.ops.founding import Terms, create_cluster
 from bft.ops.observation import fetch_json
@@ -50,7 +51,7 @@ class Target:
         names = [VICTIM, *attack.ordinary_names, *attack.hostile_names]
         self._cluster = create_cluster(directory, MemberPlan(base_port=free_base_port(4)), Terms())
         self.bound_s = BOUND_TIMEOUTS * self._cluster.parameters.request_timeout_ns / SECOND
-        self.memory_bytes = 1 << 30
+        self.memory_bytes = sum(memory_bytes(self._cluster.parameters).values())
         for client in names:
             add_client(directory, client, Role.ADMIN if attack.administrators else Role.CLIENT)
         self.replicas = [directory / f"replica-{number}" for number in range(4)]

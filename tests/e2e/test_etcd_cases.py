@@ -29,7 +29,10 @@ def channel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[grpc.Channel]:
         stop(cluster)
 
 
-DIFFERENT = {"large_key": "our keys have at most 4000 bytes"}  # docs/coding/etcd.md
+DIFFERENT = {  # docs/coding/etcd.md
+    "large_key": "our keys have at most 4000 bytes",
+    "server_defragment": "only an administrator has a replica defragment",
+}
 
 
 @pytest.mark.parametrize(

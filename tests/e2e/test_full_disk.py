@@ -1,15 +1,19 @@
-"""A cluster with disks that are too small refuses the writes that do not fit, and nothing else."""
+"""A cluster with disks that are too small refuses the writes that do not fit, and deletes give the space back."""
 
+import asyncio
 import contextlib
 import os
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from bft.client import Client, connect
-from bft.errors import BftError
-from tests.e2e.harness import Cluster, kill
+from bft.errors import ApplicationError
+from bft.kv import DeleteResult
+from tests.e2e.harness import Cluster, kill, load, make_patient, read_back, set_protocol, wait_until
+from tests.unit.storage.test_disk_space import fill
 
 pytestmark = pytest.mark.e2e
 
@@ -32,27 +36,57 @@ async def put_until_refused(client: Client, value: bytes) -> int:
     """How many values were written."""
     for number in range(60):
         try:
-            await client.put(b"%d" % number, value, timeout=15.0)
-        except BftError as error:
-            assert "no disk space" in str(error)  # noqa: PT017 (it is the end of the loop)
+            await client.put(b"%d" % number, value)
+        except ApplicationError as error:
+            assert error.code == "disk_full"  # noqa: PT017 (it is the end of the loop)
             return number
     pytest.fail("a disk of 60 MB took 54 MB of values")
 
 
-async def test_full_disks_refuse_large_values_while_reads_and_deletes_go_on_also_after_a_restart(
+async def bft(cluster: Cluster, *arguments: str | Path) -> str:
+    """In a thread, because the command has an event loop of its own."""
+    return await asyncio.to_thread(cluster.bft, *arguments)
+
+
+async def test_the_doctors_way_out_of_low_disks_works_on_an_idle_cluster_also_after_a_restart(
     small: Cluster,
 ) -> None:
+    make_patient(small)
     small.up()
     value = os.urandom(900_000)
     async with connect(small.directory, timeout=60.0) as client:
         written = await put_until_refused(client, value)
-        assert "refuses large requests" in small.bft("doctor", small.directory)
         for replica in range(4):
             kill(small, replica)
+            fill(small.replica(replica) / "data", but=2 << 20)
         small.up()
-        for number in range(written):
-            entry = await client.get(b"%d" % number)
-            assert entry is not None
-            assert entry.value == value
-            await client.delete(b"%d" % number)
-        await client.put(b"small", b"value")
+        assert "refuses writes that add data" in small.bft("doctor", small.directory)
+        deletes = [client.delete(b"%d" % number) for number in range(1, written)]
+        refused, *deleted = await asyncio.gather(client.put(b"more", value[:20_000]), *deletes, return_exceptions=True)
+        assert [type(each) for each in (refused, *deleted)] == [ApplicationError, *[DeleteResult] * len(deletes)]
+        await bft(small, "kv", "compact", str(await client.put(b"small", b"value")), "--cluster", small.directory)
+        await asyncio.to_thread(
+            wait_until, lambda: "disk" not in small.bft("doctor", small.directory).partition("note")[0]
+        )
+        await client.put(b"more", value)
+        entry = await client.get(b"0")
+        assert entry is not None
+        assert entry.value == value
+
+
+async def test_a_defragmentation_shrinks_every_file_while_a_client_writes(cluster: Cluster) -> None:
+    for path in cluster.directory.glob("**/cluster.toml"):
+        path.write_text(f"{path.read_text()}\n[service_options]\nhistory_bytes = 100000\n")
+    set_protocol(cluster, request_timeout_ms=20_000, checkpoint_interval=16, window=32)
+    cluster.up()
+    async with connect(cluster.directory, timeout=60.0) as client:
+        for number in range(40):
+            await client.put(b"old%d" % number, bytes(500_000))
+        await client.delete_range(b"old", b"ole")
+        async with load(client, concurrency=1) as writing:
+            await writing.grows(by=50)
+            assert (await bft(cluster, "cluster", "defragment", cluster.directory)).count("gave back") == 4
+            await writing.grows(by=10)
+        assert all(path.stat().st_size < 3 << 20 for path in cluster.directory.glob("*/data/state/data.mdb"))
+        assert await read_back(client) == writing.done
+    assert [replica["view_changes"] for replica in cluster.status()["replicas"]] == [0] * 4

@@ -48,7 +48,7 @@ from bft_crypto.certificates import Certificate, Role
 from bft_crypto.digests import sha256
 from bft_crypto.revocation import verify_revocations
 from tests.golden.files import key_of
-from tests.golden.history import LONG, POLICY, START_NS, History, certificate_of, executor_of, history
+from tests.golden.history import LONG, LONG_KEY, POLICY, START_NS, History, certificate_of, executor_of, history
 
 D = bytes(range(32))
 IDENTITY = Identity("trade", 2)
@@ -61,7 +61,7 @@ AGREED_PARAMETERS = (
 )
 # What `_load` finds in the history's last state.
 LOADED = {
-    "keys": {b"expires": b"", b"greeting": b"hello", b"leased": b"", b"long": LONG, b"order/1": b"tea"},
+    "keys": {b"expires": b"", b"greeting": b"hello", LONG_KEY: b"", b"leased": b"", b"long": LONG, b"order/1": b"tea"},
     "earlier greeting": b"hi",
     "keys of lease 7": (b"leased",),
     "events": [(b"topic", b"data")],
@@ -179,6 +179,7 @@ def _wire(h: History) -> Named:
         codec.Prove(9, b"key"),
         codec.ProofAnswer(9, b"proof"),
         codec.Inspect(9),
+        codec.Defragment(9),
         codec.Inspection(9, b"{}"),
         codec.EpochProofs(b"proofs"),
         codec.Heartbeat(),
@@ -393,7 +394,7 @@ def _proofs(h: History) -> Named:
         return found.epoch, found.name, found.operation, entry and entry.value, found.seq, found.time_ns, found.members
 
     for name, known in (("receipt", Epochs((h.config,))), ("receipt-of-epoch-1", epochs)):
-        facts = "north/ada", b"\x92\x02\xc4\x08greeting", b"hello", 28, START_NS + 28_000, ("north", "south")
+        facts = "north/ada", b"\x92\x02\xc4\x08greeting", b"hello", 29, START_NS + 29_000, ("north", "south")
         yield name, Example(receipt_of(m.RequestKind.APPLICATION, known), read_receipt, (known.current.epoch, *facts))
 
     def read_state_proof(path: Path) -> object:

@@ -41,6 +41,7 @@ CLIENTS = {"north": ("admin", "ada", "eve"), "south": ("admin",)}
 FOR_EVER_DAYS = 2_500_000
 START_NS = 1_800_000_000 * SECOND
 LONG = b"long " * 100  # is a record of its own
+LONG_KEY = b"k" * 513  # is counted
 POLICY = Policy(
     [
         ("access-control",),
@@ -174,6 +175,7 @@ class History:
             b"announce",
             *[kv.encode_put(b"greeting", value) for value in (b"hi", b"hello")],
             kv.encode_put(b"long", LONG),
+            kv.encode_put(LONG_KEY, b""),
             kv.encode_put(b"gone", b""),
             kv.encode_delete(b"gone"),
             kv.encode_put(b"expires", b"", ttl=60),

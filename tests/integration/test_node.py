@@ -10,13 +10,13 @@ import pytest
 
 from bft.codec import MessageType, Query, QueryAnswer, encode_frame
 from bft.core import effects as fx
-from bft.core.effects import Effect, Rejection
+from bft.core.effects import Effect
 from bft.core.events import Instant
 from bft.errors import StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import decode_get, encode_get, encode_put
 from bft.node import Node
-from bft.storage.directory import DataDirectory, Recovered
+from bft.storage.directory import Recovered
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     PATIENT,
@@ -73,23 +73,6 @@ async def test_a_session_hears_also_the_replicas_that_knew_only_another_connecti
             len(list(node.rounds.connections.route(second.key.public.raw, second.session))) for node in nodes[2:]
         ]
         assert connections == [2, 2]
-
-
-async def test_with_low_disk_space_replicas_refuse_large_requests_that_are_new(tmp_path, monkeypatch):
-    cluster = make_cluster(tmp_path)
-    async with running_cluster(tmp_path), RawClient(tmp_path, cluster) as client:
-        await client.register()
-        executed = client.request(encode_put(b"old", bytes(5_000)))
-        outcome = await client.submit(executed)
-        monkeypatch.setattr(DataDirectory, "is_short_of_space", True)
-        assert await client.submit(executed) == outcome
-        asked = asyncio.ensure_future(client.submit(client.request(encode_put(b"new", bytes(5_000)))))
-        await until(lambda: len(client.refusals) >= 4)
-        assert {refusal.reason for refusal in client.refusals} == {Rejection.DISK_FULL}
-        await client.call(encode_put(b"small", b"value"))
-        assert not asked.done()
-        monkeypatch.setattr(DataDirectory, "is_short_of_space", False)
-        await asked
 
 
 async def test_one_silent_backup_hinders_nobody(tmp_path):

@@ -78,6 +78,7 @@ _ROUNDS = "bft/rounds/rounds.py"
 _STRANGERS = "bft/rounds/strangers.py"
 _TURNS = "bft/rounds/turns.py"
 _CONNECTION = "bft/net/connection.py"
+_DISK_GUARD = "bft/scheduling/disk_guard.py"
 
 MUTANTS = (
     Mutant("a quorum is f + 1", _QUORUM, "quorum=(n + f + 2) // 2", "quorum=f + 1"),
@@ -264,8 +265,9 @@ MUTANTS = (
     Mutant(
         "an idle replica sends no STATUS",
         _REPLICA,
-        "        self._context.broadcast(self._status())\n",
-        "        if self._pending.pool:\n            self._context.broadcast(self._status())\n",
+        "        self._context.broadcast(self._status())\n        self._release_ahead()",
+        "        if self._pending.pool:\n            self._context.broadcast(self._status())\n"
+        "        self._release_ahead()",
     ),
     Mutant(
         "a lagging replica catches up by batches only",
@@ -1605,7 +1607,14 @@ MUTANTS = (
     Mutant("dry run: marks the real session", _EXECUTOR, "replace(session, outcomes={})", "session"),
     Mutant("dry run: a result of any size", _EXECUTOR, " or size > EARLY_RESULT_BYTES_MAX", ""),
     Mutant("dry run: a range misses earlier writes", _EXECUTOR, " or not state.is_exact", ""),
-    Mutant("dry run: writes to the real tree", _KEY_SPACE, "Overlay(self._tree), False", "self._tree, False"),
+    Mutant("dry run: writes to the real tree", _KEY_SPACE, "overlay, False", "self._tree, False"),
+    Mutant("dry run: prices a path after a write", "bft/state/overlay.py", "&= not self._written", "&= True"),
+    Mutant(
+        "work: a restart forgets the long keys", _STATE, 'long_keys=int.from_bytes(long_keys or b"")', "long_keys=0"
+    ),
+    Mutant(
+        "work: a query pays for the batch", _KEY_SPACE, "0, None if is_even else PaidNodes()", "0, self._paid_by_batch"
+    ),
     Mutant("dry run: uses up the real quotas", _KEY_SPACE, "else self._quotas.copy()", "else self._quotas"),
     Mutant("late votes: behind any COMMIT", _LATE_VOTES, "self._context.id in before.commits", "bool(before.commits)"),
     Mutant("late votes: right after a checkpoint", _LATE_VOTES, "return is_kept and before", "return before"),
@@ -1711,7 +1720,7 @@ MUTANTS = (
     Mutant(
         "state: writes do not wait for a slow disk",
         _BLOCK_FILE,
-        "if self._waiting_bytes >= self._commit_bytes:",
+        "if self._waiting_bytes >= self._commit_bytes or self._is_at_limit:",
         "if False:",
     ),
     Mutant(
@@ -1978,5 +1987,38 @@ MUTANTS = (
         "bft/codec/bodies.py",
         "if len(batches) > 1 and size > limits.parameters.transfer_bytes_max:",
         "if False:",
+    ),
+    # --- disk space
+    Mutant(
+        "disk: unsaved blocks grow on a full disk",
+        _BLOCK_FILE,
+        "if self._is_at_limit:\n                raise",
+        "if False:\n                raise",
+    ),
+    Mutant(
+        "disk: free pages count as used",
+        _DISK_GUARD,
+        "use.free + use.free_pages - use.unsaved",
+        "use.free - use.unsaved",
+    ),
+    Mutant("disk: one replica's claim refuses writes", _DISK_GUARD, "rooms[: self._quorum][-1]", "rooms[-1]"),
+    Mutant("disk: a request may add more than its dry run", _DISK_GUARD, "if foreseen is not None:", "if False:"),
+    Mutant(
+        "disk: queued requests pass",
+        _PENDING_REQUESTS,
+        "if pending.foreseen is None or not",
+        "if pending.foreseen and not",
+    ),
+    Mutant(
+        "disk: backups refuse the empty batches",
+        _REPLICA,
+        "            or self._execution.frees_space(header.seq)\n",
+        "",
+    ),
+    Mutant(
+        "disk: a copy misses the last commit",
+        "bft/storage/defragmentation.py",
+        "file.is_committing() or not copy.is_complete",
+        "not copy.is_complete or file.is_committing()",
     ),
 )

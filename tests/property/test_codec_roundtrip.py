@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bft.codec import (
+    Defragment,
     EpochProofs,
     FrameSplitter,
     Heartbeat,
@@ -201,6 +202,7 @@ FRAMES = {
     "prove": st.builds(Prove, numbers, st.binary(max_size=300)),
     "proof": st.builds(ProofAnswer, numbers, st.binary(max_size=300)),
     "inspect": st.builds(Inspect, numbers),
+    "defragment": st.builds(Defragment, numbers),
     "inspection": st.builds(Inspection, numbers, st.binary(max_size=300)),
     "query-answer": st.builds(QueryAnswer, numbers, numbers, blobs),
     "watch-answer": st.builds(WatchAnswer, numbers, numbers, st.binary(max_size=300)),

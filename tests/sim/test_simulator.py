@@ -190,6 +190,10 @@ def test_requests_that_wait_for_each_other_in_a_slow_network_are_given_their_tim
     assert run.done_ns > 240 * SECOND
 
 
+def test_the_dry_runs_of_replicas_with_low_disks_change_no_result():
+    assert scenario(requests=50, low_disks=8, crashes=2, byzantine=((0, "equivocate_one"),)).accepted > 0
+
+
 @pytest.mark.parametrize("n", [4, 7])
 def test_replicas_whose_state_is_damaged_repair_it_and_go_on(n):
     run = scenario(n=n, requests=50, damages=6, crashes=2, loss=0.05)

@@ -461,15 +461,68 @@ def test_a_call_behind_overloaded_replicas_fails_as_overloaded_and_was_not_sent(
     assert "overloaded" in str(sent.error)
 
 
-@pytest.mark.parametrize(("liar_says", "told"), [("no disk space", "no disk space"), ("overloaded", "overloaded")])
-def test_a_caller_learns_that_the_disks_are_full_once_a_correct_replica_says_so(liar_says, told):
-    world = World.registered()
-    (sent,) = world.submit(b"a", timeout=5)
-    (request,) = world.take()
-    world.refuse(request, replicas=(3,), reason=liar_says)
+def refuse_for_disk(world: World, request):
+    """Return the no-op that takes the request's place."""
     world.refuse(request, replicas=(0,), reason="no disk space")
+    assert world.receivers() == [0, 1, 2, 3]
+    world.refuse(request, replicas=(1, 2, 3), reason="no disk space")
+    (nothing,) = world.take()
+    assert (nothing.message.number, nothing.message.operations) == (request.message.number, (b"",))
+    return nothing
+
+
+def test_a_call_without_disk_space_fails_at_once_and_gives_up_its_place():
+    world = World.registered(bundles_max=1)
+    (put,), _ = world.submit(b"put"), world.submit(b"delete")
+    world.answer(refuse_for_disk(world, *world.take()), replicas=(0, 1))
+    assert isinstance(put.error, ApplicationError)
+    assert put.error.code == "disk_full"
+    assert [request.message.operations for request in world.take()] == [(b"delete",)]
+
+
+def test_a_call_that_executes_although_replicas_refused_it_gets_its_result():
+    world = World.registered()
+    (put,), (request,) = world.submit(b"put"), world.take()
+    refuse_for_disk(world, request)
+    world.answer(request, replicas=(2, 3))
+    assert put.answer.value == b"result of put"
+
+
+def test_a_refused_call_may_execute_until_the_no_op_has():
+    world = World.registered()
+    (put,) = world.submit(b"put", timeout=5)
+    refuse_for_disk(world, *world.take())
     world.pass_time(5)
-    assert told in str(sent.error)
+    assert put.ambiguous
+    assert "no disk space" in str(put.error)
+
+
+def test_the_calls_of_a_bundle_without_disk_space_go_again_one_by_one():
+    world = World.registered()
+    waiters = world.submit(b"put", b"renewal")
+    world.answer(refuse_for_disk(world, *world.take()), replicas=(0, 1))
+    assert [request.message.operations for request in world.take()] == [(b"put",), (b"renewal",)]
+    assert not any(waiter.done() for waiter in waiters)
+
+
+def test_a_renewal_does_not_wait_for_the_puts_that_go_again_one_by_one():
+    world = World.registered(bundles_max=1)
+    world.submit(*[b"a put of a value"] * 50)
+    nothing = refuse_for_disk(world, *world.take())
+    world.submit(b"renewal")
+    world.answer(nothing, replicas=(0, 1))
+    assert [request.message.operations for request in world.take()] == [(b"renewal",)]
+
+
+def test_a_liar_alone_withdraws_no_request_for_disk_space_and_prevents_no_withdrawal():
+    world = World.registered()
+    world.submit(b"put")
+    (request,) = world.take()
+    world.refuse(request, replicas=(3, 3, 3), reason="no disk space")
+    world.refuse(request, replicas=(0,), reason="overloaded")
+    assert world.take() == [request]
+    world.refuse(request, replicas=(1,), reason="no disk space")
+    assert [each.message.operations for each in world.take()] == [(b"",)]
 
 
 def test_a_refused_request_is_sent_again_later_and_may_succeed():

@@ -138,7 +138,7 @@ class TestTypes:
 
     @pytest.mark.parametrize("wrong", [0, 1, None, b"", "true", ()], ids=repr)
     def test_only_a_boolean_is_a_boolean(self, wrong):
-        assert "active" in body_refusal(MessageType.STATUS, msgpack.packb((1, wrong, 2, 3, 4, (), 5)))
+        assert "active" in body_refusal(MessageType.STATUS, msgpack.packb((1, wrong, 2, 3, 4, (), 5, 0)))
 
     @pytest.mark.parametrize("wrong", [D[:31], D + b"\0", "x" * 32, 7, None, ()], ids=repr)
     def test_only_32_bytes_are_a_digest(self, wrong):

@@ -67,6 +67,7 @@ def test_clients_get_through_only_what_clients_and_administrators_send():
         MessageType.PROVE,
         MessageType.FETCH_STATE,
         MessageType.INSPECT,
+        MessageType.DEFRAGMENT,
     }
     assert "type 18" in refusal(STATUS, LIMITS.client)
 

@@ -9,7 +9,7 @@ import pytest
 
 from bft.core.effects import Broadcast, Executed, Proposed, Rejection, Send
 from bft.core.events import ClientGone, ClientRequest, Instant, Received, Throttled, Tick
-from bft.core.ports import Upgrade
+from bft.core.ports import Disposition, Upgrade
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import FIRST
 from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
@@ -300,7 +300,10 @@ def test_a_correct_primary_takes_every_relay_of_a_correct_backup_and_keeps_its_v
     assert left(pair.stages[1].effects) == []
     for when_ns, relay in pair.refused:
         assert any(0 <= when_ns - at_ns < TIMEOUT_NS // 4 for at_ns in pair.surprised_ns.get(relay.message.client, []))
-    assert all(pair.stages[1].replica.has_executed(request_of(0, number).message) for number in range(1, 9))
+    assert all(
+        pair.stages[1].replica._executor.judge(request_of(0, number).message) is Disposition.EXECUTED
+        for number in range(1, 9)
+    )
 
 
 def test_a_correct_primary_takes_large_relays_that_follow_one_that_was_sent_late() -> None:

@@ -24,6 +24,10 @@ def test_the_manual_has_each_part_with_its_size_for_the_defaults() -> None:
         assert int(rows[part]) == -(-size >> 20), part
 
 
+def test_a_replica_of_four_needs_at_most_a_gibibyte_with_the_default_settings() -> None:
+    assert sum(memory_bytes(Parameters(n=4)).values()) <= 1 << 30
+
+
 def test_a_session_that_was_full_of_results_is_small_again() -> None:
     limits, records = Parameters(n=4), SystemRecords(Store().system)
     records.put = lambda *_: None  # type: ignore[method-assign]

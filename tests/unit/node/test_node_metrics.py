@@ -17,7 +17,7 @@ def exported(**changes: Any) -> CollectorRegistry:
     status: dict[str, Any] = dict.fromkeys([*metrics._GAUGES, *metrics._COUNTERS], 0)
     status |= {name: {} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
     status |= {"evidence": [], "peers": [], "wal": {"syncs": 0, "sync_s": 0.0, "bytes": 0}}
-    status |= {"disk": {"free_bytes": 1, "space_low": 0}}
+    status |= {"disk": {"free_bytes": 1, "free_page_bytes": 0, "space_low": 0}}
     status |= {"stable_checkpoint": {"seq": 0}, "active": True, "recovery_state": ""}
     status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"scope": "a", "unit": "keys", "used": 0, "limit": 1}]}
     status |= {"waits_ms": {}, "request_timeout_ms": 2000}

@@ -26,6 +26,7 @@ from bft.protocol.parameters import SECOND, Parameters
 from bft.rounds.accounts import Account
 from bft.rounds.ports import Ports, Remote
 from bft.rounds.rounds import Rounds
+from bft.scheduling.disk_guard import DiskUse
 from bft.sim.scheduler import WALL_EPOCH_NS
 from bft.sim.symbolic import (
     Registry,
@@ -38,6 +39,7 @@ from bft.sim.symbolic import (
 )
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.digests import sha256
+from bft_crypto.names import OWNER
 
 _BEGINS_NS = 100 * SECOND
 
@@ -122,7 +124,9 @@ class SlowState(ReplicatedState):
 class Machine:
     """Replica `me` of `n` in view 0, connected to its peers.  The WAL syncs at once unless the disk `is_slow`."""
 
-    is_low = False
+    member = OWNER
+    unsaved_bytes = 0
+    disk_use: DiskUse | None = None
 
     def __init__(self, n: int = 4, me: int = 1, **parameters: Any) -> None:
         self.now_ns, self.cpu_ns = _BEGINS_NS, 0
@@ -172,6 +176,12 @@ class Machine:
 
     def status(self) -> Any:
         return {"well": True}
+
+    def defragment(self) -> None:
+        self.disk_calls.append(("defragment", 0))
+
+    def measure(self, *, unstored_bytes: int) -> DiskUse | None:
+        return self.disk_use
 
     def prove(self, stable: CheckpointCertificate, state: Any, key: bytes) -> bytes:
         return b"proof"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.codec import Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Watch, WatchAnswer
+from bft.codec import Defragment, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Watch, WatchAnswer
 from bft.core.effects import Rejection
 from bft.core.replica import Replica
 from bft.governance.policy import Policy
@@ -210,12 +210,20 @@ def test_a_backup_takes_the_right_to_read_everything(machine, policy, answer):
     assert admin.sent == [answer]
 
 
-@pytest.mark.parametrize("question", [Inspect(1), FetchState(0, (b"",))])
+@pytest.mark.parametrize("question", [Inspect(1), Defragment(1), FetchState(0, (b"",))])
 def test_only_an_administrator_asks_for_the_status_or_the_state(machine, question):
     (ada := machine.client()).say(question)
     machine.run()
     assert not ada.sent
     assert "only an administrator" in ada.reason
+
+
+@pytest.mark.parametrize(("name", "is_own"), [("admin", True), ("south/admin", False)])
+def test_only_an_administrator_of_the_replicas_own_member_has_it_defragment(machine, name, is_own):
+    (admin := machine.client(name, role=Role.ADMIN)).say(Defragment(7))
+    machine.run()
+    assert (("defragment", 0) in machine.disk_calls) == is_own
+    assert admin.sent == [Inspection(7, b'{"well": true}') if is_own else Refusal(0, 0, Rejection.OTHER_MEMBER)]
 
 
 def test_a_replica_that_does_not_know_who_is_admitted_tells_an_administrator_only_its_status(machine, monkeypatch):

@@ -123,7 +123,7 @@ def test_a_long_key_is_more_work_than_a_short_key(space):
     space.put(b"k", b"")
     short, space.work = space.work, 0
     space.put(bytes(KEY_BYTES_MAX), b"")
-    assert space.work > 4 * short
+    assert space.work > short + KEY_BYTES_MAX // 4
 
 
 def test_nothing_is_written_outside_an_operation(space):

@@ -8,7 +8,7 @@ import pytest
 
 from bft.state import working_tree
 from bft.state.blocks import Blocks
-from bft.state.nodes import is_record
+from bft.state.nodes import NODE_MEMORY_BYTES, is_record
 from bft.state.snapshot import Snapshot
 from bft.state.working_tree import WorkingTree
 from tests.seeds import some_of
@@ -206,6 +206,21 @@ def test_changed_nodes_take_no_more_memory_than_they_count(key_bytes: int, value
     assert memory.kept <= tree.changed_bytes < 2 * memory.kept
     tree.snapshot()
     assert tree.changed_bytes == 0
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_size_that_decides_on_splits_follows_from_a_nodes_entries_whatever_was_done_to_it(seed: int) -> None:
+    chance, tree = random.Random(seed), WorkingTree(Blocks())
+    keys = [b"k" * chance.choice((0, 300, 600)) + chance.randbytes(chance.randint(1, 300)) for _ in range(400)]
+    for step in range(3000):
+        if chance.random() < (0.2, 0.8)[step // 750 % 2]:
+            tree.delete(chance.choice(keys))
+        else:
+            tree.put(chance.choice(keys), chance.randbytes(chance.choice((0, 9, 9, 600))))
+        for node in tree._changed:
+            assert node.memory_bytes == NODE_MEMORY_BYTES + working_tree._entry_memory_bytes(node.keys, node.values)
+        if chance.random() < 0.01:
+            tree.snapshot()
 
 
 # --- the root

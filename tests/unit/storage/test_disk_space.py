@@ -1,14 +1,18 @@
 """A full disk keeps the saved state, takes deletes, and shrinks."""
 
+import os
 import subprocess
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
+from bft.scheduling.disk_guard import RESERVE_BYTES
 from bft.state.blocks import StateDamage
+from bft.storage.block_file import BlockFile
+from bft.storage.defragmentation import NotDefragmented
 from bft.storage.directory import begin
-from bft.storage.disk_space import RESERVE, RESERVE_BYTES, DiskFull, DiskSpace
+from bft.storage.disk_space import RESERVE, DiskFull, DiskSpace
 from bft.storage.records import WalEntry, encode_record
 from bft.storage.snapshot import report_damage, salvage_if_reported
 from tests.unit.storage.test_directory import commit, open_directory
@@ -50,16 +54,56 @@ async def test_a_replica_starts_on_a_full_disk_and_writes_a_thousand_batches(dis
     await data.close()
 
 
-async def test_a_disk_without_space_to_save_the_entries_of_the_wal_is_short_of_space(disk):
-    """Otherwise the WAL could never drop the entries."""
+async def test_the_wal_takes_the_reserve_when_the_disk_becomes_full(disk):
     begin(disk)
     data, _ = open_directory(disk / "data")
-    assert not data.is_short_of_space
-    for _ in range(18):
+    data.wal._next.result()  # the disk does not change any more
+    fill(disk, but=0)
+    for _ in range(12):
         await data.wal.append([WalEntry(1, 1, bytes(MEGABYTE))])
-    assert data.free_bytes > 10 * MEGABYTE
-    assert data.is_short_of_space
     await data.close()
+
+
+async def test_a_wal_that_is_truncated_often_needs_a_single_further_segment_on_a_small_disk(disk):
+    begin(disk)
+    data, _ = open_directory(disk / "data")
+    for seq in range(1, 100):
+        await data.wal.append([WalEntry(encode_record(commit(seq)).type, seq, bytes(MEGABYTE // 4))])
+        data.truncate(seq)
+        assert len(list((disk / "data").glob("log-*[0-9]"))) <= 3
+    await data.close()
+
+
+def test_unsaved_blocks_and_free_pages_are_measured_and_the_reserve_counts_as_used(disk):
+    with closing(opened(disk)) as store:
+        empty = store.disk_use()
+        store.on_durable()
+        assert (disk / RESERVE).exists()
+        assert store.disk_use() == empty
+        store.blocks.put(b"block", bytes(5 * MEGABYTE))
+        assert store.disk_use().unsaved == pytest.approx(5 * MEGABYTE, rel=0.01)
+        store.blocks.flush()
+        store.blocks.delete(b"block")
+        store.blocks.flush()
+        use = store.disk_use()
+        assert (use.free_pages, empty.free - use.free) == pytest.approx([5 * MEGABYTE] * 2, rel=0.01)
+
+
+@pytest.mark.parametrize("is_saving", [False, True])
+def test_on_a_full_disk_the_unsaved_blocks_take_no_more_than_two_commits(is_saving, disk):
+    def write_much() -> None:
+        for number in range(1000):
+            file.put(b"%d" % number, bytes(100_000))
+            assert file.unsaved_bytes < 2.2 * MEGABYTE
+            if is_saving and number == 18:
+                with suppress(DiskFull):
+                    file.flush()
+                file.begin_commit()
+
+    with closing(BlockFile(disk / "state", DiskSpace(disk), sync=False, commit_bytes=3 * MEGABYTE)) as file:
+        fill(disk, but=0)
+        with pytest.raises(DiskFull):
+            write_much()
 
 
 def test_a_state_that_does_not_fit_takes_no_space_and_is_saved_when_space_is_free(disk):
@@ -76,7 +120,7 @@ def test_a_state_that_does_not_fit_takes_no_space_and_is_saved_when_space_is_fre
         assert content(again) == (8, values(25))
 
 
-def test_deletes_are_saved_on_a_full_disk_and_give_it_space(disk):
+async def test_deletes_are_saved_on_a_full_disk_and_a_defragmentation_gives_it_space(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(15))
         fill(disk, but=0)
@@ -86,10 +130,22 @@ def test_deletes_are_saved_on_a_full_disk_and_give_it_space(disk):
             if not smaller.holds(name, smaller.blocks.read(name)):
                 store.blocks.delete(name)
         save(store, 12, values(1))
+        await store.defragment()
         assert (disk / "state" / "data.mdb").stat().st_size < 2 * MEGABYTE
         assert DiskSpace(disk).free_bytes > 10 * MEGABYTE
     with closing(opened(disk)) as again:
         assert content(again) == (12, values(1))
+
+
+async def test_a_defragmentation_without_space_for_the_copy_says_how_much_is_lacking(disk):
+    with closing(opened(disk)) as store:
+        save(store, 4, values(20))
+        filler = fill(disk, but=MEGABYTE)
+        with pytest.raises(NotDefragmented, match="needs 12 MiB more"):
+            await store.defragment()
+        os.truncate(filler, filler.stat().st_size - 12 * MEGABYTE)
+        await store.defragment()
+        assert content(store) == (4, values(20))
 
 
 def test_a_salvage_on_a_full_disk_keeps_the_head_and_makes_space_for_the_rest(disk):

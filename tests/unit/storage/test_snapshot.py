@@ -224,12 +224,12 @@ def test_the_state_of_another_replica_is_refused(store, tmp_path):
         other.load()
 
 
-@pytest.mark.parametrize(("version", "age"), [(5, "an older"), (7, "a newer")])
+@pytest.mark.parametrize(("version", "age"), [(6, "an older"), (8, "a newer")])
 def test_another_format_is_refused(store, monkeypatch, version, age):
     with monkeypatch.context() as other:
         other.setattr(snapshot, "FORMAT_VERSION", version)
         save(store, 4, FIRST)
-    with pytest.raises(DataDirectoryError, match=rf"has {age} format \({version}; this bft reads 6\)"):
+    with pytest.raises(DataDirectoryError, match=rf"has {age} format \({version}; this bft reads 7\)"):
         store.load()
 
 

@@ -1,0 +1,75 @@
+"""Frees disk space: while the disk is low, and when an administrator asks."""
+
+import asyncio
+import time
+from typing import Any, Final
+
+import structlog
+
+from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.messages import DiskRoom
+from bft.scheduling.disk_guard import DiskUse, room_of, should_defragment
+from bft.storage.defragmentation import NotDefragmented
+from bft.storage.directory import DataDirectory
+from bft.storage.disk_space import DiskFull
+from bft.storage.snapshot import SnapshotStore
+
+_TURN_S: Final = 0.5
+_RETRY_S: Final = 2.0  # after this time a full disk may have free space
+_UNASKED_RETRY_S: Final = 60.0
+_log = structlog.get_logger()
+
+
+class DiskKeeper:
+    """Without a saved state (`durability = "memory"`) there is nothing to free."""
+
+    def __init__(self, data: DataDirectory, state: ReplicatedState) -> None:
+        self._data: Final = data
+        self._state: Final = state
+        self._is_asked = False
+        self._failure = ""  # of the latest defragmentation that was asked for
+
+    def _use(self, store: SnapshotStore) -> DiskUse:
+        return store.disk_use(unstored_bytes=self._state.unstored_bytes)
+
+    def ask_to_defragment(self) -> None:
+        """Begin a defragmentation soon, unless one is under way."""
+        self._is_asked = self._data.snapshots is not None
+
+    def document(self) -> dict[str, Any]:
+        """For the status."""
+        return {"is_running": self._is_asked, "failure": self._failure}
+
+    async def run(self) -> None:
+        """Free space until cancelled.  Raises StorageFailure or StateDamage."""
+        store, unasked_from_s = self._data.snapshots, 0.0
+        while store is not None:
+            await asyncio.sleep(_TURN_S)
+            is_asked, failure = self._is_asked, ""
+            if not is_asked and room_of(self._use(store)) is DiskRoom.AMPLE:
+                continue
+            try:
+                await self._delete_garbage(store)
+                if should_defragment(self._use(store), is_asked=is_asked) and (
+                    is_asked or time.monotonic() > unasked_from_s
+                ):
+                    await store.defragment()
+                    _log.info("the state's file is defragmented", bytes=store.blocks.sizes[0])
+            except NotDefragmented as error:
+                failure, unasked_from_s = str(error), time.monotonic() + _UNASKED_RETRY_S
+                _log.warning("the state's file is not defragmented", reason=failure)
+            except DiskFull:
+                failure = "the state does not fit the disk: free disk space, or enlarge the disk"
+                await asyncio.sleep(_RETRY_S)
+            if is_asked:
+                self._is_asked, self._failure = False, failure
+
+    async def _delete_garbage(self, store: SnapshotStore) -> None:
+        """Otherwise only further batches would turn the unused blocks into free pages."""
+        while True:
+            unsaved = store.blocks.unsaved_bytes
+            self._state.collect_garbage()
+            if store.blocks.unsaved_bytes == unsaved:
+                break
+            await asyncio.sleep(0)
+        await store.commit()

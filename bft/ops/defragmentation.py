@@ -1,0 +1,86 @@
+"""Has the replicas of one member give the free pages of their state's files back to the file system."""
+
+import asyncio
+import json
+import time
+from typing import Any, Final
+
+from bft.client import connect
+from bft.client.admin import Admin, BadResponse, connected
+from bft.client.identity import ClientIdentity, identity_directory, load_identity
+from bft.codec import Defragment, Inspect, Limits, MessageType, decode_body
+from bft.config import ClusterConfig
+from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument, InvalidMessage
+from bft.net.tcp import explain
+from bft.ops.backup import advance_to_checkpoint
+from bft.ops.directory import ClusterDirectory
+from bft.ops.escaping import plain
+from bft.ops.progress import Report, ignore
+from bft.ops.replica_status import read_status
+from bft_crypto.certificates import Role
+
+_POLL_S: Final = 0.2
+_SAVE_S: Final = 10.0  # a replica that is behind for longer frees what it can
+
+
+def defragment(
+    cluster: ClusterDirectory,
+    only: int | None = None,
+    *,
+    identity: str = "admin",
+    timeout_s: float = 3600.0,
+    report: Report = ignore,
+) -> None:
+    """Defragment each replica of the administrator's member in turn, or `only` that replica.
+
+    Stops at the first replica that fails, or that takes longer than `timeout_s`.  Raises BftError.
+    """
+    who, config = load_identity(identity_directory(cluster.directory, identity)), cluster.config
+    if who.subject.role is not Role.ADMIN:
+        raise ConfigurationError(f"{identity} is a client: `bft ca issue DIR NAME --admin` makes an admin certificate")
+    own = [entry.id for entry in config.replicas if entry.member == who.subject.member]
+    if only is not None and only not in own:
+        raise InvalidArgument(f"{who.subject.member} has no replica {only}: each member defragments its own replicas")
+    seq = asyncio.run(_reach_checkpoint(cluster, identity))
+    for replica in own if only is None else [only]:
+        try:
+            before, after = asyncio.run(asyncio.wait_for(_defragment(config, replica, who, seq), timeout_s))
+        except TimeoutError as error:
+            raise EnvironmentFailure(f"replica {replica} did not finish in time: run the command again") from error
+        except (BadResponse, InvalidMessage, OSError, ValueError, RecursionError) as error:
+            reason = explain(error) if isinstance(error, OSError) else plain(str(error))
+            raise EnvironmentFailure(f"replica {replica} is not defragmented: {reason}") from error
+        gain = f"gave back {(before - after) / 1e6:.1f} MB" if after < before else "has too few free pages for a copy"
+        report(f"replica {replica} {gain}: its state takes {after / 1e6:.1f} MB")
+
+
+async def _reach_checkpoint(cluster: ClusterDirectory, identity: str) -> int:
+    """The blocks of deleted data stay until the next checkpoint, which an idle cluster would never take."""
+    async with connect(cluster.directory, identity=identity) as client:
+        return await advance_to_checkpoint(Admin(client), client.cluster)
+
+
+async def _defragment(config: ClusterConfig, replica: int, identity: ClientIdentity, seq: int) -> tuple[int, int]:
+    """The bytes of the replica's file before and after."""
+    async with connected(config, replica, identity) as connection:
+
+        async def ask(question: Inspect | Defragment) -> dict[str, Any]:
+            kind, body = await connection.ask(question)
+            if kind != MessageType.INSPECTION:
+                raise BadResponse("answered something else")
+            document = json.loads(decode_body(kind, body, Limits.of(config.parameters)).unverified.status)
+            status = read_status(document, n=len(config.replicas))
+            if status["defragmentation"] is None or "file_bytes" not in (status["disk"] or {}):
+                raise BadResponse("does not tell the size of its file")
+            return status
+
+        until = time.monotonic() + _SAVE_S
+        while ((await ask(Inspect(0)))["snapshot_seq"] or 0) < seq and time.monotonic() < until:  # noqa: ASYNC110 (asks)
+            await asyncio.sleep(_POLL_S)
+        status = before = await ask(Defragment(0))
+        while status["defragmentation"]["is_running"]:
+            await asyncio.sleep(_POLL_S)
+            status = await ask(Inspect(0))
+    if failure := status["defragmentation"]["failure"]:
+        raise BadResponse(failure)
+    return before["disk"]["file_bytes"], status["disk"]["file_bytes"]

@@ -1,0 +1,160 @@
+"""Replicas with low disks refuse what adds data, take checkpoints that free space, and depose no correct primary."""
+
+from typing import Any
+
+import pytest
+
+from bft import kv
+from bft.core import effects as fx
+from bft.core.events import ClientRequest, DiskMeasured
+from bft.protocol.messages import Authenticated, Batch, DiskRoom, Prepare, Refusal, Request, Status
+from bft.protocol.parameters import SECOND
+from bft.scheduling.disk_guard import DiskUse
+from bft.sim.symbolic import symbolic_name
+from tests.paper.stage import CLIENT, Stage, left, sent
+from tests.unit.core.cluster import Cluster
+from tests.unit.core.requests import operation, outcomes, register
+from tests.unit.core.tenants import ask, commit, proposed
+
+LOW, TIGHT = DiskUse(5 << 20, 0, 0, 0), DiskUse(5 << 20, 1 << 30, 0, 0)
+FILL = kv.encode_txn([], [kv.Put(b"large", bytes(400_000)), kv.Put(b"flag", b"")])
+KEEP = kv.encode_txn([], [kv.Put(b"large", b"", keep_value=True)])
+INTERVAL = 16
+
+
+def refusals(happened: list[Any]) -> list[str]:
+    return [e.reply.reason for e in happened if isinstance(e, fx.SendReply) and isinstance(e.reply, Refusal)]
+
+
+# --- four replicas
+
+
+def cluster_with(low: tuple[int, ...]) -> Cluster:
+    cluster = Cluster(4)
+    cluster.order(1)
+    send(cluster, operation(1, FILL))
+    cluster.pass_time(SECOND)
+    for replica in low:
+        cluster.tell(replica, DiskMeasured(LOW))
+    return cluster
+
+
+def send(cluster: Cluster, request: Authenticated[Request], to: tuple[int, ...] = (0, 1, 2, 3)) -> None:
+    for replica in to:
+        cluster.tell(replica, ClientRequest(request, symbolic_name(CLIENT)))
+
+
+def has_executed(cluster: Cluster, request: Authenticated[Request]) -> bool:
+    return request.digest in [outcome.request_digest for outcome in outcomes(cluster.stages[1].effects)]
+
+
+@pytest.mark.parametrize("low", [(0, 1, 2, 3), (1, 2, 3), (2, 3), (0, 1), (0,), (3,)])
+def test_all_refuse_a_large_write_once_no_quorum_has_space_and_the_view_stays(low):
+    cluster = cluster_with(low)
+    send(cluster, write := operation(2, KEEP))
+    send(cluster, delete := operation(3, kv.encode_delete(b"flag")))
+    cluster.pass_time(6 * SECOND)
+    assert (has_executed(cluster, write), has_executed(cluster, delete)) == (len(low) == 1, True)
+    assert [refusals(stage.effects) for stage in cluster.stages] == [[fx.Rejection.DISK_FULL] * (len(low) > 1)] * 4
+    assert [stage.replica.view for stage in cluster.stages] == [0] * 4
+
+
+def test_a_client_gets_the_result_of_a_large_write_again():
+    cluster = cluster_with((0, 1, 2, 3))
+    assert len(outcomes(ask(cluster.stages[2], operation(1, FILL)))) == 1
+
+
+@pytest.mark.parametrize(("low", "stable"), [((), 0), ((3,), 4), ((0, 1, 2, 3), 4)])
+def test_an_idle_cluster_takes_a_checkpoint_that_frees_space_if_any_disk_is_low(low, stable):
+    cluster = cluster_with(())
+    send(cluster, operation(2, kv.encode_put(b"more", bytes(900_000))))
+    for replica in low:
+        cluster.tell(replica, DiskMeasured(LOW))
+    cluster.pass_time(5 * SECOND)
+    assert [stage.replica.stable.seq for stage in cluster.stages] == [stable] * 4
+    assert cluster.executed == [stable or 3] * 4
+
+
+# --- one replica
+
+
+def replica(me: int, **overrides: Any) -> Stage:
+    stage = Stage(n=4, me=me, checkpoint_interval=INTERVAL, **overrides)
+    for seq, request in enumerate((register(), operation(1, FILL)), start=1):
+        if me:
+            stage.order(seq, request)
+        else:
+            commit(stage, ask(stage, request))
+    return stage
+
+
+def finish(primary: Stage, happened: list[Any]) -> list[Authenticated[Request]]:
+    """Commit batch after batch; return the requests in them."""
+    requests = []
+    while happened:
+        requests += proposed(happened)
+        happened = commit(primary, happened)
+    return requests
+
+
+def test_the_primary_takes_a_relay_that_it_would_refuse_from_the_client():
+    primary = replica(0)
+    primary.step(DiskMeasured(LOW))
+    request = operation(2, KEEP)
+    assert refusals(ask(primary, request)) == [fx.Rejection.DISK_FULL]
+    assert proposed(primary.receive(1, request)) == [request]
+
+
+@pytest.mark.parametrize("told_by", ["disk", "peer"])
+def test_requests_that_were_queued_before_the_disk_became_low_are_not_proposed(told_by):
+    primary = replica(0, batch_requests_max=1, pipeline_depth=1)
+    in_flight = ask(primary, *[operation(number, KEEP) for number in range(2, 50)])
+    if told_by == "disk":
+        primary.step(DiskMeasured(LOW))
+    else:
+        primary.receive(1, Status(0, True, 2, 0, 1, disk=DiskRoom.LOW))
+    assert len(finish(primary, in_flight)) == 1
+
+
+def test_small_writes_that_were_admitted_together_end_with_the_allowance():
+    primary = replica(0, batch_requests_max=10)
+    primary.step(DiskMeasured(LOW))
+    writes = [operation(number, kv.encode_put(b"%d" % number, bytes(6000))) for number in range(2, 120)]
+    assert 20 < len(finish(primary, ask(primary, *writes))) < 60
+
+
+def test_requests_that_fool_the_dry_run_get_one_batch():
+    primary = replica(0, batch_requests_max=2)
+    primary.step(DiskMeasured(LOW))
+    sly = kv.encode_txn([kv.Compare.absent(b"flag")], [kv.Put(b"large", b"", keep_value=True)])
+    requests = [operation(2, kv.encode_delete(b"flag")), *[operation(number, sly) for number in range(3, 50)]]
+    assert len(finish(primary, ask(primary, *requests))) == 2
+
+
+def test_a_peer_that_reports_a_low_disk_stops_no_timer():
+    backup = replica(1)
+    ask(backup, operation(2, KEEP))
+    backup.receive(0, Status(0, True, 2, 0, 1, disk=DiskRoom.LOW))
+    assert backup.replica.disk.is_low
+    assert left(backup.wait(3 * SECOND)) == [1]
+
+
+def test_with_little_space_for_the_wal_large_writes_go_on_one_for_each_checkpoint():
+    primary = replica(0)
+    primary.step(DiskMeasured(TIGHT))
+    writes = [operation(number, kv.encode_put(b"k", bytes(1_200_000))) for number in (2, 3)]
+    assert finish(primary, ask(primary, *writes)) == writes
+    assert [outcome.seq for outcome in outcomes(primary.effects)[-2:]] == [3, INTERVAL + 1]
+
+
+@pytest.mark.parametrize(("size", "accepted"), [(1_000_000, INTERVAL - 3), (10, 0)])
+def test_a_backup_accepts_empty_batches_up_to_a_checkpoint_that_frees_space(size, accepted, monkeypatch):
+    backup = replica(1)
+    monkeypatch.setattr(backup.replica._amnesiac_helper, "tolerates_batch", lambda _: False)
+    backup.order(3, operation(2, kv.encode_put(b"k", bytes(size))))
+    votes = []
+    for seq in range(4, INTERVAL + 3):
+        batch = Batch(backup.now.wall_ns, ())
+        votes += sent(backup.receive(0, backup.proposal(seq=seq, batch=batch)), Prepare)
+        backup._vote(seq, batch.digest, 0)
+    assert len(votes) == accepted

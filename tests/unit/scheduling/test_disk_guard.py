@@ -1,0 +1,149 @@
+"""How much space a disk and a cluster have, and which disk costs a low disk admits."""
+
+import pytest
+
+from bft.protocol.messages import DiskRoom
+from bft.scheduling.disk_guard import DiskCost, DiskGuard, DiskUse, room_of, should_defragment
+
+MIB = 1 << 20
+AMPLE, TIGHT, LOW, NONE = DiskRoom
+SILENCE_NS = 1000
+
+
+def disk(free: int, *, pages: int = 0, used: int = 0, unsaved: int = 0) -> DiskUse:
+    return DiskUse(free * MIB, pages * MIB, used * MIB, unsaved * MIB)
+
+
+@pytest.mark.parametrize(
+    ("use", "room"),
+    [
+        (disk(20), AMPLE),
+        (disk(10), LOW),
+        (disk(10, pages=10), AMPLE),
+        (disk(20, unsaved=10), LOW),
+        (disk(100, used=2000), LOW),
+        (disk(0), LOW),
+        (disk(-10), NONE),
+        (disk(-10, pages=500), TIGHT),
+        (disk(-14, pages=500), LOW),
+    ],
+)
+def test_free_pages_count_as_free_but_not_for_the_wal_and_unsaved_blocks_count_as_used(use, room):
+    assert room_of(use) is room
+
+
+def test_a_replica_copies_its_state_unasked_only_for_the_sake_of_the_wal_and_if_the_copy_fits():
+    disks = [disk(5, pages=50, used=5), disk(20, pages=50, used=5), disk(5, pages=50, used=20)]
+    assert [should_defragment(each, is_asked=False) for each in disks] == [True, False, False]
+
+
+def test_an_administrator_gets_no_copy_for_a_few_free_pages():
+    assert [should_defragment(disk(999, pages=pages, used=800), is_asked=True) for pages in (10, 99)] == [False, True]
+
+
+def guard_with(*peers: DiskRoom, own: DiskUse = disk(99)) -> DiskGuard:  # noqa: B008
+    guard = DiskGuard(quorum=3, silence_max_ns=SILENCE_NS)
+    guard.on_measured(own, 0)
+    for peer, room in enumerate(peers, start=1):
+        guard.on_report(peer, room, 0)
+    return guard
+
+
+@pytest.mark.parametrize(
+    ("guard", "room"),
+    [
+        (guard_with(AMPLE, AMPLE, NONE), AMPLE),
+        (guard_with(AMPLE, AMPLE, AMPLE, own=disk(0)), AMPLE),
+        (guard_with(AMPLE, LOW, NONE), LOW),
+        (guard_with(AMPLE, AMPLE, LOW, own=disk(0)), LOW),
+        (guard_with(), AMPLE),
+    ],
+)
+def test_a_cluster_has_as_much_space_as_a_quorum(guard, room):
+    assert guard.room is room
+
+
+def test_a_silent_peer_does_not_make_up_for_a_low_disk():
+    guard = guard_with(AMPLE, LOW, AMPLE)
+    guard.on_report(1, AMPLE, SILENCE_NS + 1)
+    guard.on_report(2, LOW, SILENCE_NS + 1)
+    assert guard.is_low
+
+
+@pytest.fixture
+def low() -> DiskGuard:
+    return guard_with(LOW, LOW, LOW)
+
+
+def use_up(guard: DiskGuard, disk_cost: DiskCost) -> int:
+    """Execute such requests until one is refused; return the bytes that they have added."""
+    for count in range(100_000):
+        if not guard.admits(disk_cost):
+            return count * disk_cost.grown
+        guard.on_executed(disk_cost, disk_cost)
+    raise AssertionError("none is refused")
+
+
+@pytest.mark.parametrize("size", [100, 4000])
+def test_a_tenant_uses_up_its_own_allowance_and_not_that_of_another(size, low):
+    assert 100_000 < use_up(low, DiskCost("mallory", grown=size)) < 400_000
+    assert low.admits(DiskCost("ada", grown=4000))
+
+
+@pytest.mark.parametrize("size", [100, 4000])
+def test_all_tenants_together_have_a_limit(size, low):
+    assert sum(use_up(low, DiskCost(f"tenant{number}", grown=size)) for number in range(100)) < 3 * MIB
+
+
+@pytest.mark.parametrize(
+    "disk_cost",
+    [
+        DiskCost("ada", grown=0, results_before=200, results_after=900),
+        DiskCost("ada", grown=40_000, credit=100_000, results_after=2000),
+        DiskCost("ada", grown=4),
+        DiskCost(),
+    ],
+    ids=["renewal", "deletes", "compaction", "registration"],
+)
+def test_what_frees_space_or_keeps_leases_alive_passes_after_large_writes_that_were_under_way(disk_cost, low):
+    low.on_executed(DiskCost("ada", grown=50 * MIB), None)
+    assert not low.admits(DiskCost("ada", grown=300))
+    assert low.admits(disk_cost)
+
+
+@pytest.mark.parametrize(
+    "disk_cost",
+    [
+        DiskCost("ada", grown=MIB),
+        DiskCost("ada", results_after=MIB),
+        DiskCost("ada", grown=MIB, credit=2000),
+        DiskCost("ada", written=50 * MIB),
+    ],
+    ids=["write", "result", "write beside a delete", "rewriting"],
+)
+def test_a_large_disk_cost_is_refused(disk_cost, low):
+    assert not low.admits(disk_cost)
+
+
+def test_results_that_the_client_acknowledges_use_up_nothing(low):
+    for _ in range(1000):
+        low.on_executed(DiskCost("ada", results_after=5000), None)
+        low.on_executed(DiskCost("ada", results_before=5000), None)
+    assert low.added["ada"] == 0
+
+
+def test_without_any_space_many_deletes_wait_and_a_single_delete_passes():
+    guard = guard_with(NONE, NONE, NONE)
+    deletes = [DiskCost("ada", grown=400 * count, credit=1000 * count) for count in (1000, 1)]
+    assert list(map(guard.admits, deletes)) == [False, True]
+
+
+def test_a_tenant_that_fools_the_dry_run_is_refused_until_the_disks_have_space(low):
+    harmless = DiskCost("mallory")
+    for _ in range(100):
+        low.on_executed(DiskCost("mallory", grown=4000), harmless)
+    assert not low.admits(harmless)
+    for room in (AMPLE, LOW):
+        low.on_report(1, room, 0)
+        low.on_report(2, room, 0)
+    assert low.admits(harmless._replace(grown=4000))

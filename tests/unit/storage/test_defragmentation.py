@@ -1,0 +1,111 @@
+"""The state's file shrinks while it is written, and a defragmentation that ends early loses nothing."""
+
+import asyncio
+import random
+import shutil
+from contextlib import closing, suppress
+
+import lmdb
+import pytest
+
+from bft.storage import defragmentation
+from bft.storage.defragmentation import NotDefragmented
+from bft.storage.snapshot import SnapshotStore
+from tests.unit.storage.test_snapshot import opened
+
+ROWS = 600
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    """Two thirds of the rows were deleted."""
+    monkeypatch.setattr(defragmentation, "_SLICE_BYTES", 50_000)
+    (tmp_path / "data").mkdir()
+    with closing(opened(tmp_path / "data")) as store:
+        for number in range(ROWS):
+            store.blocks.put(name(number), random.Random(number).randbytes(number * 30))
+        store.blocks.flush()
+        for number in range(ROWS):
+            if number % 3:
+                store.blocks.delete(name(number))
+        store.blocks.flush()
+        yield store
+
+
+def name(number: int) -> bytes:
+    return number.to_bytes(8)
+
+
+def rows(store: SnapshotStore) -> dict[bytes, bytes | None]:
+    return {each: store.blocks.get(each) for each in store.blocks.names(b"", 1 << 30)}
+
+
+async def test_the_file_shrinks_to_its_rows(store):
+    before, (size, used) = rows(store), store.blocks.sizes
+    await store.defragment()
+    assert rows(store) == before
+    assert store.blocks.sizes[0] < 1.1 * used < size / 2
+    assert (store.path / "data.mdb").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_a_crash_at_any_moment_finds_every_commit_also_those_made_meanwhile(seed, store, tmp_path):
+    chance, written = random.Random(seed), rows(store)
+    commits = {store.blocks.commits: dict(written)}
+    running, turns = asyncio.ensure_future(store.defragment()), 0
+    while not running.done():
+        turns += 1
+        if not store.blocks.is_committing():
+            with closing(opened(shutil.copytree(store.path, tmp_path / f"{turns}" / "state").parent)) as crashed:
+                assert rows(crashed) == commits[store.blocks.commits]
+            shutil.rmtree(tmp_path / f"{turns}")
+            for key in [name(chance.randrange(2 * ROWS)) for _ in range(3)] if chance.random() < 0.5 else ():
+                written[key] = chance.choice([None, chance.randbytes(3000)])
+                store.blocks.put(key, written[key])
+            written = {key: value for key, value in written.items() if value is not None}
+            commits[store.blocks.commits_until_saved] = dict(written)
+            store.blocks.begin_commit()
+        await asyncio.sleep(0.002)
+    await running
+    await store.commit()
+    assert turns > 10
+    assert rows(store) == written
+
+
+async def test_a_commit_that_ends_when_the_copy_is_complete_is_copied_too(store, monkeypatch):
+    take = defragmentation._Copy.slice
+
+    def take_and_commit(copy):
+        transaction = take(copy)
+        if copy.is_complete and store.blocks.get(name(1)) is None:
+            store.blocks.put(name(1), b"late")
+            store.blocks.begin_commit().result()
+        return transaction
+
+    monkeypatch.setattr(defragmentation._Copy, "slice", take_and_commit)
+    await store.defragment()
+    assert store.blocks.get(name(1)) == b"late"
+
+
+async def test_a_cancelled_defragmentation_leaves_the_file_and_no_copy(store):
+    before, running = (rows(store), store.blocks.sizes), asyncio.ensure_future(store.defragment())
+    await asyncio.sleep(0)
+    assert (store.path.parent / "state.tmp").exists()
+    running.cancel()
+    with suppress(asyncio.CancelledError):
+        await running
+    assert (rows(store), store.blocks.sizes) == before
+    assert not (store.path.parent / "state.tmp").exists()
+
+
+async def test_a_copy_that_fails_does_not_stop_the_replica(store, monkeypatch):
+    def fail(_):
+        raise lmdb.Error("Input/output error")
+
+    before = rows(store)
+    with monkeypatch.context() as patched:
+        patched.setattr(defragmentation._Copy, "slice", fail)
+        with pytest.raises(NotDefragmented, match="the copy failed"):
+            await store.defragment()
+    await store.defragment()
+    assert rows(store) == before

@@ -30,23 +30,19 @@ class LazySocket:
         self._loop.add_reader(self._descriptor, self._notice_input)
 
     def receive(self, most: int) -> bytes:
-        """Up to so many bytes; none if none have arrived.
-
-        Reads on until the kernel has no more, because uvloop reports a reset only once, though data may come first:
-        findings/uvloop-reader-after-reset.sh.
-        """
-        data = b""
+        """Up to so many bytes; none if none have arrived."""
         try:
-            while len(data) < most and not self.has_ended:
-                more = self.socket.recv(most - len(data))
-                data, self.has_ended = data + more, not more
+            data = self.socket.recv(most)
+            self.has_ended |= not data
         except BlockingIOError:
+            data = b""
+        except OSError:
+            data, self.has_ended = b"", True
+        if len(data) < most and not (self.has_ended or self.is_broken):
             self.is_readable = False
             if not self._is_watched:
                 self._is_watched = True
                 self._loop.add_reader(self._descriptor, self._notice_input)
-        except OSError:
-            self.has_ended = True
         return data
 
     def write(self, data: bytes) -> None:
@@ -69,13 +65,19 @@ class LazySocket:
         self.is_readable, self.has_ended, self.is_broken, self.unsent = False, True, True, b""
 
     def _send(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Returns what the kernel did not take.  An error ends no reading: the other end may have said why it left."""
+        """Returns what the kernel did not take.  After an error the owner reads to the end.
+
+        The other end may have said why it left.  And uvloop reports a reset only once, perhaps together with data, so
+        a heartbeat may be the first to find it: findings/uvloop-reader-after-reset.sh.
+        """
         try:
             sent = self.socket.send(data)
         except BlockingIOError:
             return data
         except OSError:
             self.is_broken = True
+            if not self.is_readable:
+                self._notice_input()
             return b""
         return memoryview(data)[sent:] if sent < len(data) else b""
 

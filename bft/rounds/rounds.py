@@ -137,7 +137,7 @@ class Rounds:
         if (throttled := self.shares.throttled(began_ns).keys()) != self._throttled:
             self._throttled = frozenset(throttled)
             self._local.append(Throttled(self._throttled))
-        if measured := self.saves.measure_if_due(began_ns):
+        if measured := self.saves.measure_if_due(began_ns, core.last_executed):
             self._local.append(measured)
         while self._local:
             event = self._local.pop(0)

@@ -35,6 +35,7 @@ class Saves:
         self._is_disk_full = False
         self._next_ns = 0  # monotonic: the earliest commit for fetched blocks, or on a full disk
         self._measured = 0, 0  # when the disk is due again, monotonic; and the bytes written before
+        self._executed: Seq = 0  # the last batch whose writes were counted
         self._room = DiskRoom.AMPLE  # as the core was told
 
     def on_recovered(self, certificate: CheckpointCertificate) -> None:
@@ -50,8 +51,11 @@ class Saves:
         is_saving = self._written is not None and not self._is_disk_full
         return is_saving and self._disk.wal_bytes - self._wal_bytes > LAG_BYTES_MAX
 
-    def measure_if_due(self, now_ns: int) -> DiskMeasured | None:
+    def measure_if_due(self, now_ns: int, last_executed: Seq) -> DiskMeasured | None:
         """Measure the disk after some time or some writes; returns an event if the core has to know the result."""
+        if now_ns < self._measured[0] and last_executed == self._executed:
+            return None
+        self._executed = last_executed
         disk, unstored_bytes = self._disk, self._state.unstored_bytes
         written = disk.wal_bytes + disk.unsaved_bytes + unstored_bytes
         if now_ns < self._measured[0] and abs(written - self._measured[1]) < _MEASURED_EVERY_BYTES:

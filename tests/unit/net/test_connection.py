@@ -400,7 +400,7 @@ async def test_a_connection_with_unread_input_is_given_up_if_the_other_end_takes
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_the_last_bytes_before_a_reset_and_the_end_are_read_together(new_loop: Any):
+def test_a_reset_that_came_with_the_last_bytes_is_found_by_the_next_heartbeat(new_loop: Any):
     """uvloop 0.23 calls a reader once after a reset, where asyncio calls it until it is removed."""
 
     async def scene() -> tuple[bytes, bool]:
@@ -411,7 +411,11 @@ def test_the_last_bytes_before_a_reset_and_the_end_are_read_together(new_loop: A
             other.sendall(b"last words")
             other.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         await readable.wait()
-        found = lazy.receive(100), lazy.has_ended
+        last = lazy.receive(100)
+        readable.clear()
+        lazy.write(b"heartbeat")
+        await readable.wait()
+        found = last + lazy.receive(100), lazy.has_ended
         lazy.close()
         return found
 

@@ -29,6 +29,7 @@ from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Timeout
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import (
+    NO_OP,
     ClientKey,
     EarlyReply,
     Outcome,
@@ -413,9 +414,10 @@ class Dispatcher:
         elif outcome.status is ReplyStatus.UNKNOWN_SESSION:
             self._lose_session(now)
         elif outcome.status is ReplyStatus.RESULT_DISCARDED:
+            # Only the first operation surely executed: how many more did was part of the lost result.  Not even that is
+            # sure after a no-op with the same number, because the answer is the same whichever of the two executed.
+            surely = 1 if self._exchanges[exchange.number].in_place_of is None else 0
             self._finish(exchange, now)
-            # Only the first operation surely executed: how many more did was part of the lost result.
-            surely = 1 if exchange.in_place_of is None else 0
             for call in exchange.calls[:surely]:
                 _fail(call.waiter, ResultLost("the operation executed, but its result is no longer held"))
             text = "the result is no longer held; the operation was sent and may have executed"
@@ -439,7 +441,7 @@ class Dispatcher:
         The replicas that refused may only be behind, and the other replicas may order the request.  Either the request
         or the no-op executes, because both have the same number.  Only then is it certain whether the calls executed.
         """
-        nothing = replace(exchange.request.message, kind=RequestKind.REVOKE, operations=(b"",))
+        nothing = replace(exchange.request.message, kind=NO_OP[0], operations=NO_OP[1])
         instead = self._exchanges[exchange.number] = self._exchange(nothing, exchange.calls)
         instead.in_place_of, instead.withdrawn_for = exchange, reason
         self._send_first(instead, now)

@@ -83,7 +83,8 @@ class PendingRequests:
             return self._add(request, tenant)
         if self._repair.under_way:
             return Rejection.OVERLOADED
-        foreseen = self._executor.foresee(request)
+        if (foreseen := self._executor.foresee(request)) is None:
+            return Rejection.NO_SESSION
         return self._add(request, tenant, foreseen) if self.disk.admits(foreseen) else Rejection.DISK_FULL
 
     def _add(

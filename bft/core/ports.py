@@ -92,8 +92,11 @@ class Executor(Protocol):
         """The first outcomes that ``execute`` would return now, as many as are cheap to tell; changes nothing."""
         ...
 
-    def foresee(self, request: Authenticated[Request]) -> DiskCost:
-        """About the disk cost that the request would have now; takes as long as execution, and changes nothing."""
+    def foresee(self, request: Authenticated[Request]) -> DiskCost | None:
+        """About the disk cost that the request would have now; takes as long as execution, and changes nothing.
+
+        None if that cannot be told, because the request's session is not open.  It may be open by the next batch.
+        """
         ...
 
     @property

@@ -16,6 +16,7 @@ from bft.governance.admin_commands import AdminCommands, BatchTime
 from bft.governance.ports import Admission, CertifiedClient
 from bft.protocol.messages import (
     EARLY_RESULT_BYTES_MAX,
+    NO_OP,
     Authenticated,
     Batch,
     Digest,
@@ -33,7 +34,7 @@ from bft.scheduling.disk_guard import DiskCost
 from bft.state.system_records import SystemRecord
 
 _SESSION_WORK = 64  # to look for a session's certificate in the lists of revoked certificates
-_REFUSAL_BYTES = 100  # about the result of an admin command that is refused, as a client's no-op is
+_REFUSAL_BYTES = 100  # about the result of an admin command that is refused
 
 _Tally = tuple[int, int, int]  # see `Store.tally`
 
@@ -148,12 +149,14 @@ class BatchExecutor:
             )
         return tuple(outcomes)
 
-    def foresee(self, request: Authenticated[Request]) -> DiskCost:
-        """About the disk cost that a fresh request would have now; changes nothing."""
+    def foresee(self, request: Authenticated[Request]) -> DiskCost | None:
+        """About the disk cost that a fresh request would have now; None without its session.  Changes nothing."""
         m = request.message
-        session = None if m.kind is RequestKind.REGISTER else self.sessions.find(m)
-        if session is None or _is_administration(m, session):
+        session = self.sessions.find(m)
+        if _is_exempt(m, session):
             return DiskCost()
+        if session is None:
+            return None
         state = self.state.scratch()
         before = state.tally
         if m.kind is RequestKind.APPLICATION:
@@ -289,7 +292,7 @@ class BatchExecutor:
         message, held = request.message, session.stored_bytes
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         self._logged_bytes += outcome.result_bytes
-        if self._disk_costs is not None and before and not _is_administration(message, session):
+        if self._disk_costs is not None and before and not _is_exempt(message, session):
             size, cached = len(request.payload) + outcome.result_bytes, (held, session.stored_bytes)
             self._disk_costs.append((request, _disk_cost(session.tenant, size, before, self.state.tally, cached)))
 
@@ -379,9 +382,11 @@ class BatchExecutor:
         return Outcome(m.client, m.session, m.number, request.digest, seq, status, results, name, self.wall_ns)
 
 
-def _is_administration(request: Request, session: Session) -> bool:
-    """Whether the request is an administrator's admin command, which a low disk must not hinder."""
-    return request.kind is not RequestKind.APPLICATION and session.certified.is_administrator
+def _is_exempt(request: Request, session: Session | None) -> bool:
+    """Whether a low disk must not hinder the request.  The limits on sessions and results bound what a client adds."""
+    if request.kind is RequestKind.REGISTER or (request.kind, request.operations) == NO_OP:
+        return True
+    return request.kind is not RequestKind.APPLICATION and session is not None and session.certified.is_administrator
 
 
 def _disk_cost(tenant: Tenant, logged_bytes: int, before: _Tally, after: _Tally, cached: tuple[int, int]) -> DiskCost:

@@ -61,6 +61,10 @@ class RequestKind(IntEnum):
     AUDIT = 9  # the number of a line of the audit trail, 8 bytes: asks for the following lines
 
 
+# The kind and the operations of a request that only uses its number up, in place of a request that was refused.
+NO_OP = RequestKind.REVOKE, (b"",)
+
+
 @final
 class Request(Struct, frozen=True, gc=False):
     """REQUEST: a bundle of operations under one client signature, executed in order. OSDI'99 §4.1

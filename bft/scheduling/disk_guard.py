@@ -77,7 +77,7 @@ def should_defragment(use: DiskUse, *, is_asked: bool) -> bool:
 class DiskCost(NamedTuple):
     """The bytes that a request puts on each replica's disk; the same at every replica."""
 
-    tenant: Tenant | None = None  # None: the request has no session, or is an administrator's admin command
+    tenant: Tenant | None = None  # None: a registration, a no-op, or an administrator's admin command
     written: int = 0  # in all, with the request, the results, and the nodes that are written anew
     grown: int = 0  # by how much the state's records are larger afterwards, history and events included
     credit: int = 0  # for removed keys, because a service may keep a note of each for a while

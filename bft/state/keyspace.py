@@ -20,6 +20,7 @@ KEY_BYTES_MAX: Final = 4096
 VALUE_BYTES_MAX: Final = 2 << 20
 _KEY_OVERHEAD: Final = 512  # bytes that a key counts for the store's size, in addition to the key and the value
 _KEY_CREDIT: Final = 1024  # see `key_credit`
+_PUT_DEBIT: Final = 8
 
 # --- work: one unit is about 5 ns of CPU time, or one byte of a result ------------------------------------------
 _READ_WORK: Final = 1024  # a path through the tree, whose leaf comes from the page cache
@@ -48,8 +49,8 @@ class KeySpace:
 
     `size` is the size of the content in bytes, without the keys that begin with a prefix in `uncounted`.
 
-    `key_credit` rises when such a counted key goes, and falls when one comes: by the key's length, and by as much as
-    notes about its removal may take in a history or in events.
+    `key_credit` rises when such a counted key goes: by the key's length, and by as much as notes about its removal may
+    take in a history or in events.  It falls by several times the bytes of each put, so that it pays for no data.
     """
 
     def __init__(self, prefix: bytes, tree: WorkingTree, *, work_max: int, uncounted: tuple[bytes, ...] = ()) -> None:
@@ -197,8 +198,7 @@ class KeySpace:
         size = len(key) + (size if counts_as is None else counts_as)
         if not key.startswith(self._uncounted):
             old = self._size_of(key)
-            if old is None:
-                self.key_credit -= len(key) + _KEY_CREDIT
+            self.key_credit -= _PUT_DEBIT * size + _KEY_CREDIT * (old is None)
             if grown := size + _KEY_OVERHEAD if old is None else size - old:
                 self.size += grown
                 if self._quotas is not None:

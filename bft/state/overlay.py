@@ -1,5 +1,6 @@
 """Writes that lie over a tree and never reach the tree: the store of a dry run."""
 
+from bisect import bisect_left, insort
 from collections.abc import Iterator
 from typing import Final
 
@@ -19,13 +20,19 @@ class Overlay:
     def __init__(self, base: WorkingTree) -> None:
         self._base: Final = base
         self._written: Final[dict[bytes, tuple[bytes, int] | tuple[None, None]]] = {}
+        self._ordered: Final[list[bytes]] = []  # the written keys
         self.is_exact = True
 
     def put(self, key: bytes, value: bytes, size: int | None = None) -> None:
-        self._written[key] = value, len(key) + len(value) if size is None else size
+        self._write(key, (value, len(key) + len(value) if size is None else size))
 
     def delete(self, key: bytes) -> None:
-        self._written[key] = None, None
+        self._write(key, (None, None))
+
+    def _write(self, key: bytes, record: tuple[bytes, int] | tuple[None, None]) -> None:
+        if key not in self._written:
+            insort(self._ordered, key)
+        self._written[key] = record
 
     def get(self, key: bytes) -> bytes | None:
         return self.find(key)[0]
@@ -56,5 +63,5 @@ class Overlay:
         return self._base.foresee({key: value for key, (value, _) in self._written.items()})
 
     def _note_range(self, low: bytes, high: bytes) -> None:
-        if any(low <= key < high for key in self._written):
+        if bisect_left(self._ordered, low) < bisect_left(self._ordered, high):
             self.is_exact = False

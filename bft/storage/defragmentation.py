@@ -22,6 +22,8 @@ from bft.storage.disk_space import DiskSpace
 
 _SLICE_S: Final = 0.004  # by the clock, because a row may come from the disk
 _SLICE_BYTES: Final = 2 << 20
+_LONGER_MAX: Final = 16  # times, while the copy falls behind the commits
+_LATE_MAX: Final = 100
 _ROW_BYTES: Final = 1024  # that a row counts at least
 _WAIT_S: Final = 0.005  # for a commit of the file
 _MAP_BYTES: Final = 64 << 20  # of address space, besides twice the file
@@ -43,7 +45,9 @@ async def defragment(file: BlockFile, scratch: Path, disk_space: DiskSpace) -> N
     try:
         copy.open()
         while file.is_committing() or not copy.is_complete:  # in this order: the first may end a commit
-            if disk_space.free_bytes < WAL_BYTES // 2 + _SLICE_BYTES and not disk_space.use_reserve():
+            if copy.late > _LATE_MAX:
+                raise NotDefragmented("the writes come faster than the copy: try again under less load")
+            if disk_space.free_bytes < WAL_BYTES // 2 + copy.longer * _SLICE_BYTES and not disk_space.use_reserve():
                 raise NotDefragmented("the disk became full during the copy: free disk space, or enlarge the disk")
             await (asyncio.sleep(_WAIT_S) if copy.is_complete else loop.run_in_executor(worker, copy.slice().commit))
         copy.close()
@@ -67,6 +71,8 @@ class _Copy:
         self._env: Any = None
         self._reached = b""
         self._stale: Final[set[bytes]] = set()  # names up to there, whose rows have changed since
+        self._gain = 0  # since the last commit: the rows that were copied for the first time, less those copied again
+        self.late = 0  # the commits before which the copy gained no ground, less the others
 
     def open(self) -> None:
         self._directory.mkdir(mode=0o700)
@@ -74,7 +80,14 @@ class _Copy:
         self._env = lmdb.open(str(self._directory), map_size=map_bytes, mode=0o600, lock=False, readahead=False)
 
     def note_changed(self, names: Iterable[bytes]) -> None:
+        self.late = self.late + 1 if self._stale or self._gain < 0 else max(0, self.late - 1)
+        self._gain = 0
         self._stale.update([name for name in names if name <= self._reached])
+
+    @property
+    def longer(self) -> int:
+        """By what factor the next slice is longer than usual."""
+        return min(_LONGER_MAX, 1 + self.late)
 
     @property
     def is_complete(self) -> bool:
@@ -82,8 +95,9 @@ class _Copy:
 
     def slice(self) -> Any:
         """A transaction with the next rows, for another thread to commit.  Rows go as they are, also damaged ones."""
-        transaction, until, size = self._env.begin(write=True), time.monotonic() + _SLICE_S, 0
-        while not self.is_complete and (not size or (size < _SLICE_BYTES and time.monotonic() < until)):
+        transaction, until, size = self._env.begin(write=True), time.monotonic() + self.longer * _SLICE_S, 0
+        while not self.is_complete and (not size or (size < self.longer * _SLICE_BYTES and time.monotonic() < until)):
+            self._gain += -1 if self._stale else 1
             if self._stale:
                 name = self._stale.pop()
                 row = self._file.row(name)

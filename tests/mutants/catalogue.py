@@ -1989,6 +1989,13 @@ MUTANTS = (
         "if False:",
     ),
     # --- disk space
+    Mutant("disk: the no-op is judged", _EXECUTOR, " or (request.kind, request.operations) == NO_OP", ""),
+    Mutant(
+        "disk: a request without a session passes",
+        _EXECUTOR,
+        "            return None\n        state = self.state.scratch()",
+        "            return DiskCost()\n        state = self.state.scratch()",
+    ),
     Mutant(
         "disk: unsaved blocks grow on a full disk",
         _BLOCK_FILE,

@@ -488,6 +488,15 @@ def test_a_call_that_executes_although_replicas_refused_it_gets_its_result():
     assert put.answer.value == b"result of put"
 
 
+def test_a_discarded_result_does_not_tell_whether_the_call_or_its_no_op_executed():
+    world = World.registered()
+    (put,), (request,) = world.submit(b"put"), world.take()
+    refuse_for_disk(world, request)
+    world.answer(request, status=ReplyStatus.RESULT_DISCARDED, replicas=(1, 2))
+    assert isinstance(put.error, Timeout)
+    assert put.ambiguous
+
+
 def test_a_refused_call_may_execute_until_the_no_op_has():
     world = World.registered()
     (put,) = world.submit(b"put", timeout=5)

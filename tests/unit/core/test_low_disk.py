@@ -7,7 +7,7 @@ import pytest
 from bft import kv
 from bft.core import effects as fx
 from bft.core.events import ClientRequest, DiskMeasured
-from bft.protocol.messages import Authenticated, Batch, DiskRoom, Prepare, Refusal, Request, Status
+from bft.protocol.messages import NO_OP, Authenticated, Batch, DiskRoom, Prepare, Refusal, Request, Status
 from bft.protocol.parameters import SECOND
 from bft.scheduling.disk_guard import DiskUse
 from bft.sim.symbolic import symbolic_name
@@ -129,6 +129,23 @@ def test_requests_that_fool_the_dry_run_get_one_batch():
     sly = kv.encode_txn([kv.Compare.absent(b"flag")], [kv.Put(b"large", b"", keep_value=True)])
     requests = [operation(2, kv.encode_delete(b"flag")), *[operation(number, sly) for number in range(3, 50)]]
     assert len(finish(primary, ask(primary, *requests))) == 2
+
+
+def test_a_request_for_a_session_that_is_about_to_open_is_not_admitted_without_a_dry_run():
+    primary = replica(0)
+    primary.step(DiskMeasured(LOW))
+    happened = ask(primary, opening := register(2), operation(1, KEEP, session=3 << 16))
+    assert (refusals(happened), finish(primary, happened)) == ([fx.Rejection.NO_SESSION], [opening])
+
+
+@pytest.mark.parametrize("session", [1 << 16, 9 << 16], ids=["open", "evicted"])
+def test_the_no_op_for_a_refused_request_passes_when_the_allowance_is_used_up(session):
+    primary = replica(0)
+    primary.step(DiskMeasured(LOW))
+    finish(primary, ask(primary, operation(3, kv.encode_range(b"flag", b"large"), *[kv.encode_get(b"flag")] * 60)))
+    primary.replica.disk.added[symbolic_name(CLIENT)] = 1 << 30
+    nothing = operation(2, *NO_OP[1], kind=NO_OP[0], session=session)
+    assert finish(primary, ask(primary, nothing)) == [nothing]
 
 
 def test_a_peer_that_reports_a_low_disk_stops_no_timer():

@@ -10,6 +10,9 @@ from bft.protocol.parameters import Parameters
 from bft.scheduling.disk_guard import DiskCost
 from bft.service import Context, StateMachine
 from bft.sim.symbolic import SymbolicAdmission, symbolic_certificate
+from bft.state.blocks import Blocks
+from bft.state.overlay import Overlay
+from bft.state.working_tree import WorkingTree
 from tests.paper.stage import CLIENT
 from tests.unit.core.requests import operation
 
@@ -32,6 +35,7 @@ class Bench:
         self.number += 1
         request, root = operation(self.number, *operations, kind=kind, acked=self.number - 1), self.executor.root()
         foreseen = self.executor.foresee(request)
+        assert foreseen is not None
         assert self.executor.root() == root
         executed = self.executor.execute(Batch(BEGIN_NS, (request,)), with_disk_costs=True).disk_costs
         return foreseen, executed[0][1] if executed else DiskCost()
@@ -122,5 +126,29 @@ def test_events_count():
 
 @pytest.mark.parametrize("is_administrator", [True, False])
 def test_only_an_administrators_admin_command_counts_for_no_tenant(is_administrator):
-    disk_costs = Bench(kv.KeyValue(), is_administrator=is_administrator).run(b"", kind=RequestKind.REVOKE)
+    disk_costs = Bench(kv.KeyValue(), is_administrator=is_administrator).run(b"x", kind=RequestKind.REVOKE)
     assert [(each.tenant is None, each.added()) for each in disk_costs] == [(is_administrator, 0)] * 2
+
+
+def test_the_credit_for_deleted_keys_pays_for_no_large_value(bench):
+    txn = kv.encode_txn([], [kv.DeleteRange(b"k", b"l"), kv.Put(b"large", bytes(100_000))])
+    assert [each.credit for each in bench.run(txn)] == [0, 0]
+
+
+def test_a_dry_run_does_not_look_at_every_written_key_for_each_range():
+    """With a thousand puts before 14,000 empty ranges, it took twelve times as long as the execution."""
+    comparisons = 0
+
+    class Counted(bytes):
+        def __lt__(self, other: bytes) -> bool:
+            nonlocal comparisons
+            comparisons += 1
+            return bytes.__lt__(self, other)
+
+    overlay = Overlay(WorkingTree(Blocks()))
+    for number in range(1000):
+        overlay.put(Counted(b"k%d" % number), b"")
+    comparisons = 0
+    overlay.usage(b"a", b"b")
+    assert overlay.is_exact
+    assert 0 < comparisons < 100

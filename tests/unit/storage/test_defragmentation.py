@@ -1,9 +1,10 @@
 """The state's file shrinks while it is written, and a defragmentation that ends early loses nothing."""
 
 import asyncio
+import itertools
 import random
 import shutil
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 
 import lmdb
 import pytest
@@ -85,6 +86,28 @@ async def test_a_commit_that_ends_when_the_copy_is_complete_is_copied_too(store,
     monkeypatch.setattr(defragmentation._Copy, "slice", take_and_commit)
     await store.defragment()
     assert store.blocks.get(name(1)) == b"late"
+
+
+@pytest.mark.parametrize(("rewritten", "is_copied"), [(12, True), (60, False)])
+async def test_a_copy_takes_longer_slices_to_keep_up_with_the_writes_or_gives_up(
+    store, monkeypatch, rewritten, is_copied
+):
+    """A usual slice has two rows, and a commit comes after each of the first 400 slices."""
+    take, slices = defragmentation._Copy.slice, itertools.count()
+    monkeypatch.setattr(defragmentation, "_SLICE_S", 1000)
+    monkeypatch.setattr(defragmentation, "_SLICE_BYTES", 2 * defragmentation._ROW_BYTES)
+
+    def take_and_commit(copy):
+        transaction = take(copy)
+        for number in range(rewritten) if next(slices) < 400 and not copy.is_complete else ():
+            store.blocks.put(name(number), b"again")
+        store.blocks.flush()
+        return transaction
+
+    monkeypatch.setattr(defragmentation._Copy, "slice", take_and_commit)
+    with nullcontext() if is_copied else pytest.raises(NotDefragmented, match="less load"):
+        await store.defragment()
+    assert next(slices) < 400
 
 
 async def test_a_cancelled_defragmentation_leaves_the_file_and_no_copy(store):

@@ -277,7 +277,8 @@ class Checker(Observer):
             wanted = self._recoverable[host.id]
             self._fail(f"replica {host.id} recovered {core.last_executed}, its WAL and snapshot reach {wanted}")
         seq, root = self._before_crash[host.id]
-        if core.last_executed == seq and core.state_root != root:
+        # An earlier epoch's state counts as batch 0: it only spares a transfer some blocks.
+        if core.last_executed == seq >= self._options.parameters.begins.seq and core.state_root != root:
             self._fail(f"replica {host.id} recovered another state at {seq} than it had before the crash")
         self._recoverable[host.id] = core.last_executed
         self._position[host.id] = core.last_executed

@@ -21,7 +21,7 @@ from typing import Final, Protocol
 from bft.codec import FrameMessage, FrameSplitter, Heartbeat, Hello, Limits, MessageType, decode_body, encode_frame
 from bft.config import Address, ClusterConfig
 from bft.net.lazy_socket import LazySocket
-from bft.net.tcp import acknowledged_bytes, connect, explain
+from bft.net.tcp import acknowledged_bytes, connect, explain, local_port
 from bft.protocol.messages import ReplicaId
 from bft.rounds.greeting import ConnectionRefused, Greeting, Stage
 from bft.rounds.in_transit import LARGE_BYTES, InTransit
@@ -131,7 +131,7 @@ class TlsConnection:
         self._socket: Final = LazySocket(sock, self._on_readable, self._on_writable)
         self._timer = self._loop.call_later(TICK_S, self._on_tick)
         if self._strangers is not None:
-            self._strangers.add(self, host)
+            self._strangers.add(self, host, local_port(sock))
         if dialled is not None:
             self.advance()
 

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from bft.config import Address
 from bft.net.lazy_socket import LazySocket
 from bft.net.listener import Listener
-from bft.net.tcp import listen
+from bft.net.tcp import listen, local_port
 from bft.rounds.strangers import Strangers
 
 HEAD_BYTES_MAX: Final = 32 << 10
@@ -154,7 +154,7 @@ class _Exchange:
         self._is_complete = False
         self._socket = LazySocket(sock, self._on_readable, self.close)
         self._timer = asyncio.get_running_loop().call_later(DEADLINE_S, self.close)
-        strangers.add(self, host)
+        strangers.add(self, host, local_port(sock))
 
     @property
     def is_silent(self) -> bool:

@@ -75,6 +75,11 @@ def no_delay(sock: socket.socket) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
+def local_port(sock: socket.socket) -> int:
+    """0 for a unix socket."""
+    return 0 if sock.family == socket.AF_UNIX else int(sock.getsockname()[1])
+
+
 def keep_little_unsent(sock: socket.socket) -> None:
     """Otherwise the kernel would keep megabytes for each connection whose other end does not read."""
     with suppress(OSError):

@@ -54,10 +54,13 @@ class Strangers:
     def __len__(self) -> int:
         return len(self._places)
 
-    def add(self, stranger: Stranger, address: str) -> None:
-        """Take a new connection, in place of another one if need be."""
+    def add(self, stranger: Stranger, address: str, port: int = 0) -> None:
+        """Take a new connection to a local port, in place of another one if need be.
+
+        Each port counts apart, because behind a proxy a flood of clients has the address of the probes and the peers.
+        """
         self._make_room(STRANGER_BYTES)
-        place = self._places[stranger] = network_of(address), address
+        place = self._places[stranger] = f"{network_of(address)} {port}", f"{address} {port}"
         self._counts.update(place)
 
     def remove(self, stranger: Stranger) -> None:

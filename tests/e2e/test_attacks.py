@@ -64,6 +64,16 @@ async def test_an_upgrade_proposed_in_a_session_that_ends_meanwhile_deposes_no_p
     assert target.view_changes() == {}
 
 
+@pytest.mark.parametrize("attack", ["forwards", "below-and-member"])
+async def test_attacks_below_the_frame_stop_no_client_and_fill_no_memory(target: Target) -> None:
+    async with target.victim() as victim:
+        await victim.put(KEY, b"before")
+        phase = await target.measure(victim, int(target.bound_s), hostile=True)
+    assert sum(phase.calls) > 0
+    assert phase.peak_bytes < target.memory_bytes
+    assert target.view_changes() == {}
+
+
 @pytest.mark.parametrize("attack", ["refused"])
 async def test_a_client_that_fills_its_backlog_at_the_primary_alone_deposes_no_primary(target: Target) -> None:
     await write_under_attack(target)

@@ -1,6 +1,7 @@
 """Strangers share one small account, which evicts and slows the attacker's own connections."""
 
 from collections.abc import Iterable
+from typing import Any
 
 import pytest
 
@@ -31,11 +32,13 @@ class Port:
 class Caller:
     """Each turn takes a millisecond; a caller that `floods` wants another turn after each."""
 
-    def __init__(self, port: Port, address: str, *, is_silent: bool = True, floods: bool = False) -> None:
+    def __init__(
+        self, port: Port, address: str, *, is_silent: bool = True, floods: bool = False, to: int = 7001
+    ) -> None:
         self._port, self._floods = port, floods
         self.is_silent, self.is_closed = is_silent, False
         self.unsent_bytes = self.turns = 0
-        port.strangers.add(self, address)
+        port.strangers.add(self, address, to)
         if not is_silent:
             port.strangers.on_readable(self)
 
@@ -49,8 +52,15 @@ class Caller:
         self.is_closed = True
 
 
-def crowd(port: Port, addresses: Iterable[str], **options: bool) -> list[Caller]:
+def crowd(port: Port, addresses: Iterable[str], **options: Any) -> list[Caller]:
     return [Caller(port, address, **options) for address in addresses]
+
+
+def test_behind_one_proxy_a_flood_on_one_port_evicts_no_probe_on_another():
+    port = Port()
+    probe = Caller(port, "10.0.0.1", to=7002)
+    crowd(port, ["10.0.0.1"] * 1000, is_silent=False)
+    assert not probe.is_closed
 
 
 def test_a_newcomer_always_gets_a_place_and_the_oldest_goes():

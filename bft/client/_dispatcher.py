@@ -523,7 +523,7 @@ _NO_CAPACITY: Final[dict[str, str]] = {
 }
 # Reasons of a refusal after which a small no-op takes the request's place.
 _NOT_ORDERED: Final[set[str]] = {Rejection.UPGRADE_REFUSED, Rejection.NO_SESSION, Rejection.DISK_FULL}
-_DISK_ADVICE: Final = "the replicas have no disk space for this operation: delete data, or enlarge their disks"
+_DISK_ADVICE: Final = "the replicas have no disk space for this operation or its result: `bft doctor` says more"
 
 
 def _fail(waiter: Waiter, error: BftError) -> None:

@@ -67,7 +67,7 @@ class CommittedBatch(Struct, frozen=True, gc=False):
 
 
 class HeldBatches:
-    """Counts the memory of new batches.  The parts drop batches without telling, so `evict` counts anew."""
+    """Counts the memory of new batches.  The parts drop batches without telling, so `evict` counts again."""
 
     def __init__(self, parameters: Parameters, wal: WrittenBatches) -> None:
         self._bytes_max = parameters.batch_memory_bytes_max

@@ -16,7 +16,7 @@ from bft.codec.auth import Authenticator, KeySigner, VerifiedStatements
 from bft.config import ClusterConfig, ReplicaConfig
 from bft.core import effects as fx
 from bft.core.effects import Effect
-from bft.core.events import Event, Received, Start, TransferLeadership
+from bft.core.events import DiskMeasured, Event, Received, Start, TransferLeadership
 from bft.core.replica import Replica
 from bft.errors import ConfigurationError
 from bft.execution.executor import BatchExecutor
@@ -38,7 +38,7 @@ from bft.node.service_bugs import ServiceBugs
 from bft.node.status import StatusReport
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.proofs.state_proof import StateProof
-from bft.protocol.messages import CheckpointCertificate, Seq, StableCheckpoint
+from bft.protocol.messages import CheckpointCertificate, DiskRoom, Seq, StableCheckpoint
 from bft.rounds.greeting import client_refusal, peer_refusal
 from bft.rounds.ports import Ports
 from bft.rounds.rounds import Rounds
@@ -260,6 +260,9 @@ class Node:
         return due_ns
 
     def on_step(self, event: Event | None, effects: list[Effect]) -> None:
+        if type(event) is DiskMeasured:
+            log = _log.info if self.core.disk.own is DiskRoom.AMPLE else _log.warning
+            log("disk space", room=self.core.disk.own.name.lower(), **event.use._asdict())
         for effect in effects:
             if type(effect) not in _UNOBSERVED:
                 self._observations.note(effect, in_view=self.core.view)

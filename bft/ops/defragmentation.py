@@ -20,6 +20,7 @@ from bft.ops.replica_status import read_status
 from bft_crypto.certificates import Role
 
 _POLL_S: Final = 0.2
+_NO_GAIN: Final = "has next to nothing to give back (deleted data counts once it has left the history)"
 _SAVE_S: Final = 10.0  # a replica that is behind for longer frees what it can
 
 
@@ -33,25 +34,33 @@ def defragment(
 ) -> None:
     """Defragment each replica of the administrator's member in turn, or `only` that replica.
 
-    Stops at the first replica that fails, or that takes longer than `timeout_s`.  Raises BftError.
+    Stops at the first replica that fails, or that takes longer than `timeout_s`, and names the others.
+    Raises BftError.
     """
     who, config = load_identity(identity_directory(cluster.directory, identity)), cluster.config
     if who.subject.role is not Role.ADMIN:
-        raise ConfigurationError(f"{identity} is a client: `bft ca issue DIR NAME --admin` makes an admin certificate")
+        raise ConfigurationError(f"{identity} is a client: name an administrator with --as, or leave the option out")
     own = [entry.id for entry in config.replicas if entry.member == who.subject.member]
     if only is not None and only not in own:
-        raise InvalidArgument(f"{who.subject.member} has no replica {only}: each member defragments its own replicas")
+        raise InvalidArgument(f"replica {only} is not among your member's replicas: {_listed(own)}")
     seq = asyncio.run(_reach_checkpoint(cluster, identity))
-    for replica in own if only is None else [only]:
+    left = own if only is None else [only]
+    while left:
+        replica = left.pop(0)
+        rest = f"; nothing is lost{f'; not asked yet (see --replica): {_listed(left)}' if left else ''}"
         try:
             before, after = asyncio.run(asyncio.wait_for(_defragment(config, replica, who, seq), timeout_s))
         except TimeoutError as error:
-            raise EnvironmentFailure(f"replica {replica} did not finish in time: run the command again") from error
+            raise EnvironmentFailure(f"replica {replica} did not finish in time, and goes on{rest}") from error
         except (BadResponse, InvalidMessage, OSError, ValueError, RecursionError) as error:
             reason = explain(error) if isinstance(error, OSError) else plain(str(error))
-            raise EnvironmentFailure(f"replica {replica} is not defragmented: {reason}") from error
-        gain = f"gave back {(before - after) / 1e6:.1f} MB" if after < before else "has too few free pages for a copy"
-        report(f"replica {replica} {gain}: its state takes {after / 1e6:.1f} MB")
+            raise EnvironmentFailure(f"replica {replica} is not defragmented: {reason}{rest}") from error
+        gain = f"gave back {(before - after) / 2**20:.1f} MiB" if after < before else _NO_GAIN
+        report(f"replica {replica} {gain}: its state takes {after / 2**20:.1f} MiB")
+
+
+def _listed(replicas: list[int]) -> str:
+    return ", ".join(map(str, replicas)) or "none"
 
 
 async def _reach_checkpoint(cluster: ClusterDirectory, identity: str) -> int:

@@ -40,7 +40,6 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *stuck(earlier, observations),
         *_nearly_full(observations, weak=quorums.weak),
         *_near_quota(observations, weak=quorums.weak),
-        *_low_on_disk(observations, weak=quorums.weak),
         *_revocations_differ(cluster, observations, weak=quorums.weak),
         *_stopped_replicas(cluster, observations),
     ]
@@ -107,26 +106,6 @@ def _near_limit(of: str, unit: str) -> str:
         f"the quota of {unit} under {of!r} is nearly used up: delete something there, or give it more with "
         "`bft policy apply`"
     )
-
-
-def _low_on_disk(observations: Sequence[Observation], *, weak: int) -> list[str]:
-    """A finding for each replica with a nearly full disk, and the way out."""
-    disks = {o.id: Counter(o.get("disk") or {}) for o in observations}
-    found = []
-    for replica, disk in disks.items():
-        left = f"replica {replica} has {disk['free_bytes'] >> 20} MiB left on its disk"
-        if disk["space_low"]:
-            found.append(f"{left}, which is nearly full")
-        elif disk["space_tight"]:
-            found.append(f"{left} beside the state's file, too little for fast writes: enlarge the disk")
-    if any(disk["space_low"] for disk in disks.values()):
-        is_refusing = sum(bool(disk["writes_refused"]) for disk in disks.values()) >= weak
-        effect = "the cluster refuses writes that add data" if is_refusing else "a replica stops when its disk is full"
-        found.append(
-            f"{effect}: enlarge the disk, or delete data; the space is free once the deletes have left the history: "
-            "in time, or soon after `bft kv compact` with a later revision than theirs"
-        )
-    return found
 
 
 def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[str]:

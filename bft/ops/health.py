@@ -70,9 +70,11 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
     refused = denial(observations)
     obstacle = f"cannot be judged from here: {refused}" if refused else _obstacle(reachable, in_view, parameters)
     overdue = find_overdue(observations, parameters)
+    is_refusing = sum(bool((o.get("disk") or {}).get("writes_refused")) for o in reachable) >= quorums.weak
     findings = (
         *_unreachable(observations),
         *_hanging_disks(reachable),
+        *_low_disks(reachable),
         *_views(reachable),
         *_connections(reachable),
         *_clocks(reachable),
@@ -93,7 +95,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
     at_work = f"{honest} of {quorums.n} replicas work in view {working}, primary {primary}"
     if convicted:
         at_work += f"; proven faulty: replica{'s' * (len(convicted) > 1)} {_listed(sorted(convicted))}"
-    flaws = []
+    flaws = ["refuses writes that add data"] if is_refusing else []
     if overdue:
         flaws.append("lets requests wait too long")
         findings += (_causes_of_waits(primary),)
@@ -113,6 +115,22 @@ def _hanging_disks(reachable: Sequence[Observation]) -> list[str]:
         for o in reachable
         if o.disk_hangs
     ]
+
+
+def _low_disks(reachable: Sequence[Observation]) -> list[str]:
+    """A finding for each replica with a nearly full disk, and the way out."""
+    disks = {o.id: Counter(o.get("disk") or {}) for o in reachable}
+    found = [
+        f"replica {replica} has {disk['free_bytes'] >> 20} MiB left on its disk, "
+        + ("which is nearly full" if disk["space_low"] else "too little for fast writes")
+        for replica, disk in disks.items()
+        if disk["space_low"] or disk["space_tight"]
+    ]
+    way_out = (
+        "enlarge the disks, or delete data; its space is free after five minutes, or 15 s after "
+        "`bft kv compact REVISION` with the revision of a later put"
+    )
+    return [*found, way_out] if found else []
 
 
 def _waiting(overdue: Overdue | None, parameters: Parameters) -> list[str]:

@@ -7,7 +7,7 @@
 3. Execution reports the true disk costs, so all replicas keep about the same accounts.  A tenant whose requests add
    much more than their dry runs did has planned that, and is refused until the disks have space again.
 4. The WAL and replaced blocks take space until the next checkpoint.  So the primary lets the queues wait after each
-   MiB, and orders empty batches up to the checkpoint.  It does so already when only the WAL is short of space.
+   MiB, and orders empty batches up to the checkpoint.  It does so already when the space is only tight.
 
 The guard decides only what enters the pool.  A primary takes every relay, so no difference between disks ends a view.
 """
@@ -25,6 +25,7 @@ RESERVE_BYTES: Final = 16 << 20  # a file holds so much space for a replica whos
 WAL_BYTES: Final = 8 << 20  # two further segments; free pages are of no use to the WAL
 _MARGIN_BYTES: Final = 12 << 20  # for the batches in flight, the allowances, and the WAL up to the next checkpoints
 _MARGIN_SHARE: Final = 16  # and this part of the state: a delete writes before it frees anything
+_TIGHT_BYTES: Final = 24 << 20  # above that margin, checkpoints free the WAL before any request is refused
 _DEFRAGMENTED_BYTES_MIN: Final = 1 << 20
 
 # --- requests, while space is low
@@ -53,9 +54,10 @@ def room_of(use: DiskUse) -> DiskRoom:
     left = use.free + use.free_pages - use.unsaved
     if left < -RESERVE_BYTES // 2:
         return DiskRoom.NONE
-    if left < _MARGIN_BYTES + use.used_pages // _MARGIN_SHARE or use.free + RESERVE_BYTES < WAL_BYTES // 2:
+    spare = left - _MARGIN_BYTES - use.used_pages // _MARGIN_SHARE
+    if spare < 0 or use.free + RESERVE_BYTES < WAL_BYTES // 2:
         return DiskRoom.LOW
-    return DiskRoom.TIGHT if use.free < WAL_BYTES else DiskRoom.AMPLE
+    return DiskRoom.TIGHT if spare < _TIGHT_BYTES or use.free < WAL_BYTES else DiskRoom.AMPLE
 
 
 def lacking_for_copy(use: DiskUse) -> int:
@@ -78,7 +80,7 @@ class DiskCost(NamedTuple):
     """The bytes that a request puts on each replica's disk; the same at every replica."""
 
     tenant: Tenant | None = None  # None: a registration, a no-op, or an administrator's admin command
-    written: int = 0  # in all, with the request, the results, and the nodes that are written anew
+    written: int = 0  # in all, with the request, the results, and the nodes that are written again
     grown: int = 0  # by how much the state's records are larger afterwards, history and events included
     credit: int = 0  # for removed keys, because a service may keep a note of each for a while
     results_before: int = 0  # that the session has cached

@@ -31,7 +31,7 @@ EPOCH: Final = 3
 # A command line, a part of its output, and its exit code.  BFT_CLUSTER names a new copy of the oldest directory.
 LINES: Final = (
     ("cluster status --json", '"reachable": 4', 0),
-    ("cluster defragment", "replica 3 has too few free pages", 0),
+    ("cluster defragment", "replica 3 has next to nothing", 0),
     ("cluster upgrade", "nothing to do", 0),
     ("cluster reconfigure --replace 4", "replicas 0 to 3", 2),
     ("cluster reconfigure --remove 1", "would tolerate no fault", 2),

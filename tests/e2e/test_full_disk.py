@@ -60,14 +60,13 @@ async def test_the_doctors_way_out_of_low_disks_works_on_an_idle_cluster_also_af
             kill(small, replica)
             fill(small.replica(replica) / "data", but=2 << 20)
         small.up()
-        assert "refuses writes that add data" in small.bft("doctor", small.directory)
+        assert "but refuses writes that add data" in small.bft("cluster", "status", small.directory)
+        assert '"room": "low"' in (small.replica(0) / "replica.log").read_text()
         deletes = [client.delete(b"%d" % number) for number in range(1, written)]
         refused, *deleted = await asyncio.gather(client.put(b"more", value[:20_000]), *deletes, return_exceptions=True)
         assert [type(each) for each in (refused, *deleted)] == [ApplicationError, *[DeleteResult] * len(deletes)]
         await bft(small, "kv", "compact", str(await client.put(b"small", b"value")), "--cluster", small.directory)
-        await asyncio.to_thread(
-            wait_until, lambda: "disk" not in small.bft("doctor", small.directory).partition("note")[0]
-        )
+        await asyncio.to_thread(wait_until, lambda: "refuses" not in small.bft("doctor", small.directory))
         await client.put(b"more", value)
         entry = await client.get(b"0")
         assert entry is not None

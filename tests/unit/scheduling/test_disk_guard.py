@@ -17,9 +17,10 @@ def disk(free: int, *, pages: int = 0, used: int = 0, unsaved: int = 0) -> DiskU
 @pytest.mark.parametrize(
     ("use", "room"),
     [
-        (disk(20), AMPLE),
+        (disk(40), AMPLE),
+        (disk(20), TIGHT),
         (disk(10), LOW),
-        (disk(10, pages=10), AMPLE),
+        (disk(10, pages=30), AMPLE),
         (disk(20, unsaved=10), LOW),
         (disk(100, used=2000), LOW),
         (disk(0), LOW),

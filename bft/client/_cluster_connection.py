@@ -50,7 +50,7 @@ class ClusterConnection:
         """`store`: the file in which to remember later epochs for other clients."""
         self._epochs = epochs
         self._store = store
-        self._saving_epochs: asyncio.Future[None] | None = None
+        self._saving_epochs: asyncio.Task[None] | None = None
         self._cluster = cluster = epochs.current
         self._renewal = Renewal(identity)
         self._renewed: ClientIdentity | None = None  # taken as soon as the outstanding requests have ended
@@ -151,7 +151,7 @@ class ClusterConnection:
         self._running.add_done_callback(self._on_stopped)
 
     async def close(self) -> None:
-        """Fail the outstanding calls with ClientClosed and close the connections; idempotent."""
+        """Fail the outstanding calls with ClientClosed, close the connections, and finish saving; idempotent."""
         if self._poll_timer is not None:
             self._poll_timer.cancel()
         self._renewed = None
@@ -162,6 +162,8 @@ class ClusterConnection:
         if running is not None:
             running.cancel()
             await asyncio.wait((running,))
+        if self._saving_epochs is not None:
+            await asyncio.wait((self._saving_epochs,))
 
     @property
     def cluster(self) -> ClusterConfig:
@@ -288,8 +290,8 @@ class ClusterConnection:
         self._dial()
         self._look_at_files()  # the epoch may have brought the CA of a new certificate, or ended the old CA
         self._after_event()
-        if self._store is not None and self._loop is not None:
-            self._saving_epochs = self._loop.run_in_executor(None, _save_epochs, epochs, self._store)
+        if self._store is not None:
+            self._saving_epochs = asyncio.create_task(_save_epochs(epochs, self._store, after=self._saving_epochs))
 
     def on_frames(self, replica: int, frames: list[tuple[int, bytes]]) -> None:
         """Raises InvalidMessage."""
@@ -382,10 +384,15 @@ class ClusterConnection:
         return Timeout(f"{text}: {errors}" if errors else text, ambiguous=False)
 
 
-def _save_epochs(epochs: Epochs, store: Path) -> None:
-    """Save the epoch-change proofs for other clients, unless the user may not write the file."""
+async def _save_epochs(epochs: Epochs, store: Path, *, after: asyncio.Task[None] | None) -> None:
+    """Save the epoch-change proofs for other clients, unless the user may not write the file.
+
+    Waits for the save before, which would otherwise replace the file with fewer proofs.
+    """
+    if after is not None:
+        await after
     with suppress(OSError):
-        epochs.save(store)
+        await asyncio.to_thread(epochs.save, store)
 
 
 def _closed(ambiguous: bool) -> ClientClosed:  # noqa: FBT001 (what `Dispatcher.close` calls)

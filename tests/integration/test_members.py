@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import socket
+import threading
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -78,6 +79,23 @@ async def test_a_client_with_the_first_cluster_toml_follows_although_it_knows_no
         assert (await client.call(b"a")).value == b"a"
         assert client.cluster == rotated.epochs.current
     assert load_epochs(tmp_path) == rotated.epochs
+
+
+async def test_a_client_has_saved_the_proofs_when_it_is_closed_however_slow_the_disk(rotated, tmp_path, monkeypatch):
+    may_save, save = threading.Event(), Epochs.save
+
+    def save_late(epochs: Epochs, store: Path) -> None:
+        may_save.wait()
+        save(epochs, store)
+
+    monkeypatch.setattr(Epochs, "save", save_late)
+    try:
+        async with rotated.replicas(rotated.epochs.since(0)), rotated.client(tmp_path) as client:
+            await client.call(b"a")
+            asyncio.get_running_loop().call_later(0.3, may_save.set)
+        assert load_epochs(tmp_path) == rotated.epochs
+    finally:
+        may_save.set()
 
 
 @pytest.mark.parametrize(

@@ -42,6 +42,7 @@ _SWITCH_INTERVAL_S: Final = 0.0005
 _COLLECTOR_THRESHOLDS: Final = (2_000, 5, 5_000)
 # 512 client connections, plus half-open connections, peers and administrators, come near 1024, the default of many
 # systems.  If the next segment of the WAL cannot be opened then, the replica stops.
+_COLLECTION_PAUSES_S: Final = (0, 1, 10, 60)
 _OPEN_FILES: Final = 4096
 _log = structlog.get_logger()
 
@@ -131,6 +132,8 @@ async def serve(
     key = identity.key.public.raw
     make_node = partial(Node, make_replica=make_replica, make_state=make_state, identity=identity)
     handoff: EpochHandoff | None = None
+    if not gc.get_freeze_count():
+        gc.freeze()  # the modules are permanent; a node is not
     while not stop.is_set():
         if epochs.proofs:
             config = config.in_epoch(epochs.current, key)
@@ -167,15 +170,11 @@ async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
     """Serve until told to stop.  Raises also NextEpoch."""
     config = node.config
     admin = MonitoringServer(config.listen_admin, node.status, node.network.strangers, lambda: node.data.wal.waiting_ns)
+    collecting = asyncio.ensure_future(_collect_earlier_node(config))
     try:
         node.bind()
         await admin.start()
-        if config.cluster.epoch and gc.get_freeze_count():
-            gc.unfreeze()
-            gc.collect()  # the node of the epoch before has cycles, and holds its requests, batches and results
-        if not gc.get_freeze_count():
-            gc.freeze()  # the objects that exist now are permanent
-            return_free_pages()  # recovery has read whole segments of the WAL
+        return_free_pages()  # recovery has read whole segments of the WAL
         _log.info(
             "serving",
             peer=str(config.listen_peer),
@@ -187,9 +186,20 @@ async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
         await _until(stop, node)
         node.note_planned_stop()
     finally:
+        collecting.cancel()
         await admin.stop()
         await node.close()
     _log.info("stopped", last_executed=node.core.last_executed)
+
+
+async def _collect_earlier_node(config: ReplicaConfig) -> None:
+    """Free the requests, batches and results of the epoch before.
+
+    Its node has cycles, so only a full collection frees it, and only once its last timer or thread has let go of it.
+    """
+    for pause_s in _COLLECTION_PAUSES_S if config.cluster.epoch else ():
+        await asyncio.sleep(pause_s)
+        gc.collect()
 
 
 async def _until(stop: asyncio.Event, node: Node) -> None:

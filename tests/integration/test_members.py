@@ -219,5 +219,10 @@ async def test_a_replica_keeps_nothing_of_the_core_of_an_earlier_epoch(tmp_path)
         return core
 
     async with serving(tmp_path, 0, 1, 2), serving(tmp_path, 3, make_replica=make_replica):
+        await until(lambda: cores)
+        held_by_a_late_callback = cores[0]()
         await decide(tmp_path, CommandKind.MEMBERS, Change(2, leaves="north").encode(), ("east", "south"))
-        await until(lambda: len(cores) == 2 and cores[0]() is None)
+        await until(lambda: len(cores) == 2)
+        await asyncio.sleep(0.1)
+        del held_by_a_late_callback
+        await until(lambda: cores[0]() is None)

@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -16,12 +16,14 @@ from typing import Any, Final, TypeAlias
 from bft.config import load_cluster
 from bft.errors import BftError
 from bft.ops import launcher
+from bft.ops.certificates import CertificateRegistry, add_identity
 from bft.ops.ports import free_base_port
 from bft_bench.disk import SlowDisk, prefix_for
 from bft_bench.faults import CRASH, Fault
 from bft_bench.helper import ProcessFailed
 from bft_bench.network import Links, proxied
 from bft_bench.options import BenchOptions
+from bft_crypto.certificates import Role
 
 _STATUS_TIMEOUT_S: Final = 5.0
 _GONE_S: Final = 0.01
@@ -143,6 +145,7 @@ async def made(options: BenchOptions, directory: Path, *, store_mib: int | None 
     base_port = free_base_port(options.replicas)
     limit = () if store_mib is None else ("--store-mib", store_mib)
     await _bft("cluster", "init", directory, "--replicas", options.replicas, "--base-port", base_port, *limit)
+    await asyncio.to_thread(_prepare, directory, options)
     async with contextlib.AsyncExitStack() as stack:
         links = None
         if options.network is not None:
@@ -155,6 +158,17 @@ async def made(options: BenchOptions, directory: Path, *, store_mib: int | None 
                 behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}{timed}"]
         await _up(directory, options, *behaviours)
         yield BenchCluster(directory, options, links)
+
+
+def _prepare(directory: Path, options: BenchOptions) -> None:
+    """Give a new cluster the run's certificates and the limit of its history."""
+    with CertificateRegistry.open(directory) as registry:
+        for name in map(options.identity_of, range(1, options.identities)):
+            add_identity(directory / "clients" / name, registry.authority, name, Role.CLIENT, days=1)
+    if options.full_history_mib is not None:
+        config = replace(load_cluster(directory), service_options={"history_bytes": options.full_history_mib << 20})
+        for file in directory.rglob("cluster.toml"):
+            file.write_text(config.dump())
 
 
 async def _up(directory: Path, options: BenchOptions, *arguments: object) -> None:

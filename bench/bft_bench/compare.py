@@ -4,16 +4,17 @@ import statistics
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from bft.errors import ConfigurationError, VerificationFailed
 from bft.ops import launcher
 from bft_bench import helper, machine
-from bft_bench.disk import SlowDisk, prefix_for
 from bft_bench.figures import BUSY_CORES
 from bft_bench.helper import Helper, together
 from bft_bench.janitor import workplace
+from bft_bench.options import BenchOptions
 from bft_bench.ratios import CONFIDENCE, Ratio, ratio
 from bft_bench.subject import Step
 
@@ -30,6 +31,7 @@ _DECIDING: Final = {
     "CPU time per operation": "replicas_cpu_us_per_operation",
 }
 _SECONDARY: Final = {
+    "CPU time of the busiest server": "busiest_cpu_us_per_operation",
     "p50": "p50_ms",
     "p99": "p99_ms",
     "memory after start": "start_mb",
@@ -39,22 +41,21 @@ _SECONDARY: Final = {
 
 def python_of(build: Path) -> Path:
     """The interpreter of a checkout of the project. Raises ConfigurationError when `build` is no checkout."""
-    if not any((build / "bench").rglob("turns.py")):
-        raise ConfigurationError(f"{build} is no checkout of this project that has `bft bench turns`")
+    if not (build / "bft" / "client").is_dir():
+        raise ConfigurationError(f"{build} is no checkout of this project")
     own = build / ".venv" / "bin" / "python"
     return own.absolute() if own.exists() else Path(sys.executable)
 
 
 async def compare(
-    builds: tuple[Path, Path], rounds: int, load: Sequence[str], step: Step, *, warmup_s: float, disk: SlowDisk | None
+    builds: tuple[Path, Path], options: tuple[BenchOptions, BenchOptions], rounds: int, step: Step
 ) -> dict[str, Any]:
-    """Compare the builds and return the content of compare.json; `load` are options of `bft bench turns`.
+    """Compare the builds, each under its options, and return the content of compare.json.
 
-    Both sides get the slow disk from outside, so a build need not know `--disk`.
+    The load, the slow links and the slow disk of both sides are this benchmark's, so a build need not know an option.
     Raises BftError, also when a build is not safe.
     """
     pythons = [python_of(build) for build in builds]
-    command = ("bft.cli.main", "bench", "turns", *load, "--warmup", "0")  # memory is read before any load
     found: list[Pairs] = []
     ready: list[dict[str, Any]] = []
     for number in range(1, rounds + 1):
@@ -63,15 +64,15 @@ async def compare(
             places = [stack.enter_context(workplace()) for _ in builds]
             sides = [
                 await stack.enter_async_context(
-                    helper.started(*command, python=str(python), build=build, scratch=place, prefix=prefix_for(disk))
+                    helper.started("bft_bench.turns", python=str(python), build=build, scratch=place)
                 )
                 for build, python, place in zip(builds, pythons, places, strict=True)
             ]
-            ready = await together(*(side.receive() for side in sides))
+            ready = await together(*(side.ask(asdict(own)) for side, own in zip(sides, options, strict=True)))
             start_a, start_b = map(_after_start, places)
-            if warmup_s:
+            if warmup_s := options[0].warmup_s:
                 await together(*(side.ask(warmup_s) for side in sides))
-            if pairs := await _round(sides, ready[0]["duration_s"]):
+            if pairs := await _round(sides, options[0].duration_s):
                 found.append([({**a, **start_a}, {**b, **start_b}) for a, b in pairs])
             else:
                 step("too few operations in the turns: this round does not count")
@@ -80,20 +81,21 @@ async def compare(
     if len({python.resolve() for python in pythons}) > 1:
         alarms.append("the builds run on different interpreters, which may be all that differs")
     return {
-        "schema": "bft-bench-compare/4",
+        "schema": "bft-bench-compare/5",
         "conclusion": conclusion(ratios),
         "ratios": {
             metric: {"b_to_a": result.estimate, "low": result.low, "high": result.high, "noise": result.noise}
             for metric, result in ratios.items()
         },
         "alarms": alarms,
-        "machine": ready[0]["machine"],
+        "options": [own.document() for own in options],
+        "machines": [side["machine"] for side in ready],
         "turns": found,
     }
 
 
 def _after_start(scratch: Path) -> Turn:
-    """The mean memory of the replicas that run in `scratch`, read from outside because older builds report none."""
+    """The mean memory of the replicas that run in `scratch`."""
     processes = [launcher.find(file.parent) for file in scratch.rglob(launcher.PID_FILE)]
     sizes = [machine.proportional_mb(process.pid) for process in processes if process is not None]
     return {"start_mb": statistics.fmean(sizes)} if sizes else {}
@@ -134,7 +136,9 @@ def ratios_of(rounds: Sequence[Pairs]) -> dict[str, Ratio]:
                 confidence=1 - (1 - CONFIDENCE) / (len(_DECIDING) if metric in _DECIDING else 1),
             )
             for metric, name in (_DECIDING | _SECONDARY).items()
-            if all(name in turn for pairs in rounds for pair in pairs for turn in pair)  # a build may be older
+            if all(
+                name in turn for pairs in rounds for pair in pairs for turn in pair
+            )  # etcd has no memory after start
         }
     except ValueError as error:
         raise ConfigurationError(

@@ -24,7 +24,7 @@ from bft.ops import launcher
 from bft.ops.ports import free_base_port
 from bft_bench.cluster import made
 from bft_bench.disk import SlowDisk, prefix_for
-from bft_bench.network import Profile, links_to
+from bft_bench.network import CLIENTS, Profile, links_to
 from bft_bench.options import BenchOptions
 from bft_bench.systems import System
 from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
@@ -112,7 +112,10 @@ class EtcdSystem(_EtcdApiSystem):
             if self.network is not None:
                 # All peers dial the one address that a member advertises.  The proxy slows each connection separately.
                 targets = {(number, number): Address("127.0.0.1", base + _APART + number) for number in range(MEMBERS)}
+                targets |= {(CLIENTS, number): Address("127.0.0.1", base + number) for number in range(MEMBERS)}
                 self.links = await stack.enter_async_context(links_to(targets, self.network, self.directory))
+            dialled = [base + n if self.links is None else self.links.ports[CLIENTS, n] for n in range(MEMBERS)]
+            await asyncio.to_thread((self.directory / "dialled").write_text, " ".join(map(str, dialled)))
             members = await stack.enter_async_context(self._serving(list(map(self.command, range(MEMBERS)))))
             await self._note_leader()
             yield members
@@ -124,10 +127,10 @@ class EtcdSystem(_EtcdApiSystem):
     @contextlib.asynccontextmanager
     async def session_at(self, member: int) -> AsyncIterator["GrpcSession"]:
         """Connect to a member."""
-        files = [self.directory / name for name in (CERTIFICATE_FILE, "client.key", "client.crt", "port")]
-        ca, key, certificate, base = [await asyncio.to_thread(file.read_bytes) for file in files]
+        files = [self.directory / name for name in (CERTIFICATE_FILE, "client.key", "client.crt", "dialled")]
+        ca, key, certificate, ports = [await asyncio.to_thread(file.read_bytes) for file in files]
         credentials = grpc.ssl_channel_credentials(ca, key, certificate)
-        async with grpc.aio.secure_channel(f"127.0.0.1:{int(base) + member}", credentials) as channel:
+        async with grpc.aio.secure_channel(f"127.0.0.1:{int(ports.split()[member])}", credentials) as channel:
             yield GrpcSession(channel)
 
     @property

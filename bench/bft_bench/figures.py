@@ -119,6 +119,7 @@ def of(
         "before_fault": speed(work, begin_s, fault_s, is_last=False) if fault_s > begin_s else None,
         "since_fault": speed(work, fault_s, end_s) if fault_s > begin_s else None,
         "cpu_us_per_operation": round(sum(cores) * seconds * 1e6 / operations, 1) if known else None,
+        "busiest_cpu_us_per_operation": round(max(cores) * seconds * 1e6 / operations, 1) if known else None,
         "phase_us": primaries[-1]["phase_us"] if primaries else {},
         "replicas": replicas,
         "load_cores": [round(core, 2) for core in load_cores],

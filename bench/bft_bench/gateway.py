@@ -124,7 +124,7 @@ async def _measure_starts(gateway: GatewaySystem, store: str, samples: Samples) 
 async def _measure_calls(sides: Sequence[_Side], calls: str, options: GatewayOptions) -> None:
     """Put the load of `bft bench run` on each side in turns, and check each side's history."""
     reads = 1.0 if calls == "gets" else 0.0
-    load = BenchOptions(clients=_CLIENTS, inflight=_INFLIGHT, value_size=options.value_size, reads=reads)
+    load = BenchOptions(clients=_CLIENTS, concurrency=_CLIENTS * _INFLIGHT, value_size=options.value_size, reads=reads)
     running = [(replace(load, system=side.name), side.subject) for side in sides]
     found = await alternate(running, turns=options.turns, turn_s=_TURN_S)
     for side in sides:

@@ -6,7 +6,7 @@ import json
 import os
 import stat
 import sys
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine
 from pathlib import Path
 from typing import Any, Final
 
@@ -58,19 +58,18 @@ async def started(
     python: str = sys.executable,
     build: Path | None = None,
     scratch: Path | None = None,
-    prefix: Sequence[str] = (),
 ) -> AsyncIterator[Helper]:
-    """Run `PREFIX python -m ARGUMENTS` until the block ends; temporary files go to `scratch`.
+    """Run `python -m ARGUMENTS` until the block ends; temporary files go to `scratch`.
 
-    With `build`, the process and its children run the code of that checkout.
+    With `build`, the process and its children run that checkout's `bft` under this benchmark's code.
     """
     environment = launcher.replica_environment() | ({} if scratch is None else {"TMPDIR": str(scratch)})
     if build is not None:
         root = Path.cwd() / build
-        paths = (str(root), *(str(package.parent) for package in root.glob("*/bft_*")), environment.get("PYTHONPATH"))
+        packages = [package.parent for package in root.glob("*/bft_*") if package.name != __package__]
+        paths = (*map(str, (root, *packages, Path(__file__).parents[1])), environment.get("PYTHONPATH"))
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     process = await asyncio.create_subprocess_exec(
-        *prefix,
         python,
         "-P",
         "-m",

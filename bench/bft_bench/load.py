@@ -16,7 +16,7 @@ from bft_bench.helper import Helper
 from bft_bench.history import OPERATIONS_MAX, Row
 from bft_bench.options import BenchOptions
 from bft_bench.systems import for_each
-from bft_bench.worker import WorkerPlan
+from bft_bench.worker import ClientPlan, WorkerPlan
 
 _START_S: Final = 0.02  # until every process has received the start time
 
@@ -35,9 +35,15 @@ class Record:
     """All operations of the load, from the first to the last."""
 
     acknowledged: int
+    fast_reads: int  # those of the acknowledged operations that were answered without being ordered
     failed: int  # operations with an unknown outcome
     keys: int  # keys with a lower number have a complete history
     rows: list[Row]
+
+    @property
+    def ordered(self) -> int:
+        """The acknowledged operations that the replicas must have executed: the writes and the ordered reads."""
+        return self.acknowledged - self.fast_reads
 
 
 class LoadGenerator:
@@ -72,6 +78,7 @@ class LoadGenerator:
         keys = min(part["keys"] for part in answers)
         return Record(
             acknowledged=sum(part["acknowledged"] for part in answers),
+            fast_reads=sum(part["fast_reads"] for part in answers),
             failed=sum(part["failed"] for part in answers),
             keys=keys,
             rows=[tuple(row) for part in answers for row in part["rows"] if row[0] < keys],
@@ -92,13 +99,16 @@ async def connected(options: BenchOptions, directory: Path, scratch: Path) -> As
                 system=options.system,
                 directory=str(directory),
                 prefix=prefix,
-                clients=list(range(number, options.clients, count)),
-                concurrency_per_client=options.concurrency_per_client,
-                bundles_max=None if options.bundle is None else options.inflight,
-                bundle_operations_max=options.bundle,
+                clients=[
+                    ClientPlan(client, options.identity_of(client), options.concurrency_of(client))
+                    for client in range(number, options.clients, count)
+                ],
+                bundle=options.bundle,
                 keys=options.keys,
                 value_size=options.value_size,
                 reads=options.reads,
+                ordered_reads=options.ordered_reads,
+                fills_history=options.full_history_mib is not None,
                 history_max=OPERATIONS_MAX // count,
             )
             for number in range(count)

@@ -3,9 +3,12 @@
 import os
 import platform
 import subprocess
+import sysconfig
 import time
 from pathlib import Path
 from typing import Any, Final
+
+import bft
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _PAGE: Final = os.sysconf("SC_PAGE_SIZE")
@@ -17,6 +20,7 @@ def describe() -> dict[str, Any]:
     return {
         "commit": _commit(),
         "python": platform.python_version(),
+        "python_has_pgo": _has_pgo(),
         "cpu": models[0].partition(":")[2].strip() if models else platform.machine(),
         "cores": len(os.sched_getaffinity(0)),
         "memory_mb": os.sysconf("SC_PHYS_PAGES") * _PAGE >> 20,
@@ -61,12 +65,18 @@ def busy_s() -> float:
     return sum(map(int, (user, nice, system, irq, softirq))) / _TICKS
 
 
+def _has_pgo() -> bool:
+    """Whether Python was built with profile-guided optimisation.  Debian's is, and has both settings empty."""
+    build = sysconfig.get_config_vars()
+    return not build.get("PGO_PROF_USE_FLAG") or "--enable-optimizations" in build.get("CONFIG_ARGS", "")
+
+
 def _commit() -> str | None:
-    """The commit of the checkout that the benchmark runs from; None outside of a checkout."""
+    """The commit of the measured build; None outside of a checkout."""
     command = ["git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     try:
         done = subprocess.run(
-            command, cwd=Path(__file__).parent, capture_output=True, text=True, check=True, timeout=10
+            command, cwd=Path(bft.__file__).parent, capture_output=True, text=True, check=True, timeout=10
         )
     except (OSError, subprocess.SubprocessError):
         return None

@@ -1,7 +1,8 @@
-"""Network links between replicas that can be slow, narrow or cut, without root.
+"""Network links to replicas that can be slow, narrow or cut, without root.
 
 A replica dials each peer and sends only on the dialled connection.  So each link can lead through a separate proxy:
-only the sender's copy of cluster.toml has to name the proxies.  The proxies see TLS and nothing inside.
+only the sender's copy of cluster.toml has to name the proxies.  The clients' copy does the same for their links.
+The proxies see TLS and nothing inside.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from bft.errors import ConfigurationError
 from bft_bench import helper
 from bft_bench.helper import Helper
 
+CLIENTS: Final = -1  # in a link, in place of the replica that dials
 _NAMED: Final = {"lan": "ms=0,mbit=1000", "wan": "ms=20,mbit=100"}  # the proxy adds as much delay as a switch
 
 
@@ -73,10 +75,16 @@ async def links_to(
 
 @contextlib.asynccontextmanager
 async def proxied(directory: Path, profile: Profile) -> AsyncIterator[Links]:
-    """Put proxies between the replicas of a cluster that does not run yet; the proxies end with the block."""
+    """Put proxies before the replicas of a cluster that does not run yet; the proxies end with the block."""
     config = load_cluster(directory)
     peers = {replica.id: replica.peer for replica in config.replicas}
-    async with links_to({(a, b): peers[b] for a in peers for b in peers if a != b}, profile, directory) as links:
+    targets = {(a, b): peers[b] for a in peers for b in peers if a != b}
+    targets |= {(CLIENTS, replica.id): replica.client for replica in config.replicas}
+    async with links_to(targets, profile, directory) as links:
+        entries = tuple(
+            replace(entry, client=Address("127.0.0.1", links.ports[CLIENTS, entry.id])) for entry in config.replicas
+        )
+        await asyncio.to_thread((directory / "cluster.toml").write_text, replace(config, replicas=entries).dump())
         for own in peers:
             entries = tuple(
                 entry if entry.id == own else replace(entry, peer=Address("127.0.0.1", links.ports[own, entry.id]))

@@ -16,7 +16,7 @@ from bft_bench.options import BenchOptions
 from bft_bench.subject import Step, SystemUnderTest, started
 from bft_bench.verdict import checks
 
-SCHEMA: Final = "bft-bench-run/5"
+SCHEMA: Final = "bft-bench-run/6"
 
 
 async def run(options: BenchOptions, step: Step) -> dict[str, Any]:

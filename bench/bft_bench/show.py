@@ -11,6 +11,11 @@ def rate(per_s: float) -> str:
     return f"{per_s:,.0f}" if per_s >= 100 else f"{per_s:.1f}"
 
 
+def python(host: Mapping[str, Any]) -> str:
+    """The interpreter of a machine that `bft_bench.machine` described."""
+    return f"Python {host['python']} {'with' if host['python_has_pgo'] else 'without'} profile-guided optimisation"
+
+
 def headline(document: Mapping[str, Any]) -> str:
     """The title of the plot."""
     options, figures = document["options"], document["figures"]
@@ -44,7 +49,8 @@ def summary(document: Mapping[str, Any]) -> str:
         lines.append("            early replies answer a small batch one sync after `prepared`")
     if figures["cpu_us_per_operation"] is not None:
         cores = ", ".join(f"{replica['cores']:.2f}" for replica in figures["replicas"])
-        lines.append(f"CPU time    {figures['cpu_us_per_operation']:,.0f} us/op; by replica {cores} cores")
+        total, busiest = figures["cpu_us_per_operation"], figures["busiest_cpu_us_per_operation"]
+        lines.append(f"CPU time    {total:,.0f} us/op, the busiest server {busiest:,.0f}; by server {cores} cores")
     for fault in figures["faults"]:
         until = "the end" if fault["end_s"] is None else f"{fault['end_s']:.1f} s"
         lines.append(f"fault       {fault['name']}, from {fault['begin_s']:.1f} s to {until}")

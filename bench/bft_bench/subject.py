@@ -22,7 +22,7 @@ class SystemUnderTest:
     directory: Path  # of the system's files
     cluster: BenchCluster | None = None  # if made for the run: only then can replicas be asked and faults begun
     members: Sequence[int] = ()  # otherwise the processes of the system that run on this machine
-    links: Links | None = None  # the proxies between the replicas or members
+    links: Links | None = None  # the proxies before the replicas or members
 
     def pids(self) -> Sequence[int | None]:
         """The process of each replica or member; None for one that does not run."""

@@ -18,7 +18,7 @@ from bft_bench.janitor import workplace
 from bft_bench.network import Profile
 from bft_bench.options import BenchOptions
 from bft_bench.run import run
-from bft_bench.show import rate
+from bft_bench.show import python, rate
 from bft_bench.subject import Step, started
 from bft_bench.systems import ETCD, PBFT, find
 from bft_bench.turns import alternate
@@ -36,26 +36,35 @@ class Case(NamedTuple):
 
 _TURN_S: Final = 1.5
 _OVERWRITES_S: Final = 4.0
-_LONE: Final = BenchOptions(clients=1, inflight=1, bundle=1, keys=200)
+_LONE: Final = BenchOptions(clients=1, concurrency=1, bundle=1, keys=200)
 _PUT: Final = {"p50_ms": "put, p50 ms"}
 _RATE: Final = {"operations_per_s": "puts a second"}
-_CPU: Final = {"replicas_cpu_us_per_operation": "CPU time of all servers, us/op"}
+_GET: Final = {"p50_ms": "linearizable get, p50 ms"}
+_CPU: Final = {
+    "replicas_cpu_us_per_operation": "CPU time of all servers, us/op",
+    "busiest_cpu_us_per_operation": "CPU time of the busiest server, us/op",
+}
+_MANY: Final = BenchOptions(clients=12, identities=12, concurrency=200, bundle=1)
+_WAN: Final = replace(_LONE, network=Profile.parse("wan"))
 CASES: Final = (
     Case("concurrency 1", _LONE, _PUT),
-    Case("concurrency 1, reads", replace(_LONE, reads=1.0), {"p50_ms": "linearizable get, p50 ms"}),
+    Case("concurrency 1, reads", replace(_LONE, reads=1.0), _GET),
     Case(
-        "concurrency 200, one operation a request",
-        BenchOptions(clients=2, inflight=100, bundle=1),
-        _RATE | {"p99_ms": "put, p99 ms"} | _CPU,
+        "concurrency 200, reads",
+        BenchOptions(clients=2, concurrency=200, bundle=1, reads=1.0),
+        {"operations_per_s": "linearizable gets a second"} | _CPU,
     ),
-    Case("concurrency 4,096, bundles of 64", BenchOptions(clients=4, inflight=16, bundle=64, keys=4096), _RATE),
+    Case("concurrency 200, 12 certificates, one put a request", _MANY, _RATE | {"p99_ms": "put, p99 ms"} | _CPU),
+    Case("the same with the history at its limit", replace(_MANY, full_history_mib=4), _RATE | _CPU),
+    Case("concurrency 4,096, bundles of 64", BenchOptions(clients=4, concurrency=4096, bundle=64, keys=4096), _RATE),
     Case("concurrency 1, links of 1 ms, syncs 5 ms slower", replace(_LONE, network=Profile(1), disk=SlowDisk(5)), _PUT),
-    Case("concurrency 1, links of 20 ms and 100 Mbit/s", replace(_LONE, network=Profile.parse("wan")), _PUT),
+    Case("concurrency 1, links of 20 ms and 100 Mbit/s", _WAN, _PUT),
+    Case("the same, reads", replace(_WAN, reads=1.0), _GET),
     Case(
         "concurrency 64, the primary equivocates",
         BenchOptions(
             clients=2,
-            inflight=32,
+            concurrency=64,
             bundle=1,
             reads=0.5,
             duration_s=8.0,
@@ -80,13 +89,16 @@ class SuiteOptions:
 
 
 def sides_of(case: Case, systems: Sequence[str]) -> list[BenchOptions]:
-    """The case for each system that has the case.  Only PBFT has bundles and faults.  Raises ConfigurationError."""
+    """The case for each system that has the case.  Raises ConfigurationError.
+
+    Only PBFT has bundles, faults and a limit of the history.
+    """
     options = case.options
+    is_common = options.bundle == 1 and not options.faults and options.full_history_mib is None
     return [
         replace(options, system=system)
         for system in systems
-        if system == PBFT
-        or (options.bundle == 1 and not options.faults and (not options.is_slowed or find(system).can_be_slowed))
+        if system == PBFT or (is_common and (not options.is_slowed or find(system).can_be_slowed))
     ]
 
 
@@ -108,7 +120,7 @@ async def measure(options: SuiteOptions, step: Step) -> dict[str, Any]:
         figures = (await scale.measure(systems, large, step))["figures"]
         cases.append({"title": f"a store of {options.keys:,} keys", "rows": _LARGE_ROWS, "figures": figures})
     return {
-        "schema": "bft-bench-suite/1",
+        "schema": "bft-bench-suite/2",
         "began": began.isoformat(timespec="seconds"),
         "options": asdict(options),
         "machine": machine.describe(),
@@ -182,7 +194,7 @@ def _circumstances(document: Mapping[str, Any]) -> Iterator[str]:
     etcd = "" if document["etcd"] is None else f", etcd {document['etcd']}"
     yield (
         f"`bft bench suite` on {document['began'][:10]}: {host['cpu']}, {host['memory_mb'] / 1024:.0f} GiB, "
-        f"Linux {host['kernel'].partition('-')[0]}, Python {host['python']}{etcd}."
+        f"Linux {host['kernel'].partition('-')[0]}, {python(host)}{etcd}."
     )
     yield f"**All servers and the load shared {host['cores']} cores and one disk.**"
     yield f"Values had {_LONE.value_size} bytes."

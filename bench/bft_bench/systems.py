@@ -7,11 +7,12 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from pathlib import Path
 from typing import ClassVar, Final, Protocol, TypeVar
 
 from bft.client import Client, ClientSettings, connect
-from bft.errors import ConfigurationError
+from bft.errors import Compacted, ConfigurationError
 from bft_bench.disk import SlowDisk
 from bft_bench.network import Links, Profile
 
@@ -81,11 +82,22 @@ def find(name: str) -> type[System]:
 
 
 @contextlib.asynccontextmanager
-async def session(name: str, directory: Path, *, client: int, settings: ClientSettings) -> AsyncIterator[StoreSession]:
-    """Connect a client to the system that keeps its files in `directory`. Raises BftError."""
+async def session(
+    name: str,
+    directory: Path,
+    *,
+    client: int = 0,
+    identity: str = "default",
+    settings: ClientSettings | None = None,
+    ordered_reads: bool = False,
+) -> AsyncIterator[StoreSession]:
+    """Connect a client to the system that keeps its files in `directory`. Raises BftError.
+
+    Only PBFT heeds `identity`, `settings` and `ordered_reads`.
+    """
     if name == PBFT:
-        async with connect(directory, timeout=_OPEN_S, settings=settings) as own:
-            yield _SdkSession(own)
+        async with connect(directory, identity=identity, timeout=_OPEN_S, settings=settings) as own:
+            yield SdkSession(own, ordered_reads=ordered_reads)
     else:
         async with find(name)(directory).session(client) as other:
             yield other
@@ -102,13 +114,27 @@ async def for_each(items: Iterable[T], call: Callable[[T], Awaitable[object]]) -
     await asyncio.gather(*(work() for _ in range(_AT_ONCE)))
 
 
-class _SdkSession:
+class SdkSession:
     """The SDK of this project as a `StoreSession`."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, *, ordered_reads: bool) -> None:
         self.put = client.put
+        self._get = partial(client.get, consistency="ordered") if ordered_reads else client.get
         self._client = client
 
+    @property
+    def fast_reads(self) -> int:
+        """The reads so far that were answered without being ordered."""
+        return self._client.status().fast_reads
+
     async def get(self, key: bytes) -> bytes | None:
-        entry = await self._client.get(key)
+        entry = await self._get(key)
         return None if entry is None else entry.value
+
+    async def has_lost_history(self, key: bytes) -> bool:
+        """Whether the history of a key no longer reaches back to the first revision.  Makes one read."""
+        try:
+            await self._client.range(key, key + b"\0", revision=1, consistency="ordered")
+        except Compacted:
+            return True
+        return False

@@ -1,24 +1,27 @@
 """Systems that stay up and work in turns, so that a change of the machine's speed meets all systems.
 
-`bft bench turns` is one side of a comparison: a cluster and a load that work only on command.
-`bft bench compare` starts a side for each build.  A build may be older, so the options of the command and the keys
-below change only if necessary.
+`python -m bft_bench.turns` is one side of a comparison: a cluster and a load that work only on command.
+`bft bench compare` starts a side for each build, with this code and that build's `bft`.
 
-in:   lines of a number S: work for S seconds; end of input: give the verdict and end
-out:  {"ready": true, "machine": ..., "duration_s": S} after the warm-up; the figures of each turn; {"verdict": ...}
+in:   the options; lines of a number S: work for S seconds; end of input: give the verdict and end
+out:  {"machine": ...} as soon as the load can begin; the figures of each turn; {"verdict": ...}
 """
 
 import asyncio
+import json
+import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, Final, TypeVar
 
-from bft.errors import ConfigurationError, EnvironmentFailure, VerificationFailed
+from bft.errors import BftError, ConfigurationError, EnvironmentFailure, VerificationFailed
 from bft_bench import helper, machine
+from bft_bench.disk import SlowDisk
 from bft_bench.figures import percentile
 from bft_bench.janitor import workplace
 from bft_bench.load import LoadGenerator, connected
+from bft_bench.network import Profile
 from bft_bench.options import BenchOptions
 from bft_bench.subject import SystemUnderTest, started
 from bft_bench.verdict import checks
@@ -34,25 +37,24 @@ def check(options: BenchOptions) -> None:
         raise ConfigurationError("a comparison has its own clusters and no faults: leave out --cluster and --behaviour")
 
 
-async def serve(options: BenchOptions) -> bool:
-    """Serve as a side until the standard input ends; True if the run was safe. Raises BftError or OSError."""
-    check(options)
+async def _serve() -> None:
+    """Serve as a side until the standard input ends. Raises BftError or OSError."""
     commands = await helper.commands()
+    given = json.loads(await commands.readline())
+    network, disk = given["network"] and Profile(**given["network"]), given["disk"] and SlowDisk(**given["disk"])
+    options = BenchOptions(**given | {"faults": (), "network": network, "disk": disk})
     with workplace() as scratch:
         async with (
             started(options, scratch, lambda _: None) as subject,
             connected(options, subject.directory, scratch) as load,
         ):
-            if options.warmup_s:
-                await turn(load, subject, options.warmup_s)
-            helper.send({"ready": True, "machine": machine.describe(), "duration_s": options.duration_s})
+            helper.send({"machine": machine.describe()})
             while command := await commands.readline():
                 helper.send(await turn(load, subject, float(command)))
             record = await load.finish()
             found = await checks(options, subject, load.prefix, record)
     safe = all(one.holds for one in found)
     helper.send({"verdict": {"safe": safe, "checks": [one._asdict() for one in found]}})
-    return safe
 
 
 def in_turns(sides: Sequence[T], turns: int) -> Iterator[T]:
@@ -96,20 +98,31 @@ async def turn(load: LoadGenerator, subject: SystemUnderTest, seconds: float) ->
     operations, ordered = len(work.ended_s), sorted(work.latency_ms)
     # After an early reply the replicas still commit and execute.  That work belongs to this turn, not to the next.
     await asyncio.sleep(min(ordered[0] / 1000, _TRAILING_S_MAX) if ordered else 0)
-    busy_s, cpu_s, load_cpu_s = (b - a for a, b in zip(before, _used(load, subject, pids), strict=True))
+    busy_s, load_cpu_s, *servers_s = (b - a for a, b in zip(before, _used(load, subject, pids), strict=True))
+    cpu_s = sum(servers_s)
     return {
         "operations_per_s": operations / took_s,
         "p50_ms": percentile(ordered, 50) if ordered else 0.0,
         "p99_ms": percentile(ordered, 99) if ordered else 0.0,
         "replicas_cpu_us_per_operation": cpu_s * 1e6 / operations if operations else 0.0,
+        "busiest_cpu_us_per_operation": max(servers_s, default=0.0) * 1e6 / operations if operations else 0.0,
         "replica_mb": sum(machine.resident_mb(pid) or 0.0 for pid in pids) / max(1, len(pids)),
         "others_cores": max(0.0, busy_s - cpu_s - load_cpu_s) / (time.monotonic() - begin_s),
     }
 
 
-def _used(load: LoadGenerator, subject: SystemUnderTest, pids: Sequence[int | None]) -> tuple[float, float, float]:
-    """CPU time in seconds of the machine, of the replicas and of the load. Raises EnvironmentFailure."""
+def _used(load: LoadGenerator, subject: SystemUnderTest, pids: Sequence[int | None]) -> list[float]:
+    """CPU time in seconds of the machine, of the load and of each server. Raises EnvironmentFailure."""
     replicas = [machine.cpu_s(pid) for pid in pids]
     if None in replicas:
         raise EnvironmentFailure("a replica ended during the comparison: `bft bench run` tells more")
-    return subject.busy_s(), sum(cpu or 0.0 for cpu in replicas), sum(machine.cpu_s(pid) or 0.0 for pid in load.pids)
+    load_s = sum(machine.cpu_s(pid) or 0.0 for pid in load.pids)
+    return [subject.busy_s(), load_s, *(cpu or 0.0 for cpu in replicas)]
+
+
+if __name__ == "__main__":
+    try:
+        asyncio.run(_serve())
+    except BftError as error:
+        sys.stderr.write(f"error: {error}\n")
+        sys.exit(error.exit_code)

@@ -6,7 +6,6 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from bft.client import ClientSettings
 from bft.errors import BftError
 from bft_bench import systems
 from bft_bench.cluster import BenchCluster
@@ -47,7 +46,7 @@ async def _history(options: BenchOptions, directory: Path, prefix: str, record: 
     claim = "no acknowledged write is lost, and one order explains every answer"
     rows: list[Row] = list(record.rows)
     try:
-        async with systems.session(options.system, directory, client=0, settings=ClientSettings()) as session:
+        async with systems.session(options.system, directory) as session:
 
             async def read(key: int) -> None:
                 invoked_ns = time.monotonic_ns()
@@ -74,11 +73,11 @@ async def _settled(options: BenchOptions, cluster: BenchCluster, record: Record)
 
 
 def is_settled(options: BenchOptions, statuses: Sequence[Status], record: Record) -> bool:
-    """Whether the correct replicas agree, and have executed all acknowledged operations.
+    """Whether the correct replicas agree, and have executed all acknowledged operations but the fast reads.
 
     Agreement alone is too little: early replies acknowledge an operation before any replica executes the operation.
     """
-    return _agree(_correct(options, statuses).values()) and _executed(options, statuses) >= record.acknowledged
+    return _agree(_correct(options, statuses).values()) and _executed(options, statuses) >= record.ordered
 
 
 def of_replicas(options: BenchOptions, statuses: Sequence[Status], record: Record) -> list[Check]:
@@ -119,9 +118,11 @@ def _executed(options: BenchOptions, statuses: Sequence[Status]) -> int:
 
 
 def _once(executed: int, record: Record) -> Check:
-    holds = record.acknowledged <= executed <= record.acknowledged + record.failed
-    found = f"{record.acknowledged} acknowledged, {record.failed} of unknown outcome, {executed} executed"
-    return Check("every operation was executed once", holds, found)
+    """No replica executes a fast read.  Only the history judges those, so they leave no room for a second write."""
+    holds = record.ordered <= executed <= record.ordered + record.failed
+    found = f"{record.ordered} acknowledged, {record.failed} of unknown outcome, {executed} executed"
+    apart = f"; {record.fast_reads} fast reads besides" if record.fast_reads else ""
+    return Check("every ordered operation was executed once", holds, found + apart)
 
 
 def _accused(correct: Mapping[int, Status], lying: Collection[int]) -> Check:

@@ -1,8 +1,8 @@
 """`python -m bft_bench.worker DIR`: a load process, driven by `bft_bench.load` in lines of JSON.
 
 in:   a plan; then [begin, end] of each stretch of work, in nanoseconds of CLOCK_MONOTONIC; end of input: finish
-out:  {} as soon as every client has its session; after each stretch {"ended_ns", "latency_ns", "errors"}; at last
-      {"acknowledged", "failed", "keys", "rows"}
+out:  {} as soon as the load can begin; after each stretch {"ended_ns", "latency_ns", "errors"}; at last
+      {"acknowledged", "fast_reads", "failed", "keys", "rows"}
 """
 
 import asyncio
@@ -16,17 +16,28 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from json import loads
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import uvloop
 
 from bft.client import ClientSettings
-from bft.errors import BftError
+from bft.errors import BftError, EnvironmentFailure
 from bft_bench import helper, systems
 from bft_bench.history import History, name_of, value_of
-from bft_bench.systems import StoreSession
+from bft_bench.systems import SdkSession, StoreSession
 
+_TASKS_MAX: Final = 10_000  # of a client
 _BACK_OFF_S: Final = 0.05
+_FILL_STEP_NS: Final = 10**9 // 2
+_FILL_STEPS_MAX: Final = 1200
+
+
+class ClientPlan(NamedTuple):
+    """The share of one client in the load."""
+
+    number: int
+    identity: str
+    concurrency: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,23 +47,23 @@ class WorkerPlan:
     system: str
     directory: str  # of the system's files
     prefix: str  # of all keys of the run
-    clients: list[int]
-    concurrency_per_client: int
-    bundles_max: int | None  # None: the SDK decides, as for the next
-    bundle_operations_max: int | None
+    clients: list[ClientPlan]
+    bundle: int | None  # None: the SDK decides
     keys: int
     value_size: int
     reads: float
+    ordered_reads: bool
+    fills_history: bool
     history_max: int
 
-    def settings(self) -> ClientSettings:
+    def settings(self, client: ClientPlan) -> ClientSettings:
         """The settings with which calls that wait together become bundles of the wanted size."""
-        if self.bundles_max is None or self.bundle_operations_max is None:
+        if self.bundle is None:
             return ClientSettings()
         return ClientSettings(
-            bundles_max=self.bundles_max,
-            bundle_operations_max=self.bundle_operations_max,
-            bundle_bytes_max=(self.value_size + 100) * self.bundle_operations_max + 1024,
+            bundles_max=client.concurrency // self.bundle,
+            bundle_operations_max=self.bundle,
+            bundle_bytes_max=(self.value_size + 100) * self.bundle + 1024,
         )
 
 
@@ -61,12 +72,13 @@ class Worker:
 
     def __init__(self, plan: WorkerPlan, sessions: list[StoreSession]) -> None:
         self._plan = plan
+        self._own = [session for session in sessions if isinstance(session, SdkSession)]
         self._tasks = [
-            (client * plan.concurrency_per_client + number, session)
+            (client.number * _TASKS_MAX + number, session)
             for client, session in zip(plan.clients, sessions, strict=True)
-            for number in range(plan.concurrency_per_client)
+            for number in range(client.concurrency)
         ]
-        self._random = random.Random(plan.clients[0])
+        self._random = random.Random(plan.clients[0].number)
         self._writes = 0
         self._acknowledged = 0
         self._failed = 0
@@ -84,6 +96,16 @@ class Worker:
 
         await systems.for_each(range(self._plan.keys), write)
 
+    async def fill_history(self) -> None:
+        """Work until the cluster has begun to remove old history.  Raises BftError."""
+        for _ in range(_FILL_STEPS_MAX):
+            await self.work(time.monotonic_ns(), time.monotonic_ns() + _FILL_STEP_NS)
+            is_full = await self._own[0].has_lost_history(self._name(0))
+            self._acknowledged += 1
+            if is_full:
+                return
+        raise EnvironmentFailure("the history did not reach its limit in ten minutes: lower --full-history")
+
     async def work(self, begin_ns: int, end_ns: int) -> dict[str, Any]:
         """Let all tasks begin operations during that time, and wait for the last answer."""
         await asyncio.sleep(max(0, begin_ns - time.monotonic_ns()) / 1e9)
@@ -98,7 +120,8 @@ class Worker:
     def record(self) -> dict[str, Any]:
         """The history of all tasks, for the verdict."""
         history = self._history
-        counts = {"acknowledged": self._acknowledged, "failed": self._failed}
+        fast_reads = sum(session.fast_reads for session in self._own)
+        counts = {"acknowledged": self._acknowledged, "fast_reads": fast_reads, "failed": self._failed}
         return counts | {"keys": history.keys, "rows": history.rows}
 
     async def _call(self, task: int, session: StoreSession, end_ns: int) -> None:
@@ -141,20 +164,28 @@ class Worker:
 
 async def _main() -> None:
     commands = await helper.commands()
-    plan = WorkerPlan(**loads(await commands.readline()))
+    given = loads(await commands.readline())
+    plan = WorkerPlan(**given | {"clients": [ClientPlan(*client) for client in given["clients"]]})
     async with AsyncExitStack() as stack:
         sessions = [
             await stack.enter_async_context(
-                systems.session(plan.system, Path(plan.directory), client=client, settings=plan.settings())
+                systems.session(
+                    plan.system,
+                    Path(plan.directory),
+                    client=client.number,
+                    identity=client.identity,
+                    settings=plan.settings(client),
+                    ordered_reads=plan.ordered_reads,
+                )
             )
             for client in plan.clients
         ]
         load = Worker(plan, sessions)
-        if plan.reads and 0 in plan.clients:
-            async with systems.session(
-                plan.system, Path(plan.directory), client=0, settings=ClientSettings()
-            ) as session:
+        if plan.reads and plan.clients[0].number == 0:
+            async with systems.session(plan.system, Path(plan.directory)) as session:
                 await load.fill(session)
+        if plan.fills_history:
+            await load.fill_history()
         helper.send({})
         while line := await commands.readline():
             helper.send(await load.work(*loads(line)))

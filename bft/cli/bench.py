@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -23,12 +24,6 @@ _OUT: Final = click.option(
     "--out", metavar="DIR", type=PATH, help="A new directory for the results.  [default: bench-results/TIME]"
 )
 _JSON: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
-_CONCURRENCY: Final = click.option(
-    "--concurrency",
-    type=click.IntRange(1),
-    help="Operations in flight, divided equally among the clients.  [default: 16 a client, times N of --bundle]",
-)
-_DISK: Final = click.option("--disk", metavar="ms=N", help="Each sync of a replica or member takes N ms longer.")
 
 
 class _Bundle(click.IntRange):
@@ -55,7 +50,19 @@ _OPTIONS: Final = (
         help="Number of replicas, all on this machine.",
     ),
     click.option("--cluster", metavar="DIR", type=PATH, help="Measure a cluster that runs already, on any machines."),
-    click.option("--clients", type=click.IntRange(1, 12), default=4, show_default=True, help="How many sessions."),
+    click.option("--clients", type=click.IntRange(1, 32), help="How many sessions.  [default: 4, or --identities]"),
+    click.option(
+        "--identities",
+        type=click.IntRange(1, 32),
+        default=1,
+        show_default=True,
+        help="Certificates of the clients, each of another tenant.",
+    ),
+    click.option(
+        "--concurrency",
+        type=click.IntRange(1),
+        help="Operations in flight, divided among the clients.  [default: 16 a client, times N of --bundle]",
+    ),
     click.option(
         "--bundle",
         type=_Bundle(1, 1024),
@@ -70,7 +77,15 @@ _OPTIONS: Final = (
     click.option(
         "--reads", type=Real(0, 1), default=0.0, show_default=True, help="Share of reads among the operations."
     ),
+    click.option("--ordered-reads", is_flag=True, help="Have every read ordered, as for a receipt."),
     click.option("--keys", type=click.IntRange(1, 100_000), default=2000, show_default=True, help="How many keys."),
+    click.option(
+        "--full-history",
+        "full_history_mib",
+        metavar="MIB",
+        type=click.IntRange(1, 1024),
+        help="Limit the history to so many MiB, and fill it before the warm-up: then each put also removes one.",
+    ),
     click.option("--duration", type=Real(1, 600), default=10.0, show_default=True, help="Seconds measured."),
     click.option(
         "--warmup", type=Real(0, 600), default=2.0, show_default=True, help="Seconds of load before the measurement."
@@ -93,9 +108,9 @@ _OPTIONS: Final = (
     click.option(
         "--network",
         metavar="PROFILE",
-        help="Links between replicas or members: lan, wan, ms=20 or ms=20,mbit=50 in each direction.",
+        help="Links of the servers and the clients: lan, wan, ms=20 or ms=20,mbit=50 in each direction.",
     ),
-    _DISK,
+    click.option("--disk", metavar="ms=N", help="Each sync of a replica or member takes N ms longer."),
 )
 
 
@@ -114,20 +129,22 @@ def _options_of(
     behaviours: tuple[str, ...],
     network: str | None,
     disk: str | None,
-    clients: int,
-    concurrency: int | None = None,
-    inflight: int | None = None,
+    clients: int | None,
+    identities: int,
+    concurrency: int | None,
     **same: Any,
 ) -> "BenchOptions":
     """The run that the options say.  Raises ConfigurationError."""
     from bft_bench.disk import SlowDisk
     from bft_bench.faults import Fault
     from bft_bench.network import Profile
-    from bft_bench.options import BenchOptions, inflight_for
+    from bft_bench.options import BenchOptions, concurrency_for
 
+    clients = clients or max(4, identities)
     return BenchOptions(
         clients=clients,
-        inflight=inflight or inflight_for(concurrency, clients=clients, bundle=bundle),
+        identities=identities,
+        concurrency=concurrency or concurrency_for(clients=clients, bundle=bundle),
         bundle=bundle,
         duration_s=duration,
         warmup_s=warmup,
@@ -162,7 +179,6 @@ def bench() -> None:
         "bft bench run --cluster mycluster",
     )
 )
-@_CONCURRENCY
 @_load_options
 @_OUT
 @_JSON
@@ -222,15 +238,17 @@ def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) 
 
 @bench.command(
     context_settings={"ignore_unknown_options": True},
-    epilog=examples("bft bench compare ../before . --clients 2 --concurrency 100 --bundle 1 --duration 5"),
+    epilog=examples(
+        "bft bench compare ../before . --identities 12 --concurrency 200 --bundle 1 --duration 5",
+        "bft bench compare . . --bundle 1 --duration 5 --only-b '--full-history 4'",
+    ),
 )
 @click.argument("a", type=PATH)
 @click.argument("b", type=PATH)
 @click.option(
     "--rounds", type=click.IntRange(6, 100), default=8, show_default=True, help="How often both clusters are started."
 )
-@_CONCURRENCY
-@_DISK
+@click.option("--only-b", metavar="OPTIONS", default="", help="Further options of `bft bench run`, for B alone.")
 @_OUT
 @_JSON
 @click.argument("load", nargs=-1, type=click.UNPROCESSED)
@@ -240,8 +258,7 @@ def compare(
     rounds: int,
     load: tuple[str, ...],
     *,
-    concurrency: int | None,
-    disk: str | None,
+    only_b: str,
     out: Path | None,
     as_json: bool,
 ) -> int:
@@ -254,16 +271,20 @@ def compare(
     from bft_bench import compare as comparing
     from bft_bench.turns import check
 
-    context = click.get_current_context()
-    given = run.make_context("run", list(load), parent=context.parent).params
-    del given["out"], given["as_json"]
-    options = _options_of(**given | {"concurrency": concurrency, "disk": disk})
-    check(options)
-    load += ("--inflight", str(options.inflight))
+    def options_of(*arguments: str) -> "BenchOptions":
+        given = run.make_context("run", list(arguments), parent=click.get_current_context().parent).params
+        del given["out"], given["as_json"]
+        options = _options_of(**given)
+        check(options)
+        return options
+
+    try:
+        further = shlex.split(only_b)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--only-b") from error
+    both = options_of(*load), options_of(*load, *further)
     with _results(out) as directory:
-        document = asyncio.run(
-            comparing.compare((a, b), rounds, load, _step, warmup_s=options.warmup_s, disk=options.disk)
-        )
+        document = asyncio.run(comparing.compare((a, b), both, rounds, _step))
         (directory / "compare.json").write_text(json.dumps(document, indent=2) + "\n")
     if as_json:
         print_json(document)
@@ -344,18 +365,6 @@ def gateway(*, keys: int, value_size: int, turns: int, out: Path | None, as_json
         return
     print_table(COLUMNS, list(rows(document["figures"])))
     click.echo(f"results in {directory}")
-
-
-@bench.command(hidden=True)
-@click.option(
-    "--inflight", type=click.IntRange(1), help="Bundles in flight for each client: all builds read this form."
-)
-@_load_options
-def turns(**load: Any) -> int:
-    """Serve as a side of `bft bench compare`, which starts the command."""
-    from bft_bench.turns import serve
-
-    return ExitCode.OK if asyncio.run(serve(_options_of(**load))) else ExitCode.VERIFICATION
 
 
 def _run_and_save(options: "BenchOptions", directory: Path) -> dict[str, Any]:

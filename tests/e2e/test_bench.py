@@ -85,14 +85,30 @@ def test_a_replica_that_crashes_comes_back_before_the_verdict(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("system", ["pbft", "etcd"])
-def test_a_write_waits_for_two_slow_links_and_a_slow_sync_in_either_system(tmp_path, scratch, system):
+def test_a_write_waits_for_four_slow_links_and_a_slow_sync_in_either_system(tmp_path, scratch, system):
     if system == "etcd" and shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")
     link_ms, sync_ms = 30, 40
     slowed = ("--network", f"ms={link_ms}", "--disk", f"ms={sync_ms}")
     document = run(tmp_path / "out", *SHORT, "--system", system, *slowed)
-    assert document["figures"]["latency_ms"]["p50"] >= 2 * link_ms + sync_ms
+    assert document["figures"]["latency_ms"]["p50"] >= 4 * link_ms + sync_ms
     assert_nothing_is_left(scratch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("system", ["pbft", "etcd"])
+def test_a_read_waits_for_the_slow_link_of_its_client_in_either_system(tmp_path, system):
+    if system == "etcd" and shutil.which("etcd") is None:
+        pytest.skip("etcd is not installed")
+    document = run(tmp_path / "out", *SHORT, "--system", system, "--network", "ms=30", "--reads", "1")
+    assert document["figures"]["latency_ms"]["p50"] >= (2 if system == "pbft" else 4) * 30
+
+
+@pytest.mark.slow
+def test_a_run_of_several_tenants_with_a_full_history_is_found_safe(tmp_path):
+    load = ("--clients", "3", "--identities", "3", "--concurrency", "32", "--bundle", "1", "--full-history", "1")
+    figures = run(tmp_path / "out", *SHORT, *load)["figures"]
+    assert 0 < figures["busiest_cpu_us_per_operation"] < figures["cpu_us_per_operation"]
 
 
 # Every Python process of the run loads the module, so that the replicas acknowledge and then lose some writes.
@@ -195,7 +211,7 @@ def test_a_comparison_of_a_build_with_itself_has_turns_of_both(tmp_path, scratch
 
 
 def test_a_side_of_a_comparison_without_a_pipe_says_so_instead_of_waiting():
-    command = [sys.executable, "-m", "bft.cli.main", "bench", "turns"]
+    command = [sys.executable, "-m", "bft_bench.turns"]
     done = subprocess.run(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     assert done.returncode == ConfigurationError.exit_code
     assert b"from a pipe" in done.stderr

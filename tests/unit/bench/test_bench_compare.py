@@ -81,7 +81,7 @@ def test_a_comparison_names_what_differs():
     assert compare.conclusion(ratios) == "B differs from A: CPU time per operation x 1.100 [1.100, 1.100]"
 
 
-def test_a_figure_that_an_older_build_does_not_have_is_left_out():
+def test_a_figure_that_one_side_does_not_have_is_left_out():
     newer = turn(100.0) | {"replica_mb": 40.0}
     assert "memory under load" in compare.ratios_of([[(newer, newer)] * 4] * 6)
     assert "memory under load" not in compare.ratios_of([[(turn(100.0), newer)] * 4] * 6)

@@ -9,7 +9,7 @@ from bft.errors import ConfigurationError
 from bft_bench.disk import SlowDisk
 from bft_bench.faults import Fault
 from bft_bench.network import Profile
-from bft_bench.options import BenchOptions, inflight_for
+from bft_bench.options import BenchOptions
 from bft_bench.turns import check
 
 
@@ -53,9 +53,16 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
 @pytest.mark.parametrize(
     ("options", "says"),
     [
-        ({"inflight": 129, "bundle": 1}, "use more --clients"),
-        ({"inflight": 8193}, "too many"),
-        ({"clients": 5, "inflight": 8192}, "too many"),
+        ({"clients": 2, "concurrency": 257, "bundle": 1}, "use more --clients"),
+        ({"clients": 1, "concurrency": 8193}, "too many"),
+        ({"clients": 5, "concurrency": 5 * 8192}, "too many"),
+        ({"concurrency": 3}, "leaves a client idle"),
+        ({"concurrency": 64, "bundle": 64}, "leaves a client idle"),
+        ({"concurrency": 300, "bundle": 64}, "no multiple of --bundle"),
+        ({"identities": 5}, "as many --clients"),
+        ({"full_history_mib": 1, "reads": 1.0}, "reads alone"),
+        ({"cluster": Path(), "identities": 2}, "--cluster runs already"),
+        ({"system": "etcd", "full_history_mib": 1}, "runs as it is"),
         ({"cluster": Path(), "network": Profile(20)}, "--cluster runs already"),
         ({"cluster": Path(), "disk": SlowDisk(5)}, "--cluster runs already"),
         ({"system": "bft_bench.systems:System", "disk": SlowDisk(5)}, "cannot be slowed"),
@@ -70,16 +77,17 @@ def test_options_that_exclude_each_other_are_refused(options: dict[str, Any], sa
         BenchOptions(**options)
 
 
-@pytest.mark.parametrize(("concurrency", "clients", "bundle"), [(1, 1, None), (200, 2, 1), (4096, 4, 64)])
+@pytest.mark.parametrize(("concurrency", "clients", "bundle"), [(1, 1, None), (200, 12, 1), (4096, 5, 64)])
 def test_a_run_has_the_concurrency_that_was_asked_for(concurrency, clients, bundle):
-    inflight = inflight_for(concurrency, clients=clients, bundle=bundle)
-    assert BenchOptions(clients=clients, bundle=bundle, inflight=inflight).concurrency == concurrency
+    options = BenchOptions(clients=clients, bundle=bundle, concurrency=concurrency)
+    shares = [options.concurrency_of(client) for client in range(clients)]
+    assert sum(shares) == concurrency
+    assert max(shares) - min(shares) in (0, bundle)
 
 
-@pytest.mark.parametrize(("concurrency", "bundle"), [(1, None), (6, None), (64, 64)])
-def test_a_concurrency_that_the_clients_cannot_share_equally_is_refused(concurrency, bundle):
-    with pytest.raises(ConfigurationError, match="no multiple of --clients"):
-        inflight_for(concurrency, clients=4, bundle=bundle)
+def test_the_clients_take_the_certificates_in_turn():
+    options = BenchOptions(clients=4, identities=3)
+    assert [options.identity_of(client) for client in range(4)] == ["default", "tenant-1", "tenant-2", "default"]
 
 
 def test_profiles_of_links_have_names():

@@ -12,10 +12,11 @@ class OwnSystem(System):
 
 def document(others_cores: float = 0.0) -> dict[str, Any]:
     both = {"pbft": {"p50_ms": 9.0, "others_cores": others_cores}, "etcd": {"p50_ms": 6.0}}
+    python = {"python": "3.11.2", "python_has_pgo": False}
     return {
         "began": "2026-01-02T03:04:05+00:00",
         "options": {"systems": ["pbft", "etcd"], "turns": 4},
-        "machine": {"cpu": "Some CPU", "memory_mb": 8192, "kernel": "6.1.0-9", "python": "3.11.2", "cores": 2},
+        "machine": {"cpu": "Some CPU", "memory_mb": 8192, "kernel": "6.1.0-9", "cores": 2} | python,
         "etcd": "3.4.23",
         "cases": [
             {"title": "lone", "rows": {"p50_ms": "p50 ms"}, "figures": both},
@@ -34,7 +35,10 @@ def test_the_table_has_a_ratio_to_etcd_where_etcd_has_the_case():
 
 
 def test_the_table_names_the_date_and_the_machine():
-    assert "on 2026-01-02: Some CPU, 8 GiB, Linux 6.1.0, Python 3.11.2, etcd 3.4.23." in suite.markdown(document())
+    assert (
+        "on 2026-01-02: Some CPU, 8 GiB, Linux 6.1.0, Python 3.11.2 without profile-guided optimisation, etcd 3.4.23."
+        in suite.markdown(document())
+    )
 
 
 def test_only_the_table_of_a_busy_machine_has_a_warning():
@@ -46,4 +50,4 @@ def test_other_systems_are_left_out_of_cases_that_they_do_not_have():
     def cases_of(system: str) -> int:
         return sum(len(suite.sides_of(case, [system])) for case in suite.CASES)
 
-    assert [cases_of(system) for system in ("pbft", "etcd", f"{__name__}:OwnSystem")] == [7, 5, 3]
+    assert [cases_of(system) for system in ("pbft", "etcd", f"{__name__}:OwnSystem")] == [10, 7, 4]

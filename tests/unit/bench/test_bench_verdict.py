@@ -68,14 +68,20 @@ def status(seq: int = 9, root: str = "aa", accused: tuple[int, ...] = (), execut
 
 def broken(statuses: list[dict[str, Any] | None], *faults: str) -> list[str]:
     options = BenchOptions(clients=4, faults=tuple(map(Fault.parse, faults)))
-    record = Record(acknowledged=99, failed=1, keys=0, rows=[])
+    record = Record(acknowledged=99, fast_reads=0, failed=1, keys=0, rows=[])
     return [check.claim for check in of_replicas(options, statuses, record) if not check.holds]
 
 
 def test_the_verdict_waits_for_an_operation_that_early_replies_acknowledged_and_no_replica_has_executed():
-    options, record = BenchOptions(clients=4), Record(acknowledged=100, failed=0, keys=0, rows=[])
+    options, record = BenchOptions(clients=4), Record(acknowledged=100, fast_reads=0, failed=0, keys=0, rows=[])
     assert not is_settled(options, [status(executed=103)] * 4, record)
     assert is_settled(options, [status(executed=104)] * 4, record)
+
+
+@pytest.mark.parametrize(("executed", "holds"), [(103, False), (104, True), (105, False)])
+def test_fast_reads_leave_no_room_for_a_write_that_is_lost_or_executed_twice(executed, holds):
+    record = Record(acknowledged=150, fast_reads=50, failed=0, keys=0, rows=[])
+    assert all(check.holds for check in of_replicas(BenchOptions(), [status(executed=executed)] * 4, record)) is holds
 
 
 def test_replicas_that_agree_are_safe():
@@ -88,8 +94,8 @@ def test_replicas_that_agree_are_safe():
         ([status(), status(), status(), status(root="bb")], "all correct replicas have the same state"),
         ([status(), status(), status(), status(seq=8)], "all correct replicas have the same state"),
         ([status(), status(), status(), None], "all correct replicas have the same state"),
-        ([status(executed=105)] * 4, "every operation was executed once"),
-        ([status(executed=102)] * 4, "every operation was executed once"),
+        ([status(executed=105)] * 4, "every ordered operation was executed once"),
+        ([status(executed=102)] * 4, "every ordered operation was executed once"),
         ([status(accused=(2,))] * 4, "no correct replica is accused"),
     ],
     ids=["another state", "one behind", "one silent", "executed twice", "acknowledged, not executed", "accused"],

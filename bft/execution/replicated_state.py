@@ -1,6 +1,7 @@
 """The replicated state for the protocol core: execute, take checkpoints, send nodes, adopt another state."""
 
 import struct
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
@@ -127,11 +128,12 @@ class ReplicatedState:
     # --- execution ------------------------------------------------------------------------------------------------
 
     def apply(self, operation: bytes, *, client: bytes, client_name: str, seq: int, time_ns: int) -> bytes:
-        """Execute a batch of one operation; see `pass_time` and `apply_all`."""
+        """Execute a batch of one operation; see `pass_time`, `apply_all` and `finish_batch`."""
         self.pass_time(seq=seq, time_ns=time_ns)
         results, _ = self.apply_all(
             (operation,), client=client, client_name=client_name, seq=seq, time_ns=time_ns, budget=1
         )
+        self.finish_batch()
         return results[0]
 
     def apply_all(
@@ -161,7 +163,7 @@ class ReplicatedState:
         grants = self.policy.of(client_name)
         results: list[bytes] = []
         work = 0
-        together = True
+        together = len(operations) > 1  # one operation gains nothing by it
         store.work_max = work_max or OPERATION_WORK_MAX
         while budget > 0 and len(results) < len(operations):
             context = self._context(client, client_name, grants)
@@ -462,7 +464,16 @@ class ReplicatedState:
             return True
 
     def finish_batch(self) -> None:
-        """Put into force the versions of an upgrade in this batch.  Raises UnknownVersion."""
+        """End a batch: the service writes what it has deferred, and an upgrade takes effect.  Raises UnknownVersion."""
+        store = self._store.application
+        self._due_is_stale = True
+        store.begin()
+        store.work_max = sys.maxsize
+        self._service.end_batch(self._context(b"", "", None))
+        self.require_intact()
+        store.work_max = OPERATION_WORK_MAX
+        store.commit()
+        store.forget_deferred()
         if self._pending_versions is not None:
             self.versions, self._pending_versions = self._pending_versions, None
             self._require_known_versions()

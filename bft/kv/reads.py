@@ -1,12 +1,10 @@
 """The operations that change nothing, and so can also be queries."""
 
-from collections.abc import Iterator
 from itertools import groupby, islice
 from typing import Final
 
 from bft.kv import operations as op
-from bft.kv.history import Change
-from bft.kv.records import TABLE, entry_of, header_of, is_tombstone, position_of, size_of, within
+from bft.kv.records import TABLE, entry_of, header_of, is_tombstone, size_of, within
 from bft.kv.table import Table
 from bft.kv.types import (
     ANSWER_BYTES_MAX,
@@ -78,19 +76,18 @@ def events(table: Table, asked: op.Events) -> Events | tuple[int]:
     last = min(asked.until or table.head.revision, table.head.revision)
     if asked.since > last:
         return Events((), asked.since)
-    floor = table.history.floor(asked.start, asked.end)
-    if first_position(asked.since) < floor:
+    since = first_position(asked.since)
+    if since < (floor := table.history.floor(asked.start, asked.end, since)):
         return (_first_whole(floor),)
     found: list[Event] = []
     size = 0
-    for revision, group in groupby(
-        _changes(table, asked.since), key=lambda change: revision_at(position_of(change[1]))
-    ):
+    steps = table.history.changes(asked.start, asked.end, since)
+    for revision, group in groupby(steps, key=lambda step: revision_at(step[0])):
         if revision > last:
             break
         if revision > asked.since and (size > ANSWER_BYTES_MAX or table.store.work > _SEARCH_WORK_MAX):
             return Events(tuple(found), revision)
-        if changes := [each for each in group if asked.start <= each[0] and (asked.end is None or each[0] < asked.end)]:
+        if changes := [change for _, change in group if change is not None]:
             new = sum([len(key) + size_of(stored) + ITEM_OVERHEAD_BYTES for key, stored, _ in changes])
             old = sum([size_of(previous) + ITEM_OVERHEAD_BYTES for _, _, previous in changes if previous])
             has_previous = asked.previous and new + old <= REVISION_BYTES_MAX
@@ -100,13 +97,6 @@ def events(table: Table, asked: op.Events) -> Events | tuple[int]:
                 _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
             ]
     return Events(tuple(found), last + 1)
-
-
-def _changes(table: Table, since: int) -> Iterator[Change]:
-    first = first_position(since).to_bytes(8)
-    return (
-        change for record in table.history.records_from(first_position(since)) for change in record if change[1] > first
-    )
 
 
 def _event(table: Table, revision: int, key: bytes, stored: bytes, previous: bytes | None) -> Event:

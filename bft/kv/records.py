@@ -6,10 +6,11 @@ Numbers in keys have 8 bytes, big-endian.  A *position* is a write's revision an
     k key                   the key's entry
     d key                   a tombstone: the key was removed, and the history still has earlier entries
     v position              a long value, written once, for as long as an entry or the history needs the value
-    h position              the events up to that position, after those of the record before (`bft.kv.history`)
-    q tenant 0 position     the bytes of history that the tenant holds with that record
-    u tenant                the sum of those bytes
-    f tenant                the ranges of keys whose history the tenant has shortened
+    h position              a record of the log: the events up to that position (`bft.kv.history`)
+    s position              the segment of the log that ends at that position
+    i position number       a piece of that segment's index
+    u                       each tenant's account of history (`bft.kv.history_writer`)
+    f hash                  a range of keys whose history is shorter than the rest
     p tenant                the revision of the tenant's last compaction, if that was not of all keys
     l lease                 expiry time, ttl and holder (`bft.kv.expiry`)
     x lease key             the key belongs to the lease
@@ -39,9 +40,10 @@ TABLE: Final = b"k"
 TOMBSTONES: Final = b"d"
 VALUES: Final = b"v"
 LOG: Final = b"h"
-LOG_OF_TENANT: Final = b"q"
-HISTORY_BYTES_OF_TENANT: Final = b"u"
-FLOORS_OF_TENANT: Final = b"f"
+SEGMENTS: Final = b"s"
+INDEX: Final = b"i"
+ACCOUNTS: Final = b"u"
+FLOORS: Final = b"f"
 COMPACTION_OF_TENANT: Final = b"p"
 LEASES: Final = b"l"
 KEYS_OF_LEASE: Final = b"x"
@@ -49,17 +51,8 @@ MISSING_LEASES: Final = b"m"
 EXPIRY_QUEUE: Final = b"y"
 TURNS: Final = b"z"
 TENANTS: Final = b"n"
-# The history is bounded for each tenant, and an entry counts for its long value.
-UNCOUNTED: Final = (
-    HEAD,
-    TOMBSTONES,
-    VALUES,
-    LOG,
-    LOG_OF_TENANT,
-    HISTORY_BYTES_OF_TENANT,
-    FLOORS_OF_TENANT,
-    COMPACTION_OF_TENANT,
-)
+# The history has a limit of its own, and an entry counts for its long value.
+UNCOUNTED: Final = (HEAD, TOMBSTONES, VALUES, LOG, SEGMENTS, INDEX, ACCOUNTS, FLOORS, COMPACTION_OF_TENANT)
 
 SHORT_VALUE_BYTES_MAX: Final = 448  # with the header, a leaf of the store's tree still holds the entry
 NUMBER: Final = struct.Struct(">Q")
@@ -71,11 +64,15 @@ class Head(Struct, array_like=True, gc=False):
     """The state that is about the whole store."""
 
     revision: int = 1
-    floor: int = 0  # the position before which events were removed
+    floor: int = 0  # the position before which events of any key may be missing
+    highest_floor: int = 0  # of the floors of single ranges
     compacted: int = 0  # the revision of the last compaction of all keys
-    oldest: int = 0  # the position of the oldest record of the log, or an earlier position; 0: the log is empty
-    oldest_ns: int = 0  # when that record was written
-    over_limit: tuple[str, ...] = ()  # the tenants that hold too much history
+    highest_compaction: int = 0  # also of the compactions by single tenants
+    held: int = 0  # bytes in the log's segments
+    tail: int = 0  # the position at which the log's tail begins; 0: the tail is empty
+    tail_ns: int = 0  # when it began
+    tail_bytes: int = 0
+    due_ns: int | None = None  # when to look for events that have to leave the log
     lost_from: int = 0  # in a restored cluster, the first revision that the backup lacks
     alarms: tuple[int, ...] = ()
     is_importing: bool = False

@@ -10,15 +10,14 @@ from msgspec.structs import replace
 from bft.kv import imports, reads, transactions, writes
 from bft.kv import operations as op
 from bft.kv.expiry import leases_by_tenant, next_turn_ns
-from bft.kv.history import Retention, removal_due_ns
+from bft.kv.history_writer import Retention
 from bft.kv.permissions import permit
 from bft.kv.records import TABLE, UNCOUNTED, value_key
-from bft.kv.table import Table, head_of
+from bft.kv.table import Table, end_batch, head_of
 from bft.kv.types import Events, LeaseResult, NewLease
 from bft.messagepack import pack
 from bft.service import ApplicationError, Context, Poll, ReadContext, ReadStore, StateMachine
 
-HISTORY_SECONDS: Final = 300
 HISTORY_BYTES: Final = 1 << 30
 LEASES_PER_TENANT: Final = 20_000  # 25 MB
 
@@ -37,8 +36,8 @@ _IMPORTS: Final = (op.ImportBegin, op.Import, op.ImportEnd)
 class KeyValue(StateMachine):
     """The built-in service; all state is in the store.
 
-    Old revisions stay for `history_seconds`.  All clients of one tenant hold at most about `history_bytes` of history,
-    and have at most `leases_per_tenant` leases.  Raises ValueError for invalid options.
+    All tenants together hold about `history_bytes` of history at most, and nothing older than `history_seconds`, unless
+    that is 0.  A tenant has at most `leases_per_tenant` leases.  Raises ValueError for invalid options.
     """
 
     uncounted = UNCOUNTED
@@ -47,14 +46,16 @@ class KeyValue(StateMachine):
     def __init__(
         self,
         *,
-        history_seconds: int = HISTORY_SECONDS,
         history_bytes: int = HISTORY_BYTES,
+        history_seconds: int = 0,
         leases_per_tenant: int = LEASES_PER_TENANT,
     ) -> None:
-        if not all(type(each) is int and each > 0 for each in (history_seconds, history_bytes, leases_per_tenant)):
-            raise ValueError("history_seconds, history_bytes and leases_per_tenant must be whole numbers above 0")
+        if not all(type(each) is int and each > 0 for each in (history_bytes, leases_per_tenant)):
+            raise ValueError("history_bytes and leases_per_tenant must be whole numbers above 0")
+        if type(history_seconds) is not int or history_seconds < 0:
+            raise ValueError("history_seconds must be a whole number, or 0 for no limit")
         self._leases_max: Final = leases_per_tenant
-        self._retention: Final = Retention(history_seconds * 10**9, history_bytes)
+        self._retention: Final = Retention(history_bytes, history_seconds * 10**9 or None)
         self._applies_many: Final = type(self).apply is KeyValue.apply  # a subclass may override `apply`
         self._handlers: Final[dict[type, _Handler]] = {
             **_READS,
@@ -87,7 +88,7 @@ class KeyValue(StateMachine):
         return pack(result)
 
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
-        """Execute plain puts, the most frequent operation, with one write to the history."""
+        """Execute plain puts, the most frequent operation, as one part of the history."""
         if not self._applies_many or op.plain_put(operations[start]) is None:
             return []
         table = Table(ctx, self._retention)
@@ -111,6 +112,10 @@ class KeyValue(StateMachine):
         table.close()
         return list(map(pack, range(first, table.head.revision + 1)))
 
+    def end_batch(self, ctx: Context) -> None:
+        """Write the head and the history, once for all operations of the batch."""
+        end_batch(ctx, self._retention)
+
     def _execute(self, table: Table, asked: op.Operation) -> Any:
         permit(table, asked)
         if table.head.is_importing and not isinstance(asked, _IMPORTS):
@@ -131,14 +136,13 @@ class KeyValue(StateMachine):
     def due_ns(self, store: ReadStore) -> int | None:
         """When the next key or lease expires, or old history goes."""
         head = head_of(store)
-        times_ns = () if head.is_importing else (next_turn_ns(store), removal_due_ns(head, self._retention))
+        times_ns = () if head.is_importing else (next_turn_ns(store), head.due_ns)
         return min([time_ns for time_ns in times_ns if time_ns is not None], default=None)
 
     def on_due(self, ctx: Context) -> None:
-        """Remove some of the keys and leases that have expired, and some old history."""
+        """Remove some of the keys and leases that have expired."""
         table = Table(ctx, self._retention)
         table.expire_in_turn()
-        table.history.remove_due(ctx.time_ns, ctx.grants_of)
         table.close()
 
     # --- reads that are not ordered -----------------------------------------------------------------------------------

@@ -3,6 +3,8 @@
 Revisions are consecutive: an operation that changes a key takes the next revision, and so does each expiry.  A key is
 there until a revision removes the key, also after its time is over.  So the store at a revision is the same for every
 reader, and a range followed by a watch misses nothing and repeats nothing.
+
+An operation writes its entries.  It defers the head and its events, and `end_batch` writes those for the whole batch.
 """
 
 from collections.abc import Iterator
@@ -11,10 +13,13 @@ from operator import itemgetter
 from typing import Final, cast
 
 from bft.kv.expiry import Expiry, Lease
-from bft.kv.history import Change, History, Retention
+from bft.kv.history import EVENT_WORK, Change, History
+from bft.kv.history_writer import PART_EVENTS_MAX, HistoryWriter, Retention, part_of, require_room
 from bft.kv.records import (
+    COMPACTION_OF_TENANT,
     HEAD,
     HEADER,
+    NUMBER,
     SHORT_VALUE_BYTES_MAX,
     TABLE,
     TOMBSTONES,
@@ -24,7 +29,6 @@ from bft.kv.records import (
     is_tombstone,
     next_entry,
     owner_of,
-    position_of,
     read_head,
     tombstone,
     value_key,
@@ -41,7 +45,7 @@ from bft.kv.types import (
     revision_at,
 )
 from bft.messagepack import pack
-from bft.service import OPERATION_WORK_MAX, ApplicationError, ReadContext, ReadStore, ReadWriteStore
+from bft.service import OPERATION_WORK_MAX, ApplicationError, Context, ReadContext, ReadStore, ReadWriteStore
 
 _EXPIRED_MAX: Final = 256  # keys and leases that a batch removes; a lease that is begun may have as many keys again
 _TENANTS_A_BATCH: Final = 16
@@ -49,9 +53,23 @@ _EXPIRY_WORK_MAX: Final = OPERATION_WORK_MAX // 4  # of a batch
 
 
 def head_of(store: ReadStore) -> Head:
-    """Return the store's head."""
+    """Return the store's head, which the caller must not change."""
+    if store.deferred:
+        head: Head = store.deferred[-1][0]
+        return head
     record = store.peek(HEAD)
     return Head() if record is None else read_head(record)
+
+
+def end_batch(ctx: Context, retention: Retention) -> None:
+    """Write the head and the events of a batch, and remove some old history."""
+    store = ctx.store
+    head = head_of(store).__copy__()
+    if store.deferred or (head.due_ns is not None and head.due_ns <= ctx.time_ns):
+        writer = HistoryWriter(ctx, head, retention)
+        writer.append([part for _, part in store.deferred if part])
+        writer.remove_due()
+        store.put(HEAD, pack(head))
 
 
 class Table:
@@ -59,31 +77,41 @@ class Table:
 
     __slots__ = (
         "_event_bytes",
-        "_head_record",
+        "_events",
+        "_head_before",
+        "_history",
         "_position",
+        "_retention",
         "_writer",
         "_written",
         "ctx",
         "expiry",
         "head",
-        "history",
         "store",
     )
 
     def __init__(self, ctx: ReadContext, retention: Retention) -> None:
         self.ctx = ctx
         self.store = store = cast("ReadWriteStore", ctx.store)
-        self._head_record = store.peek(HEAD)
-        self.head = head = Head() if self._head_record is None else read_head(self._head_record)
+        self._retention = retention
+        self._head_before = head_of(store)
+        self.head = head = self._head_before.__copy__()
         if head.revision < ctx.lost_revisions.stop - 1:  # the cluster was restored, and has not written since
             head.lost_from, head.revision = head.revision + 1, ctx.lost_revisions.stop - 1
-            head.floor = last_position(head.revision)
-        self.history = History(store, head, retention)
+            head.floor, head.due_ns = last_position(head.revision), 0
         self.expiry = Expiry(store, ctx.time_ns)
-        self._writer = ctx.client_name  # of the events that are not in the log yet
+        self._history: History | None = None
+        self._events: list[Change] = []  # that are not deferred yet
+        self._writer = ctx.client_name  # of those events
         self._written = 0  # events of the open revision; 0: no revision is open
         self._event_bytes = 0
         self._position = 0  # of the last of those events
+
+    @property
+    def history(self) -> History:
+        if self._history is None:
+            self._history = History(self.store, self.head, self._events)
+        return self._history
 
     @property
     def position(self) -> int:
@@ -134,9 +162,9 @@ class Table:
                 last = key
                 yield key, self._as_of(stored, position)
 
-    def readable_from(self, start: bytes, end: bytes | None) -> int:
-        """Return the first position at which this client can read a range."""
-        return max(self.history.floor(start, end), first_position(self.history.compacted(self.ctx.grants)))
+    def readable_from(self, start: bytes, end: bytes | None, asked: int = 0) -> int:
+        """Return the first position at which this client can read a range; see `History.floor` for `asked`."""
+        return max(self.history.floor(start, end, asked), first_position(self.history.compacted(self.ctx.grants)))
 
     def require_known(self, start: bytes, end: bytes | None, position: int, *, has_begun: bool) -> None:
         """Raise ApplicationError unless the range can be read at `position`.
@@ -146,9 +174,9 @@ class Table:
         revision, now = revision_at(position), self.head.revision - bool(self._written)
         if revision > now:
             raise ApplicationError("future_revision", f"revision {revision} is not reached: the store is at {now}")
-        floor = self.history.floor(start, end) if has_begun else self.readable_from(start, end)
-        if position < min(self.position, floor):
-            oldest = revision_at(floor)
+        floor_of = self.history.floor if has_begun else self.readable_from
+        if position < min(self.position, floor_of(start, end, position)):
+            oldest = revision_at(floor_of(start, end))
             raise ApplicationError("compacted", f"revision {revision} is compacted: the oldest revision is {oldest}")
 
     def count_at(self, start: bytes, end: bytes | None, position: int) -> tuple[int, int]:
@@ -158,13 +186,12 @@ class Table:
         and that position.
         """
         count = 0
-        for events in self.history.records_from(position + 1) if position < self.position else ():
-            for key, stored, previous in events:
-                if start <= key and (end is None or key < end):
-                    removed = is_tombstone(stored) - (previous is None or is_tombstone(previous))
-                    count += removed if removed and position_of(stored) > position else 0
-            if self.store.work > OPERATION_WORK_MAX // 2:
-                return count, position_of(events[-1][1])
+        for until, change in self.history.changes(start, end, position + 1) if position < self.position else ():
+            if change is not None:
+                _, stored, previous = change
+                count += is_tombstone(stored) - (previous is None or is_tombstone(previous))
+            elif self.store.work > OPERATION_WORK_MAX // 2:
+                return count, until
         return count + self.store.count(*within(TABLE, start, end))[0], 0
 
     def _under(self, prefix: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
@@ -184,6 +211,7 @@ class Table:
     def put(self, key: bytes, value: bytes, end: int = 0, owner: bytes = b"", *, is_foreign: bool = False) -> None:
         """Write a key and a value that are within bounds; the other arguments are as for `Expiry.attach`."""
         store, place = self.store, TABLE + key
+        require_room(store, self.head, self._retention, self._writer)
         previous = store.peek(place)
         if previous is None:
             previous = store.peek(TOMBSTONES + key)
@@ -195,7 +223,7 @@ class Table:
         store.put(place, stored, len(value))
         if end:
             self.expiry.attach(key, end, owner, is_foreign=is_foreign)
-        self.history.pending.append((key, stored, previous))
+        self._events.append((key, stored, previous))
 
     def delete(self, key: bytes, previous: bytes | None, kind: EventKind = EventKind.DELETE) -> bool:
         """Remove a key, whose stored entry is `previous`; return whether the key existed."""
@@ -205,24 +233,37 @@ class Table:
         change: Change = key, tombstone(previous, self._next_position(len(key)), kind), previous
         self.store.delete(TABLE + key)
         self.store.put(TOMBSTONES + key, change[1])
-        self.history.pending.append(change)
+        self._events.append(change)
         return True
 
     def end_revision(self) -> None:
         """Let the next write take another revision."""
         self._written = self._event_bytes = 0
 
+    def compact(self, revision: int) -> None:
+        """Give up the history before a revision: of all if the client may write all keys, otherwise of its tenant."""
+        head, grants = self.head, self.ctx.grants
+        if grants is None or grants.may("write", b"", None):
+            head.compacted = revision
+        else:
+            self.store.put(COMPACTION_OF_TENANT + self.ctx.tenant.encode(), NUMBER.pack(revision))
+        head.highest_compaction, head.due_ns = max(head.highest_compaction, revision), 0
+
     def close(self) -> None:
         """End the operation."""
-        self._log_events()
         self.expiry.close()
-        record = pack(self.head)
-        if record != (self._head_record or _FIRST_HEAD):
-            self.store.put(HEAD, record)
+        if self._events:
+            self._log_events()
+        elif self.head != self._head_before:
+            self.store.defer((self.head, None), 0)
 
     def _log_events(self) -> None:
-        if self.history.pending:
-            self.history.append(self._writer, self.ctx.time_ns)
+        events = self._events
+        self.store.charge(EVENT_WORK * len(events))
+        for first in range(0, len(events), PART_EVENTS_MAX):
+            part, size = part_of(self._writer, events[first : first + PART_EVENTS_MAX])
+            self.store.defer((self.head, part), size)
+        events.clear()
 
     def _detach(self, key: bytes, stored: bytes) -> None:
         if end := HEADER.unpack_from(stored)[3]:
@@ -297,6 +338,3 @@ class Table:
         if name != self._writer:
             self._log_events()
             self._writer = name
-
-
-_FIRST_HEAD: Final = pack(Head())

@@ -122,7 +122,7 @@ def compact(table: Table, asked: op.Compact) -> int:
         )
     if revision <= (compacted := table.history.compacted(table.ctx.grants)):
         raise ApplicationError("compacted", f"revision {revision} is compacted: the oldest revision is {compacted}")
-    table.history.compact(revision, table.ctx.grants)
+    table.compact(revision)
     return head.revision
 
 

@@ -127,7 +127,7 @@ def _low_disks(reachable: Sequence[Observation]) -> list[str]:
         if disk["space_low"] or disk["space_tight"]
     ]
     way_out = (
-        "enlarge the disks, or delete data; its space is free after five minutes, or 15 s after "
+        "enlarge the disks, or delete data; a delete frees its space only after a compaction, 15 s after "
         "`bft kv compact REVISION` with the revision of a later put"
     )
     return [*found, way_out] if found else []

@@ -58,6 +58,14 @@ class Grants:
         last = ends[place]
         return (starts[place], last) if last is None or key < last else None
 
+    def alike(self, access: Access, key: bytes) -> Range:
+        """Return the longest range around `key` in which every key is granted, or none."""
+        if (granted := self.around(access, key)) is not None:
+            return granted
+        starts, ends = self._ranges[access]
+        place = bisect_right(starts, key)
+        return (place and ends[place - 1]) or b"", starts[place] if place < len(starts) else None
+
     def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
         """Raise ApplicationError unless `may`; the error names the missing right."""
         if not self.may(access, start, end):

@@ -6,7 +6,7 @@ keeps nothing between calls except in the store, and reads no clock, randomness 
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -31,6 +31,11 @@ class ReadStore(Protocol):
     @property
     def work(self) -> int:
         """The cost of the operation or query so far."""
+        ...
+
+    @property
+    def deferred(self) -> Sequence[Any]:
+        """The notes of this batch so far: see `ReadWriteStore.defer`."""
         ...
 
     def get(self, key: bytes) -> bytes | None: ...
@@ -73,6 +78,14 @@ class ReadWriteStore(ReadStore, Protocol):
 
     def delete(self, key: bytes) -> bool:
         """Remove `key`; False if the key did not exist."""
+        ...
+
+    def defer(self, note: object, size: int) -> None:
+        """Leave a note for `StateMachine.end_batch`, which is going to write about `size` bytes for it.
+
+        The operation pays for those bytes.  The note is dropped if the operation is undone, and must not change once
+        the operation has returned.
+        """
         ...
 
 
@@ -167,6 +180,13 @@ class StateMachine(ABC):
         `ctx.emit` raises here.
         """
         return []
+
+    def end_batch(self, ctx: Context) -> None:  # noqa: B027 - most services have nothing to do
+        """Write once what many operations have in common, such as a sum or a log, from `ctx.store.deferred`.
+
+        Called at the end of each batch; `ctx.client` is empty, and `ctx.emit` raises.  No limit on work or space
+        applies.  The operations have their results by now, so an exception stops the replica.
+        """
 
     def due_ns(self, store: ReadStore) -> int | None:
         """When something next expires, on the agreed clock: `on_due` is then called, even if no client asks."""

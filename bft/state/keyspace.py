@@ -6,7 +6,7 @@ from copy import copy
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from bft.service import ApplicationError, ReadStore
 from bft.state.nodes import Node
@@ -57,7 +57,9 @@ class KeySpace:
         self._tree: WorkingTree | Overlay = tree
         self.size = 0
         self.key_credit = 0
-        self._before = 0, 0  # the current operation: those two
+        self.deferred: list[Any] = []  # in this batch
+        self.deferred_bytes = 0
+        self._before = 0, 0, 0, 0  # the current operation: those four, with the list's length
         self._quotas: Quotas | None = None  # of prefixed keys
         outermost = {
             each for each in uncounted if not any(each != other and each.startswith(other) for other in uncounted)
@@ -224,10 +226,23 @@ class KeySpace:
         self._changed[key] = _NONE
         return True
 
+    def defer(self, note: object, size: int) -> None:
+        """See `ReadWriteStore.defer`."""
+        if not self._is_open:
+            raise RuntimeError("the store is written during `apply` only")
+        self.charge(size >> _BYTES_OF_WORK_SHIFT)
+        self.deferred.append(note)
+        self.deferred_bytes += size
+
+    def forget_deferred(self) -> None:
+        """The batch has ended."""
+        self.deferred.clear()
+        self.deferred_bytes = 0
+
     def begin(self) -> None:
         """Open an operation: writes are possible until `commit` or `rollback`."""
         self._is_open = True
-        self._before = self.size, self.key_credit
+        self._before = self.size, self.key_credit, len(self.deferred), self.deferred_bytes
         self.work, self._paid = 0, self._paid_by_batch
         if self._quotas is not None:
             self._quotas.begin()
@@ -249,7 +264,8 @@ class KeySpace:
 
     def rollback(self) -> None:
         """Close the operation, and forget its writes."""
-        self.size, self.key_credit = self._before
+        self.size, self.key_credit, notes, self.deferred_bytes = self._before
+        del self.deferred[notes:]
         if self._quotas is not None:
             self._quotas.rollback()
         self._close()
@@ -292,7 +308,7 @@ class KeySpace:
     def scratch(self, overlay: Overlay) -> Self:
         """A copy whose committed writes stay in the overlay of the tree.  Not during a batch."""
         scratch: Self = copy(self)
-        scratch._tree, scratch._was_too_much = overlay, False
+        scratch._tree, scratch._was_too_much, scratch.deferred = overlay, False, []
         scratch._quotas = None if self._quotas is None else self._quotas.copy()
         scratch._close()
         return scratch
@@ -322,6 +338,7 @@ class KeySpace:
         self._tree = tree
         self.size = self._used_under(self._prefix).bytes
         self._quotas = None
+        self.forget_deferred()
         self._close()
 
 
@@ -334,12 +351,13 @@ def _end_of(prefix: bytes) -> bytes:
 class ReadView:
     """A read-only view of a key space: the store that a query gets."""
 
-    __slots__ = ("_store", "charge", "count", "get", "peek", "range")
+    __slots__ = ("_store", "charge", "count", "deferred", "get", "peek", "range")
 
     def __init__(self, store: ReadStore) -> None:
         self._store: Final = store
         self.charge: Final = store.charge
         self.count: Final = store.count
+        self.deferred: Final = store.deferred
         self.get: Final = store.get
         self.peek: Final = store.peek
         self.range: Final = store.range

@@ -5,6 +5,7 @@ from copy import copy
 from hashlib import sha256
 from typing import Final, Self
 
+from bft.invariants import invariant
 from bft.service import OPERATION_WORK_MAX
 from bft.state.blocks import Blocks
 from bft.state.garbage import GarbageCollector
@@ -90,8 +91,12 @@ class Store:
 
     @property
     def tally(self) -> tuple[int, int, int]:
-        """`WorkingTree.grown`, `WorkingTree.replaced` and `KeySpace.key_credit`; of a scratch copy, as foreseen."""
+        """`WorkingTree.grown`, `WorkingTree.replaced` and `KeySpace.key_credit`; of a scratch copy, as foreseen.
+
+        Deferred writes count as made.
+        """
         grown, replaced = (0, 0) if self._overlay is None else self._overlay.foresee()
+        grown += self.application.deferred_bytes
         return self._tree.grown + grown, self._tree.replaced + replaced, self.application.key_credit
 
     @property
@@ -107,6 +112,7 @@ class Store:
 
     def commit_system(self) -> None:
         """Give the system records to the tree.  Later roots depend on the call, as on `checkpoint`."""
+        invariant(not self.application.deferred, "a batch has not ended")
         self.system.commit()
         self._outlines.clear()
 

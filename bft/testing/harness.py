@@ -81,6 +81,7 @@ class ServiceHarness:
             self._seq += 1
             self.time_ns = min(until_ns, until_ns if due_ns is None else max(due_ns, self.time_ns + _IDLE_BATCH_GAP_NS))
             self._state.pass_time(seq=self._seq, time_ns=self.time_ns)
+            self._state.finish_batch()
             self._raise_bug()
 
     def grant(self, client: str, role: str) -> None:

@@ -381,7 +381,7 @@ class Run:
         oldest = self.oldest(start, end)
         compacted = model.compacted[ROOT]
         aged = sum(time_ns + HISTORY_SECONDS * SECOND <= model.now_ns for time_ns in model.written_ns)
-        assert compacted <= oldest <= (model.revision + 1 if self.evicts else max(compacted, aged))
+        assert compacted <= oldest <= (model.revision + 1 if self.evicts else max(*model.compacted.values(), aged))
         since = self.random.choice([oldest, self.random.randint(oldest, model.revision + 1)])
         wanted = [event for event in model.events if event.revision >= since and within(event.key, start, end)]
         assert self.client.events(since, start, end, previous=True) == wanted

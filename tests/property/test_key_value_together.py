@@ -57,6 +57,7 @@ def outcome(service: Callable[..., kv.KeyValue], bundles: list[tuple[list[bytes]
             done += state.apply_all(left, client=bytes(32), client_name="ada", seq=seq, time_ns=time_ns, budget=budget)[
                 0
             ]
+        state.finish_batch()
         told += [done, state.store_bytes, read(state, kv.encode_range()), read(state, kv.encode_status())]
     for revision in range(1, kv.decode_status(read(state, kv.encode_status())).revision + 1):
         told.append(read(state, kv.encode_range(revision=revision)))

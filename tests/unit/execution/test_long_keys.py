@@ -7,7 +7,6 @@ import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.kv.records import HEAD
 from bft.scheduling.cost import SMALL
 from bft.service.results import Ok
 from bft.state import path_work, working_tree
@@ -164,7 +163,7 @@ def test_an_ordinary_operation_next_to_long_keys_is_small(operation, long):
 
 def test_many_writes_next_to_long_keys_pay_for_the_large_nodes_once(short, long):
     writes = [kv.encode_cas(NEIGHBOUR + b"%d" % number, None, b"v") for number in range(100)]
-    assert long.work(writes) < 2 * short.work(writes)
+    assert long.work(writes) - short.work(writes) < len(writes) * 5 * path_work.PAID_PATH_WORK
 
 
 def test_the_largest_transaction_of_etcd_succeeds_all_over_long_keys(long):
@@ -180,5 +179,7 @@ def test_long_keys_and_their_history_can_be_removed(way, long):
     if way == "revocation":
         long.value(kv.encode_lease_revoke(LEASE))
     long.wait(1000)
-    assert list(long.records()) == [HEAD]
+    long.compact(long.put(b"later"))
+    long.wait(20)
+    assert sum(len(key) + len(value) for key, value in long.records().items()) < 1000
     assert SystemRecord.LONG_KEYS.tree_key() not in content_at(long.state, long.seq)

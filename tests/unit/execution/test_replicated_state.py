@@ -216,7 +216,10 @@ def raising(error: BaseException) -> Callable[..., Any]:
 
 
 def write(state: ReplicatedState) -> bytes:
-    return state.apply(b"", client=CLIENT, client_name="ada", seq=1, time_ns=1)
+    state.pass_time(seq=1, time_ns=1)
+    results, _ = state.apply_all([b"", b""], client=CLIENT, client_name="ada", seq=1, time_ns=1, budget=1)
+    state.finish_batch()
+    return results[0]
 
 
 WRITES = ("apply", "apply_many", "due_ns", "on_due")

@@ -102,7 +102,8 @@ def test_puts_that_are_executed_together_stop_where_the_store_is_full():
             told += state.apply_all(
                 operations, client=bytes(32), client_name="ada", seq=1, time_ns=SECOND, budget=1 << 20
             )[0]
-        return told, state.root()
+        state.finish_batch()
+        return told, state.query(kv.encode_range(), client=bytes(32), client_name="ada")
 
     puts = [kv.encode_put(b"%d" % number, bytes(100 * (number % 3))) for number in range(20)]
     assert results(puts) == results(*[[put] for put in puts])

@@ -44,6 +44,7 @@ class Replica:
         results, _ = self.state.apply_all(
             operations, client=bytes(32), client_name="mallory", seq=self.seq, time_ns=self.seq, budget=1 << 20
         )
+        self.state.finish_batch()
         return results
 
     def took_s(self, operations: list[bytes]) -> float:

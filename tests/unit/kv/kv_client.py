@@ -1,6 +1,7 @@
 """A key-value service with hands: operations in the encodings that clients use, time moved by the test."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
@@ -41,19 +42,26 @@ class Client:
             self.seq += 1
             self.time_ns = end_ns if due_ns is None else min(max(due_ns, self.time_ns), end_ns)
             self.state.pass_time(seq=self.seq, time_ns=self.time_ns)
+            self.state.finish_batch()
             if due_ns is None or due_ns > end_ns:
                 return
         raise AssertionError("something stays due for ever")
 
     def batch(self, operations: Sequence[bytes], name: str | None = None) -> tuple[list[Ok | Error], int]:
-        """Begin a batch with a request; see `request`."""
+        """Execute a batch of one request; see `request`."""
+        with self.open_batch():
+            return self.request(operations, name)
+
+    @contextmanager
+    def open_batch(self) -> Iterator[None]:
         self.seq += 1
         self.time_ns += 1
         self.state.pass_time(seq=self.seq, time_ns=self.time_ns)
-        return self.request(operations, name)
+        yield
+        self.state.finish_batch()
 
     def request(self, operations: Sequence[bytes], name: str | None = None) -> tuple[list[Ok | Error], int]:
-        """Execute a request in the present batch; return the results, and the work that the request is charged."""
+        """Execute a request in the open batch; return the results, and the work that the request is charged."""
         results, work = self.state.apply_all(
             operations,
             client=bytes(32),

@@ -356,7 +356,7 @@ def test_an_operation_that_needs_no_long_value_neither_reads_nor_copies_the_valu
         work = client.work([kv.encode_txn([kv.Compare.value(b"k", "==", b"v")] * 9), operation])
         return work, sum(map(len, client.records().values())) - size
 
-    assert cost(1_000_000) == cost(1000)
+    assert cost(1_000_000) == pytest.approx(cost(1000), abs=200)  # a large value begins a segment of the history
 
 
 @pytest.mark.parametrize("stored", [b"", b"\x01" * 24, b"\x02" + bytes(31), b"\x03" + bytes(40), bytes(64)])

@@ -137,7 +137,8 @@ def test_keys_that_expire_have_a_revision_apart_from_the_write_in_their_batch(cl
     ]
 
 
-def test_where_nothing_expires_any_more_nothing_is_due_or_stored_for_expiry(client):
+def test_where_nothing_expires_any_more_nothing_is_due_or_stored_for_expiry():
+    client = Client(history_seconds=300)
     client.put(b"a")
     client.put(b"k", b"v", 1000)
     client.delete(b"k")

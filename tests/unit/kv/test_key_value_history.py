@@ -81,7 +81,8 @@ def test_the_present_revision_stays_readable_however_old(client):
     assert client.range(revision=revision).items == ((b"k", kv.Entry(b"v", revision, revision, 1)),)
 
 
-def test_old_events_are_said_to_be_gone_and_leave_nothing_in_the_store(client):
+def test_old_events_are_said_to_be_gone_and_leave_nothing_in_the_store():
+    client = Client(history_seconds=300)
     for number in range(200):
         client.put(b"%d" % (number % 7), bytes(number * 5))
     client.delete_range(b"1")
@@ -93,10 +94,47 @@ def test_old_events_are_said_to_be_gone_and_leave_nothing_in_the_store(client):
     assert client.state.due_ns is None
 
 
+def test_history_does_not_go_by_age_unless_the_operator_asks(client):
+    client.put(b"k")
+    assert client.state.due_ns is None
+    client.wait(10**8)
+    assert len(client.events()) == 1
+
+
 def test_a_batch_removes_a_bounded_part_of_the_old_history(client):
-    last = [client.put(b"k") for _ in range(300)][-1]
-    client.pass_time(310)
-    assert 10 < client.status().oldest < last
+    for _ in range(20):
+        client.work([kv.encode_put(b"k", bytes(400))] * 300)
+    last = client.put(b"k")
+    client.pass_time(20)
+    client.compact(last)
+    assert 10 < kv.decode_events(client.answer(kv.encode_events(1))) < last // 2  # type: ignore[operator]
+
+
+def test_a_batch_writes_one_record_for_all_kinds_of_writes_of_all_clients(client):
+    client.put(b"old")
+    before = client.records()
+    with client.open_batch():
+        client.request([kv.encode_put(b"a", b"")], "ada")
+        client.request([kv.encode_cas(b"a", b"", b"1")], "bob")
+        client.request([kv.encode_txn([], [Put(b"b", b""), kv.Range(revision=1 << 40)])], "eve")  # is undone
+        client.request([kv.encode_delete(b"old")], "eve")
+    assert sorted(key[:1] for key in client.records().keys() - before.keys()) == [b"d", b"h", b"k"]
+    assert [(event.revision, event.key) for event in client.events(3)] == [(3, b"a"), (4, b"a"), (5, b"old")]
+
+
+@pytest.mark.parametrize("prefix", [b"", bytes(100)], ids=["short keys", "long keys"])
+def test_a_reader_of_old_revisions_skips_the_changes_of_the_keys_around_its_own(prefix):
+    def work(own: bytes) -> int:
+        question = kv.encode_txn([], [kv.Range(prefix + own, prefix + own + b"\xff", 0, revision=1, count=True)])
+        return client.work([question])
+
+    client = Client()
+    client.work([kv.encode_put(prefix + b"m", b"")])
+    for _ in range(20):
+        client.work([kv.encode_put(prefix + b"%c%d" % (b"az"[n % 2], n), bytes(100)) for n in range(500)])
+    client.work([kv.encode_put(b"large", bytes(300_000))] * 2)  # ends the segment
+    assert [event.key for event in client.events(1, prefix + b"m", prefix + b"n")] == [prefix + b"m"]
+    assert 10 * work(b"m") < work(b"a")
 
 
 def test_a_bounded_number_of_bytes_is_kept():

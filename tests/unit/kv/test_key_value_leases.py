@@ -173,7 +173,7 @@ def test_numbers_and_times_that_make_no_sense_are_refused(client):
 
 
 def test_where_no_lease_is_left_nothing_of_it_is_stored():
-    client = Client()
+    client = Client(history_seconds=300)
     client.grant(7, 5)
     client.grant(8, 5)
     client.put(b"a", lease=7)

@@ -3,7 +3,7 @@
 import pytest
 
 from bft import kv
-from bft.kv import history
+from bft.kv import history_writer
 from bft.kv.records import UNCOUNTED
 from bft.scheduling.cost import SMALL
 from bft.service.results import Error, Ok
@@ -83,9 +83,10 @@ def test_a_member_with_many_names_holds_the_history_of_one_tenant_and_shortens_n
 
 
 def test_a_member_far_beyond_its_history_is_refused_under_every_name_and_another_member_is_not(client, monkeypatch):
-    monkeypatch.setattr(history, "OVERSHOOT_BYTES_MAX", 0)
+    monkeypatch.setattr(history_writer, "OVERSHOOT_BYTES_MAX", 0)
+    monkeypatch.setattr(history_writer, "_EXCESS_WORK", -1)  # removal does not keep up
     client.work([kv.encode_txn([], [kv.Put(key_of(NORTH[0]), bytes(2 * HISTORY_BYTES))])] * 2, NORTH[0])
-    results = [client.request([kv.encode_put(key_of(name), b"")], name)[0][0] for name in (NORTH[1], SOUTH)]
+    results = [client.batch([kv.encode_put(key_of(name), b"")], name)[0][0] for name in (NORTH[1], SOUTH)]
     assert [getattr(result, "code", "") for result in results] == ["history_full", ""]
 
 
@@ -118,7 +119,7 @@ def test_a_member_that_foresees_the_number_of_a_lease_does_not_keep_another_memb
 def test_the_service_does_not_choose_the_number_of_a_revoked_lease_again(client):
     """Otherwise the first holder would renew the second holder's lease, and believe that a lock is still held."""
     first = kv.decode_lease_new(client.value(kv.encode_lease_new(60))).lease
-    (_, second), _ = client.request([kv.encode_lease_revoke(first), kv.encode_lease_new(60)])
+    (_, second), _ = client.batch([kv.encode_lease_revoke(first), kv.encode_lease_new(60)])
     assert kv.decode_lease_new(second.value).lease != first
 
 

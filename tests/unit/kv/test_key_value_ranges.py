@@ -130,7 +130,7 @@ def test_the_work_of_a_page_with_a_count_does_not_grow_with_the_range(is_old):
 
 def test_a_count_that_has_too_many_changes_to_undo_adds_up_in_several_operations(client):
     then = client.range()
-    filler = [kv.encode_put(b"z" * kv.KEY_BYTES_MAX, bytes(400))] * 700
+    filler = [kv.encode_put(b"a" * kv.KEY_BYTES_MAX, bytes(400))] * 700
     for number in range(10):
         client.work([*filler, kv.encode_put(b"b%d" % number, b"")])
     client.delete(b"a")

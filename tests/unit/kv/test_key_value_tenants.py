@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from bft import kv
-from bft.kv import history
+from bft.kv import history_writer
 from bft.kv.records import UNCOUNTED
 from bft.service.results import Ok
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
@@ -58,8 +58,9 @@ def test_a_request_counts_as_the_same_work_whatever_another_tenant_did(hostile):
         client.put(b"a0", lease=7)
         client.work(before, "mallory")
         client.pass_time(2)
-        client.batch([])  # the requests follow in the same batch, so each meets the same backlog
-        done = {name: client.request(operations) for name, operations in ORDINARY.items()}
+        with client.open_batch():  # one batch, so that each request meets the same backlog
+            client.request([kv.encode_put(b"first", b"")])
+            done = {name: client.request(operations) for name, operations in ORDINARY.items()}
         assert all(isinstance(result, Ok) for results, _ in done.values() for result in results)
         return {name: work for name, (_, work) in done.items()}
 
@@ -182,12 +183,29 @@ def test_a_tenant_shortens_only_its_own_history(tenants, harm):
     assert tenants.code(kv.encode_range(*MALLORYS, revision=first + 1)) == "compacted"
 
 
-def test_a_tenant_does_not_shorten_the_history_of_keys_that_it_may_not_write_any_more(tenants):
+def test_a_tenant_that_lost_a_right_does_not_shorten_the_history_after_its_last_write_there(tenants):
     tenants.change_policy(("grant", "mallory", "ada"))
     tenants.work([kv.encode_put(b"a", bytes(1000))] * 2, "mallory")
     tenants.change_policy(without=("grant", "mallory", "ada"))
+    own = tenants.put(b"a")
     overflow(tenants, "mallory", b"m")
-    assert len(tenants.events(1, *ADAS, previous=True)) == 2
+    assert [event.revision for event in tenants.events(own, *ADAS, previous=True)] == [own]
+
+
+def test_the_compaction_of_a_tenant_frees_what_the_tenant_deleted(tenants):
+    tenants.put(b"a", bytes(20_000))
+    tenants.delete(b"a")
+    tenants.compact(tenants.put(b"a"))
+    tenants.wait(20)
+    assert sum(map(len, tenants.records().values())) < 1000
+
+
+@pytest.mark.parametrize("count", [3, 300])
+def test_the_history_of_all_tenants_together_is_bounded(count):
+    client = Client(history_bytes=1 << 20)
+    for turn in range(900):
+        client.work([kv.encode_put(b"%d" % (turn % count), bytes(400))] * 8, f"name-{turn % count}")
+    assert sum(len(value) for key, value in client.records().items() if key.startswith(UNCOUNTED)) < 1.1 * (1 << 20)
 
 
 def test_a_tenant_that_compacts_ends_no_read_of_all_keys(tenants):
@@ -205,11 +223,12 @@ def test_root_that_overflows_shortens_only_the_history_of_the_keys_that_it_wrote
 
 
 def test_a_name_far_beyond_its_limit_of_history_may_delete_but_not_put(tenants, monkeypatch):
-    monkeypatch.setattr(history, "OVERSHOOT_BYTES_MAX", HISTORY_BYTES)
-    results, _ = tenants.batch(
-        [kv.encode_txn([], [kv.Put(b"m", bytes(HISTORY_BYTES))])] * 4 + [kv.encode_delete(b"m")], "mallory"
-    )
-    assert [getattr(result, "code", "") for result in results] == ["", "", "", "history_full", ""]
+    monkeypatch.setattr(history_writer, "OVERSHOOT_BYTES_MAX", HISTORY_BYTES)
+    with monkeypatch.context() as slow:
+        slow.setattr(history_writer, "_EXCESS_WORK", -1)  # removal does not keep up
+        tenants.work([kv.encode_put(b"m", bytes(HISTORY_BYTES))] * 4, "mallory")
+    results, _ = tenants.batch([kv.encode_put(b"m", b""), kv.encode_delete(b"m")], "mallory")
+    assert [getattr(result, "code", "") for result in results] == ["history_full", ""]
     tenants.name = "mallory"
     assert tenants.put(b"m")
 

@@ -70,4 +70,4 @@ def test_a_service_is_made_with_the_options_of_the_cluster(module):
 
 def test_options_that_the_key_value_service_cannot_work_with_are_named():
     with pytest.raises(ServiceNotFound, match="history_seconds"):
-        load_service("bft.kv:KeyValue", {"history_seconds": 0})
+        load_service("bft.kv:KeyValue", {"history_seconds": -1})

@@ -1,0 +1,355 @@
+"""Writes the history once a batch, and removes what has to go.  `bft.kv.history` describes the log.
+
+Events count for the *account* of the tenant that caused them.  They leave the log at the end of a batch, oldest first:
+
+- They are before a compaction, and some seconds old, so that running watches have read them.  A tenant's compaction
+  that is not of all keys removes that tenant's events.
+- The log is too large, and their account holds more than half of an equal share.  So a tenant that writes little
+  keeps its history, however much the others write.
+- They are older than the operator's limit, if there is one.
+
+Where only some tenants lose events, the floor rises only for the keys of those events, and for the keys between them
+to which the writer has the same right.  Removing an event also removes what only that event needs: the long value that
+it replaced, and the tombstone.
+"""
+
+from collections import Counter
+from hashlib import sha256
+from itertools import pairwise
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from bft.kv.history import (
+    EVENT_WORK,
+    INDEXED_BYTES,
+    Change,
+    Floor,
+    Part,
+    Segment,
+    compaction_by,
+    piece_key,
+    read_floor,
+    read_record,
+    read_segment,
+)
+from bft.kv.records import (
+    ACCOUNTS,
+    COMPACTION_OF_TENANT,
+    FLOORS,
+    LOG,
+    NUMBER,
+    SEGMENTS,
+    SHORT_VALUE_BYTES_MAX,
+    TOMBSTONES,
+    Head,
+    is_tombstone,
+    position_of,
+    size_of,
+    value_key,
+    within,
+)
+from bft.kv.types import first_position
+from bft.messagepack import pack, typed_reader
+from bft.service import ApplicationError, Context, ReadStore, tenant_of
+
+OVERSHOOT_BYTES_MAX: Final = 256 << 20  # beyond the limit of the history
+PART_EVENTS_MAX: Final = 64  # a record takes no further part once it has so many events
+_SEGMENT_BYTES: Final = 256 << 10
+_SEGMENTS_MIN: Final = 16  # in a history at its limit, because a segment goes as a whole
+_PIECE_KEYS: Final = 256
+_ACCOUNTS_MAX: Final = 256  # further tenants share one account
+_SHARED: Final = ""  # that account
+_FLOORS_MAX: Final = 1024  # beyond that, the lowest floor holds for all keys
+
+_PART_BYTES: Final = 96  # on the disk besides the events, with a record of its own
+_STORE_KEY_BYTES: Final = 512  # likewise, of a long value, a tombstone, or an account's place in a segment
+
+_COMPACTED_GRACE_NS: Final = 10 * 10**9
+_SLACK_NS: Final = 5 * 10**9  # events go in groups, so that an idle cluster does not order a batch for each
+_REMOVAL_WORK: Final = 1 << 19  # after which a batch begins no further segment
+_EXCESS_WORK: Final = 12 << 20  # likewise while the log is too large: as much as a batch of writes may cost
+
+_Record = tuple[int, int, list[Part]]  # position, time and parts
+_first: Final = itemgetter(0)
+
+
+class Retention(NamedTuple):
+    """How many bytes of history all tenants hold together, and for how long at most."""
+
+    bytes_max: int
+    time_ns: int | None
+
+
+class _Account(Struct, array_like=True, gc=False):
+    """A tenant's events in the segments."""
+
+    held: int  # bytes
+    oldest: int  # no event is before this position,
+    oldest_ns: int  # or older than this
+
+
+_read_accounts: Final = typed_reader(dict[str, _Account])
+
+
+def part_of(name: str, events: list[Change]) -> tuple[Part, int]:
+    """Return the part for events that `name` caused, and the bytes that the part adds to the log and its index."""
+    logged, beside = _PART_BYTES, 0
+    for key, stored, previous in events:
+        logged += len(key) + min(len(key), INDEXED_BYTES) + len(stored)
+        if previous is not None:
+            logged += len(previous)
+            if (size := size_of(previous)) > SHORT_VALUE_BYTES_MAX:
+                beside += size + _STORE_KEY_BYTES
+            if is_tombstone(stored):
+                beside += len(key) + _STORE_KEY_BYTES
+    return Part(name, logged + beside, events), logged
+
+
+def require_room(store: ReadStore, head: Head, retention: Retention, name: str) -> None:
+    """Raise ApplicationError if the log grows faster than it is removed, and the name's tenant holds much of it."""
+    if head.held > retention.bytes_max + OVERSHOOT_BYTES_MAX:
+        accounts, tenant = _accounts_in(store), tenant_of(name)
+        account = accounts.get(tenant if len(accounts) < _ACCOUNTS_MAX else _account_among(accounts, name))
+        if account is not None and account.held > _share(retention, accounts):
+            raise ApplicationError("history_full", f"{tenant} writes faster than old history is removed: try again")
+
+
+class HistoryWriter:
+    """The log at the end of one batch.  Changes `head`."""
+
+    def __init__(self, ctx: Context, head: Head, retention: Retention) -> None:
+        self._ctx: Final = ctx
+        self._store: Final = ctx.store
+        self._head: Final = head
+        self._retention: Final = retention
+        self._compactions: Final[dict[str, int]] = {}  # that were looked up, by account
+
+    # --- appending ----------------------------------------------------------------------------------------------------
+
+    def append(self, parts: list[Part]) -> None:
+        """Put the batch's events into the log."""
+        first = events = 0
+        for after, part in enumerate(parts, start=1):
+            events += len(part.events)
+            if events >= PART_EVENTS_MAX or after == len(parts):
+                self._append_record(parts[first:after])
+                first, events = after, 0
+
+    def _append_record(self, parts: list[Part]) -> None:
+        head, now_ns = self._head, self._ctx.time_ns
+        self._store.put(LOG + NUMBER.pack(parts[-1].position), pack((now_ns, parts)))
+        if not head.tail:
+            head.tail, head.tail_ns, head.due_ns = position_of(parts[0].events[0][1]), now_ns, 0
+        head.tail_bytes += sum([part.size for part in parts])
+        if head.tail_bytes >= min(_SEGMENT_BYTES, self._retention.bytes_max // _SEGMENTS_MIN):
+            self._seal()
+
+    def _seal(self) -> None:
+        """Make a segment of the tail."""
+        head, accounts = self._head, _accounts_in(self._store)
+        records = self._records(head.tail, None)
+        for tenant in map(tenant_of, _names_in(records)):
+            if tenant not in accounts:
+                owner = tenant if len(accounts) < _ACCOUNTS_MAX else _SHARED
+                accounts.setdefault(owner, _Account(0, head.tail, head.tail_ns))
+        for owner, held in self._index(records[-1][0], records, accounts).items():
+            accounts[owner].held += held
+        head.tail = head.tail_ns = head.tail_bytes = head.due_ns = 0
+        self._save(accounts)
+
+    def _index(
+        self, segment: int, records: list[_Record], owners: dict[str, _Account] | dict[str, int]
+    ) -> Counter[str]:
+        """Write the index of a segment with these records; return the bytes that each of the `owners` has there."""
+        by_name: dict[str, int] = {}
+        for _, _, parts in records:
+            for part in parts:
+                by_name[part.name] = by_name.get(part.name, 0) + part.size
+        held: Counter[str] = Counter()
+        for name, size in by_name.items():
+            owner = _account_among(owners, name)
+            held[owner] += size + _STORE_KEY_BYTES * (owner not in held)
+        entries = [(key[:INDEXED_BYTES], at) for at, _, parts in records for part in parts for key, _, _ in part.events]
+        entries.sort(key=_first)
+        keys, positions = zip(*entries, strict=True)
+        for number, (first, after) in enumerate(pairwise([*range(0, len(keys), _PIECE_KEYS), len(keys)])):
+            self._store.put(piece_key(segment, number), pack((keys[first:after], positions[first:after])))
+        fences = [*keys[::_PIECE_KEYS], keys[-1]]
+        self._store.put(SEGMENTS + NUMBER.pack(segment), pack(Segment(records[0][0], fences, dict(held))))
+        return held
+
+    def _records(self, first: int, last: int | None) -> list[_Record]:
+        places = within(LOG, NUMBER.pack(first), None if last is None else NUMBER.pack(last + 1))
+        records = [(position_of(place[len(LOG) :]), *read_record(each)) for place, each in self._store.range(*places)]
+        self._store.charge(EVENT_WORK * sum([len(part.events) for _, _, parts in records for part in parts]))
+        return records
+
+    def _save(self, accounts: dict[str, _Account]) -> None:
+        self._head.held = sum([account.held for account in accounts.values()])
+        if accounts:
+            self._store.put(ACCOUNTS, pack(accounts))
+        else:
+            self._store.delete(ACCOUNTS)
+
+    # --- what is due --------------------------------------------------------------------------------------------------
+
+    def remove_due(self) -> None:
+        """Remove events that are due, with bounded work, and note when the next events will be due."""
+        store, head, now_ns = self._store, self._head, self._ctx.time_ns
+        if head.due_ns is None or head.due_ns > now_ns:
+            return
+        if (tail_due_ns := self._tail_due_ns) is not None and tail_due_ns <= now_ns:
+            self._seal()
+        accounts, began, floor = _accounts_in(store), store.work, head.floor
+        while due := [owner for owner, account in accounts.items() if self._is_due(owner, account, accounts)]:
+            if store.work - began > (_EXCESS_WORK if head.held > self._retention.bytes_max else _REMOVAL_WORK):
+                break
+            store.charge(EVENT_WORK * len(accounts))
+            self._thin_oldest_segment(due, accounts)
+        self._save(accounts)
+        self._merge_floors(floor)
+        times_ns = [self._due_ns(owner, account.oldest, account.oldest_ns) for owner, account in accounts.items()]
+        later_ns = [time_ns + _SLACK_NS for time_ns in (*times_ns, self._tail_due_ns) if time_ns is not None]
+        head.due_ns = 0 if due else min(later_ns, default=None)
+
+    def _is_due(self, owner: str, account: _Account, accounts: dict[str, _Account]) -> bool:
+        return self._is_excessive(account, accounts) or self._is_over(owner, account.oldest, account.oldest_ns)
+
+    def _is_excessive(self, account: _Account, accounts: dict[str, _Account]) -> bool:
+        return self._head.held > self._retention.bytes_max and account.held > _share(self._retention, accounts)
+
+    def _is_over(self, owner: str, position: int, time_ns: int) -> bool:
+        due_ns = self._due_ns(owner, position, time_ns)
+        return due_ns is not None and due_ns <= self._ctx.time_ns
+
+    def _due_ns(self, owner: str, position: int, time_ns: int) -> int | None:
+        """When an event of an account goes, whatever the log's size.  The shared account's rule is that of all."""
+        if (compacted := self._compactions.get(owner)) is None:
+            compacted = self._compactions[owner] = max(self._head.compacted, compaction_by(self._store, owner))
+        return self._after_retention(position, time_ns, compacted)
+
+    @property
+    def _tail_due_ns(self) -> int | None:
+        head = self._head
+        return self._after_retention(head.tail, head.tail_ns, head.highest_compaction) if head.tail else None
+
+    def _after_retention(self, position: int, time_ns: int, compacted: int) -> int | None:
+        kept_ns = self._retention.time_ns
+        if position < max(self._head.floor, first_position(compacted)):
+            kept_ns = min(kept_ns or _COMPACTED_GRACE_NS, _COMPACTED_GRACE_NS)
+        return None if kept_ns is None else time_ns + kept_ns
+
+    # --- removing -----------------------------------------------------------------------------------------------------
+
+    def _thin_oldest_segment(self, due: list[str], accounts: dict[str, _Account]) -> None:
+        """Take the next segment of the accounts that are `due`, and remove their events there that are due."""
+        oldest = min([accounts[owner].oldest for owner in due])
+        place, record = next(self._store.range(*within(SEGMENTS, NUMBER.pack(oldest))))
+        last, segment = position_of(place[len(SEGMENTS) :]), read_segment(record)
+        for owner in due:
+            accounts[owner].oldest = max(accounts[owner].oldest, last + 1)
+        if not any(owner in segment.held for owner in due):
+            return
+        excessive = {owner for owner in due if self._is_excessive(accounts[owner], accounts)}
+        kept = self._thin(self._records(segment.first, last), segment, excessive)
+        self._store.delete(place)
+        for number in range(len(segment.fences) - 1):
+            self._store.delete(piece_key(last, number))
+        left = self._index(last, kept, segment.held) if kept else Counter()
+        for _, time_ns, parts in kept:
+            for part in parts:
+                if part.position < (account := accounts[_account_among(segment.held, part.name)]).oldest:
+                    account.oldest, account.oldest_ns = part.position, time_ns
+        for owner, held in segment.held.items():
+            self._head.held -= held - left[owner]
+            accounts[owner].held -= held - left[owner]
+            if not accounts[owner].held:
+                del accounts[owner]
+
+    def _thin(self, records: list[_Record], segment: Segment, excessive: set[str]) -> list[_Record]:
+        """Remove the parts that are due, and all parts of the `excessive` accounts; return what is left."""
+        head, kept = self._head, []
+        owners = {name: _account_among(segment.held, name) for name in _names_in(records)}
+        removed: dict[str, list[Change]] = {name: [] for name in owners}
+        for position, time_ns, parts in records:
+            left = []
+            for part in parts:
+                if (owner := owners[part.name]) in excessive or self._is_over(owner, part.position, time_ns):
+                    removed[part.name] += part.events
+                    if owner not in excessive and self._is_over(_SHARED, part.position, time_ns):
+                        head.floor = max(head.floor, part.position + 1)
+                else:
+                    left.append(part)
+            if not left:
+                self._store.delete(LOG + NUMBER.pack(position))
+                continue
+            kept.append((position, time_ns, left))
+            if len(left) < len(parts):
+                self._store.put(LOG + NUMBER.pack(position), pack((time_ns, left)))
+        for name, events in removed.items():
+            self._remove_beside_log(events)
+            if events and position_of(events[-1][1]) >= head.floor:
+                self._raise_floors(owners[name], name, events)
+        return kept
+
+    def _remove_beside_log(self, events: list[Change]) -> None:
+        store = self._store
+        for key, stored, previous in events:
+            if previous is not None and (place := value_key(previous)) is not None:
+                store.delete(place)
+            if is_tombstone(stored) and store.peek(TOMBSTONES + key) == stored:
+                store.delete(TOMBSTONES + key)
+
+    # --- floors -------------------------------------------------------------------------------------------------------
+
+    def _raise_floors(self, owner: str, name: str, events: list[Change]) -> None:
+        """An account has one floor for each range of keys that its names may write, and for each range between."""
+        grants = self._ctx.grants_of(name)
+        by_range: dict[tuple[bytes, bytes | None], list[Change]] = {}
+        for event in events:
+            by_range.setdefault((b"", None) if grants is None else grants.alike("write", event[0]), []).append(event)
+        for keys, some in by_range.items():
+            place = FLOORS + sha256(pack((owner, *keys))).digest()
+            raised = Floor(min(map(_first, some)), max(map(_first, some)) + b"\0", position_of(some[-1][1]) + 1)
+            start, end, position = raised if (record := self._store.get(place)) is None else read_floor(record)
+            floor = Floor(min(start, raised.start), max(end, raised.end), max(position, raised.position))
+            self._store.put(place, pack(floor))
+            self._head.highest_floor = max(self._head.highest_floor, floor.position)
+
+    def _merge_floors(self, floor_before: int) -> None:
+        """Forget the floors and the tenants' compactions that the floor of all keys has passed."""
+        store, head = self._store, self._head
+        if head.floor == floor_before and store.count(*within(FLOORS))[0] <= _FLOORS_MAX:
+            return
+        floors = sorted([(read_floor(record).position, place) for place, record in store.range(*within(FLOORS))])
+        head.floor = max([head.floor, *map(_first, floors[:-_FLOORS_MAX])])
+        for position, place in floors:
+            if position <= head.floor:
+                store.delete(place)
+        for place, revision in store.range(*within(COMPACTION_OF_TENANT)):
+            if first_position(int.from_bytes(revision)) <= head.floor:
+                store.delete(place)
+
+
+def _names_in(records: list[_Record]) -> list[str]:
+    return list(dict.fromkeys([part.name for _, _, parts in records for part in parts]))
+
+
+def _accounts_in(store: ReadStore) -> dict[str, _Account]:
+    record = store.get(ACCOUNTS)
+    return {} if record is None else _read_accounts(record)
+
+
+def _account_among(owners: dict[str, _Account] | dict[str, int], name: str) -> str:
+    tenant = tenant_of(name)
+    return tenant if tenant in owners else _SHARED
+
+
+def _share(retention: Retention, accounts: dict[str, _Account]) -> int:
+    """The bytes that an account keeps in any case.
+
+    With a whole share, equal writers would be above it in turns, and each segment would be written again for each.
+    """
+    return retention.bytes_max // (2 * len(accounts))

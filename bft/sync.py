@@ -23,6 +23,7 @@ from bft.client import (
     ClientClosed,
     ClientSettings,
     ClientStatus,
+    Consistency,
     Entry,
     Lease,
     Lock,
@@ -141,11 +142,14 @@ class SyncClient:
         prefix: bytes | None = None,
         limit: int = RANGE_LIMIT_MAX,
         revision: int = 0,
+        consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> Iterator[tuple[bytes, Entry]]:
         """As `bft.Client.scan`; a step may wait for the next page."""
         return self._iterate(
-            self._client.scan(start, end, prefix=prefix, limit=limit, revision=revision, timeout=timeout)
+            self._client.scan(
+                start, end, prefix=prefix, limit=limit, revision=revision, consistency=consistency, timeout=timeout
+            )
         )
 
     def watch(

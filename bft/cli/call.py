@@ -4,7 +4,7 @@ import base64
 import json
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -12,9 +12,6 @@ from bft.cli.calls import F, as_bytes, as_line, client_options, operation_option
 from bft.cli.options import OperandCommand
 from bft.cli.output import examples, print_json
 from bft.ops.escaping import field
-
-if TYPE_CHECKING:
-    from bft.client import Consistency
 
 
 def _bytes_options(command: F) -> F:
@@ -64,8 +61,7 @@ def query(
     replicas do not agree in time, if the service has no `query`, and for --receipt.
     """
     operation = _operation(text, hexadecimal, path)
-    consistency: Consistency = "linearizable" if where["receipt"] is None else "ordered"
-    with operation_result(where, lambda client: client.query(operation, consistency=consistency)) as read:
+    with operation_result(where, lambda client: client.query(operation), is_read=True) as read:
         _print_result(read.value, read.seq, print_hex=print_hex, as_json=as_json)
 
 

@@ -120,13 +120,14 @@ def proposal_options(command: F) -> F:
 
 @contextmanager
 def operation_result(
-    where: dict[str, Any], call_with: "Callable[[RecordingClient], Awaitable[T]]", *, session: bool = True
+    where: dict[str, Any], call_with: "Callable[[RecordingClient], Awaitable[T]]", *, is_read: bool = False
 ) -> Iterator[T]:
     """Connect, run the operation and close; yields the result.
 
+    A read opens no session unless it has to be ordered, as for a receipt.
     A receipt that cannot be obtained or saved is an error, but only after the caller has printed the result.
     """
-    answer, failure = _run_operation(where, call_with, session=session)
+    answer, failure = _run_operation(where, call_with, session=not is_read or where["receipt"] is not None)
     yield answer
     if failure is not None:
         raise failure
@@ -148,7 +149,7 @@ def _run_operation(
         path, identity, timeout = where["cluster"], where["identity"], where["timeout"]
         settings = ClientSettings(receipts=receipt is not None)
         async with connect(path, identity=identity, timeout=timeout, settings=settings, session=session) as client:
-            recording = RecordingClient(client)
+            recording = RecordingClient(client, needs_receipt=receipt is not None)
             try:
                 answer = await call_with(recording)
             except ValueError as error:  # the SDK refuses the operation, for example as too large

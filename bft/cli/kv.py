@@ -59,8 +59,8 @@ _OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS|lease=LEASE], get KEY, del KEY,
 def kv() -> None:
     """Read and write the key-value service.
 
-    The cluster orders every operation, reads included, so every operation is linearizable. The exceptions are `watch`,
-    and `get` with another --consistency.
+    Every operation is linearizable, except `watch` and `get --consistency stale`. A read is a fast read, which the
+    cluster does not order; with --receipt it is ordered.
     """
 
 
@@ -103,10 +103,11 @@ def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: 
 @_AT_REVISION
 @click.option(
     "--consistency",
-    type=click.Choice(["ordered", "linearizable", "stale"]),
-    default="ordered",
+    type=click.Choice(["linearizable", "ordered", "stale"]),
+    default="linearizable",
     show_default=True,
-    help="linearizable: the latest value, without ordering. stale: from one replica's checkpoint, verified.",
+    help="linearizable: the latest value, by a fast read. ordered: the same, in order with the writes. "
+    "stale: from one replica's checkpoint, verified.",
 )
 @click.option("--max-age", type=Real(0), metavar="SECONDS", help="How old a stale read may be.")
 @click.option(
@@ -128,13 +129,13 @@ def get(
 ) -> int:
     """Print the value of KEY; exits with 1 if KEY does not exist.
 
-    The value is printed unchanged, with a line feed if stdout is a terminal. For a read that was not ordered, stderr
-    says where the answer comes from.
+    The value is printed unchanged, with a line feed if stdout is a terminal. For a stale read, stderr says how old the
+    answer is.
     """
     if consistency != "stale" and (max_age is not None or proof is not None):
         raise click.UsageError("--max-age and --proof go with --consistency stale")
-    if consistency != "ordered" and where["receipt"] is not None:
-        raise click.UsageError("--receipt goes with --consistency ordered; a stale read has --proof")
+    if consistency == "stale" and where["receipt"] is not None:
+        raise click.UsageError("a stale read has no --receipt: use --proof")
     if consistency == "stale" and revision is not None:
         raise click.UsageError("--revision goes with --consistency ordered or linearizable")
     if proof is not None:
@@ -151,11 +152,9 @@ def get(
         else:
             page = await client.range(as_bytes(key), as_bytes(key) + b"\0", revision=revision, consistency=consistency)
             entry = dict(page.items).get(as_bytes(key))
-        read = client.read
-        how = "" if read is None or consistency == "ordered" else f"{read.consistency}, sequence number {read.seq}"
-        return entry, how
+        return entry, ""
 
-    with operation_result(where, ask, session=consistency != "stale") as (entry, how):
+    with operation_result(where, ask, is_read=True) as (entry, how):
         if as_json:
             print_json(None if entry is None else entry_document(as_bytes(key), entry))
         elif entry is not None:
@@ -231,7 +230,7 @@ def range_(
             as_bytes(start), last, prefix=stem, limit=most, revision=at, count=count, keys_only=keys_only
         )
 
-    with operation_result(where, ask) as result:
+    with operation_result(where, ask, is_read=True) as result:
         if count and as_json:
             print_json({"count": result.count, "revision": result.revision})
         elif count:
@@ -347,7 +346,7 @@ def status(*, as_json: bool, **where: Any) -> None:
 
     The size is in bytes as the store's limit counts them. While an alarm is set, the store refuses puts and new leases.
     """
-    with operation_result(where, lambda client: client.store_status(consistency="ordered")) as found:
+    with operation_result(where, lambda client: client.store_status(), is_read=True) as found:
         if as_json:
             names = ("revision", "oldest", "keys", "size", "expiring", "is_full", "alarms")
             print_json({name: getattr(found, name) for name in names})
@@ -451,7 +450,7 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
             except ApplicationError as error:
                 if error.code != "no_lease":
                     raise
-                return deleted, (await client.store_status(consistency="ordered")).revision  # the last keys expired
+                return deleted, (await client.store_status()).revision  # the last keys expired
             deleted += removed.deleted
         return deleted, removed.revision
 
@@ -469,6 +468,7 @@ def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
     """Print how long LEASE lasts at least, and the first 1000 attached keys."""
     from bft import kv
 
+    # Ordered, because only a batch moves the agreed clock: on an idle cluster a fast read would promise too much time.
     with operation_result(where, lambda client: client.call(kv.encode_lease_status(number))) as result:
         found = kv.decode_lease_status(result.value)
         if as_json:
@@ -486,7 +486,7 @@ def list_(*, as_json: bool, **where: Any) -> None:
     """Print the numbers of the first 1000 leases."""
     from bft import kv
 
-    with operation_result(where, lambda client: client.call(kv.encode_leases())) as result:
+    with operation_result(where, lambda client: client.query(kv.encode_leases()), is_read=True) as result:
         found = kv.decode_leases(result.value)
         if as_json:
             print_json({"leases": found.leases})
@@ -582,7 +582,9 @@ def holder(name: str, **where: Any) -> int:
     from bft.client import connect
 
     async def ask() -> int:
-        async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
+        async with connect(
+            where["cluster"], identity=where["identity"], timeout=where["timeout"], session=False
+        ) as client:
             found = await client.holder(as_bytes(name))
         if found is None:
             click.echo(f"error: nobody holds the lock {name}", err=True)

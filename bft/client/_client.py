@@ -53,8 +53,9 @@ def connect(
     ``timeout``, in seconds, is for opening, and is the default for every call.
 
     Opening waits for a session, which needs a working cluster.  With ``session=False`` opening waits for one replica
-    only.  That is enough for stale reads and proofs, also while the other replicas are down; other calls wait for a
-    session.  Raises ConfigurationError or EnvironmentFailure.
+    only, and the first operation that is ordered opens the session.  So a client that only reads has nothing ordered,
+    and gets stale reads and proofs also while the other replicas are down.  Raises ConfigurationError or
+    EnvironmentFailure.
     """
     place = Path(path)
     epochs = load_epochs(place)
@@ -134,7 +135,7 @@ class Client(KeyValueClient):
         loop, deadline = self._checked(operation, timeout)
         call = partial(self._call, loop, operation, deadline, RequestKind.APPLICATION)
         if self._tracer is not None and self._has_spans:
-            return await traced(self._tracer, call, cluster=self._cluster.cluster, operation=operation)
+            return await traced(self._tracer, "bft.call", call, cluster=self._cluster.cluster, operation=operation)
         return await call()
 
     def _checked(self, operation: bytes, timeout: float | None) -> tuple[asyncio.AbstractEventLoop, float]:
@@ -173,9 +174,10 @@ class Client(KeyValueClient):
     ) -> Read:
         """Execute a read of the service.
 
-        ``"ordered"`` reads are ordered like any other operation.  ``"linearizable"`` reads are ordered only if the
-        replicas do not agree in time; the result's ``consistency`` says how the read was served.  So the service must
-        accept the operation both in ``apply`` and in ``query``.  Reads that wait together go out in one message.
+        A ``"linearizable"`` read is a fast read: all replicas answer, and it is ordered only if they do not agree in
+        time.  An ``"ordered"`` read is ordered like any other operation, which a receipt needs.  Both show every call
+        that has returned.  The result's ``consistency`` says how the read was served.  The service must accept the
+        operation both in ``apply`` and in ``query``.  Reads that wait together go out in one message.
 
         >>> from bft import kv
         >>> revision = await client.put(b"greeting", b"hello")
@@ -188,6 +190,14 @@ class Client(KeyValueClient):
         if consistency not in ("linearizable", "ordered"):
             raise ValueError(f"consistency of a query is 'linearizable' or 'ordered', not {consistency!r}")
         loop, deadline = self._checked(operation, timeout)
+        if self._tracer is not None and has_provider():
+            read = partial(self._read, loop, operation, deadline, consistency)
+            return await traced(self._tracer, "bft.query", read, cluster=self._cluster.cluster, operation=operation)
+        return await self._read(loop, operation, deadline, consistency)
+
+    async def _read(
+        self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, consistency: Consistency
+    ) -> Read:
         if consistency == "linearizable":
             await self._inflight.acquire(deadline)
             try:  # half of the time is left for ordering the read

@@ -89,7 +89,7 @@ class ClusterConnection:
         opened: asyncio.Future[Result] = loop.create_future()
         self.dispatcher.when_registered(opened)
         if not session:
-            self._when_connected = opened
+            self._when_connected, self.dispatcher.is_lazy = opened, True
         self._dial()
         self._poll_timer = loop.call_later(POLL_S, self._poll)
         try:
@@ -203,6 +203,9 @@ class ClusterConnection:
     def is_up(self, replica: int) -> bool:
         return replica < len(self._connections) and self._connections[replica].is_up
 
+    def may_answer(self, replica: int) -> bool:
+        return not self._connections[replica].has_failed
+
     def is_answering(self, replica: int) -> bool:
         return self._connections[replica].is_answering
 
@@ -257,6 +260,7 @@ class ClusterConnection:
     def on_up(self, replica: int) -> None:
         self.dispatcher.on_connected(replica, self._now())
         self.watches.on_connected(replica)
+        self.fast_reads.on_connected(replica)
         self.stale_reads.on_connected()
         if self._when_connected is not None and not self._when_connected.done():
             self._when_connected.set_result(NOTHING)

@@ -105,6 +105,7 @@ class Dispatcher:
         self._on_registered: list[Waiter] = []
         self._revoked_by: set[ReplicaId] = set()
         self._is_draining = False
+        self.is_lazy = False  # whether a session is opened only for a call
 
     # --- observable state
 
@@ -176,7 +177,7 @@ class Dispatcher:
             return
         window = self._window
         if window is None:
-            if self._registration is None:
+            if self._registration is None and (len(self._bundler) or not self.is_lazy):
                 self._register(now)
             return
         if now > self._session_fresh_until:
@@ -215,7 +216,7 @@ class Dispatcher:
         self._client, self._certificate, self._signer = client, certificate, signer
         self._leave_session("the client's certificate ended before the result came; the operation may have executed")
         self._registration = self._failure = None
-        self._is_draining = False
+        self._is_draining = self.is_lazy = False  # a session shows whether the replicas accept the certificate
         self._revoked_by.clear()
 
     def refuse(self, reason: str) -> None:

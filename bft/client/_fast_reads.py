@@ -7,13 +7,12 @@ import asyncio
 import math
 import secrets
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from itertools import count
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from bft.client._deadline_timer import DeadlineTimer
-from bft.client._ports import Connections
-from bft.client.protocol.read_collector import ATTEMPTS_MAX, CHEAP_ATTEMPTS, ReadCollector, sends_in_full
+from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
 from bft.codec import Query, QueryAnswer, encode_frame
 from bft.codec.limits import QUERY_BYTES, QUERY_OPERATIONS
 from bft.core.quorum import Quorums
@@ -21,8 +20,17 @@ from bft.protocol.messages import ReplicaId, Seq
 
 FLIGHTS_MAX: Final = 2  # further reads gather for the next flight
 TIMEOUT_S: Final = 1.0  # of an attempt; then the reads are ordered
-PATIENCE_MIN_S: Final = 0.05  # after a quorum's answers, for the other replicas; at least as long as the quorum took
-PASSED_OVER_S: Final = 10.0  # a replica that was late is neither designated nor waited for
+PAUSE_FACTOR: Final = 5  # after a flight that failed, reads are ordered at once for so many times the time that it took
+
+
+class _Connections(Protocol):
+    def send(self, replica: ReplicaId, frame: bytes) -> None:
+        """Send soon; without a connection the frame is lost."""
+        ...
+
+    def may_answer(self, replica: ReplicaId) -> bool:
+        """Whether the replica is connected, or is being dialled for the first time."""
+        ...
 
 
 class Agreed(NamedTuple):
@@ -38,21 +46,28 @@ class _Read(NamedTuple):
     agreed: "asyncio.Future[Agreed | None]"
 
 
+class _Attempt(NamedTuple):
+    """One QUERY of a flight."""
+
+    flight: "_Flight"
+    places: tuple[int, ...]  # of the reads that were undecided
+    designated: ReplicaId
+    sent_at: float
+    frames: dict[ReplicaId, bytes]  # for the replicas that were asked, may still answer, and have not
+    answered: set[ReplicaId]
+
+
 class _Flight:
-    """One attempt of reads that were sent together.  Times are the event loop's."""
+    """Reads that were sent together.  Times are the event loop's."""
 
-    __slots__ = ("collector", "designated", "due", "failed_attempts", "reads", "sent_at", "silent")
+    __slots__ = ("collector", "due", "nonces", "reads", "sent_at")
 
-    def __init__(
-        self, reads: list[_Read], collector: ReadCollector, designated: ReplicaId, failed_attempts: int, now: float
-    ) -> None:
+    def __init__(self, reads: list[_Read], collector: ReadCollector, now: float) -> None:
         self.reads = reads
         self.collector = collector
-        self.designated = designated
-        self.failed_attempts = failed_attempts
         self.sent_at = now
-        self.due = now + TIMEOUT_S  # earlier once a quorum has answered
-        self.silent: set[ReplicaId] = set()  # asked, still connected, and without an answer
+        self.due = math.inf  # then the latest attempt is over
+        self.nonces: list[int] = []  # of the attempts
 
     @property
     def undecided(self) -> list[_Read]:
@@ -62,19 +77,19 @@ class _Flight:
 class FastReader:
     """The fast reads of one client.
 
-    One *designated* replica sends large results in full, and stays designated until an attempt fails.  Each client
-    begins with a random replica, which spreads the load.
+    One *designated* replica sends large results in full, and stays designated until such a result is missing.  Each
+    client begins with a random replica, which spreads the load.
     """
 
-    def __init__(self, quorums: Quorums, connections: Connections) -> None:
+    def __init__(self, quorums: Quorums, connections: _Connections) -> None:
         self._quorums = quorums
         self._connections = connections
         self._nonces = count(1)
         self._waiting: deque[_Read] = deque()
-        self._flights: dict[int, _Flight] = {}  # by nonce
+        self._flights: list[_Flight] = []
+        self._attempts: dict[int, _Attempt] = {}  # of all flights, by nonce
         self._designated = secrets.randbelow(quorums.n)
-        # Replicas that were late, and until when.  At most f, because on a busy machine every replica is late at times.
-        self._passed_over: deque[tuple[ReplicaId, float]] = deque(maxlen=quorums.f)
+        self._paused_until = -math.inf
         self._timer = DeadlineTimer(self._on_timeout)
         self._earliest_until = math.inf  # no read is due before
         self._is_flush_due = False
@@ -96,35 +111,44 @@ class FastReader:
         return read.agreed
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
-        """Take an answer that came on `replica`'s connection, if a flight awaits the answer."""
-        flight = self._flights.get(answer.nonce)
-        if flight is None or replica not in flight.silent or len(answer.results) > len(flight.reads):
+        """Take an answer that came on `replica`'s connection, if an attempt awaits the answer."""
+        attempt = self._attempts.get(answer.nonce)
+        if attempt is None or replica not in attempt.frames or len(answer.results) > len(attempt.places):
             return
-        flight.silent.remove(replica)
-        decided = flight.collector.add(replica, answer.seq, answer.results)
+        del attempt.frames[replica]
+        attempt.answered.add(replica)
+        flight = attempt.flight
+        decided = flight.collector.add(replica, answer.seq, answer.results, attempt.places)
         if (floor := flight.collector.floor) is not None:
             for place, result in decided:
                 if not (agreed := flight.reads[place].agreed).done():
                     agreed.set_result(Agreed(result, floor))
                     self.accepted += 1
-        self._advance(answer.nonce)
+        self._advance(flight)
+
+    def on_connected(self, replica: ReplicaId) -> None:
+        """Send the queries that were made while the replica was being dialled."""
+        for attempt in self._attempts.values():
+            if replica in attempt.frames:
+                self._connections.send(replica, attempt.frames[replica])
 
     def on_disconnected(self, replica: ReplicaId) -> None:
-        for nonce, flight in list(self._flights.items()):
-            flight.silent.discard(replica)
-            self._advance(nonce)
+        for attempt in self._attempts.values():
+            attempt.frames.pop(replica, None)
+        for flight in list(self._flights):
+            self._advance(flight)
 
     def enter_epoch(self, quorums: Quorums) -> None:
         """Continue with other replicas; the outstanding reads are ordered instead."""
         self.give_up_all()
         self._quorums = quorums
-        self._passed_over = deque(maxlen=quorums.f)
 
     def give_up_all(self) -> None:
         """Have every outstanding read ordered.  If the client is closed, the ordered call fails."""
         self._give_up(self._outstanding())
         self._waiting.clear()
         self._flights.clear()
+        self._attempts.clear()
         self._earliest_until = math.inf
         self._timer.stop()
 
@@ -147,66 +171,85 @@ class FastReader:
                     reads.append(read)
                     size += len(read.operation)
             if reads:
-                self._send(reads, floor=None, failed_attempts=0)
+                self._begin(reads, floor=None)
 
-    def _send(self, reads: list[_Read], *, floor: Seq | None, failed_attempts: int) -> None:
-        loop = asyncio.get_running_loop()
-        now, n = loop.time(), self._quorums.n
-        in_turn = [(self._designated + step) % n for step in range(n)]
-        connected = [replica for replica in in_turn if self._connections.is_up(replica)]
-        if len(connected) < self._quorums.quorum or failed_attempts == ATTEMPTS_MAX:
+    def _begin(self, reads: list[_Read], *, floor: Seq | None) -> None:
+        now = asyncio.get_running_loop().time()
+        if now < self._paused_until:
             self._give_up(reads)
-            return
-        self._designated = designated = self._not_passed_over(connected, now)[0]  # a quorum is more than f
-        nonce = next(self._nonces)
-        collector = ReadCollector(self._quorums, len(reads), floor=floor)
-        flight = self._flights[nonce] = _Flight(reads, collector, designated, failed_attempts, now)
-        operations = tuple([read.operation for read in reads])
-        frames = {in_full: encode_frame(Query(nonce, operations, in_full)) for in_full in (False, True)}
-        for replica in connected:
-            flight.silent.add(replica)
-            in_full = sends_in_full(replica, designated=designated, failed_attempts=failed_attempts)
-            self._connections.send(replica, frames[in_full])
-        self._timer.set(flight.due, loop)
+        else:
+            self._flights.append(flight := _Flight(reads, ReadCollector(self._quorums, len(reads), floor=floor), now))
+            self._ask(flight)
 
-    def _not_passed_over(self, replicas: Iterable[ReplicaId], now: float) -> list[ReplicaId]:
-        passed_over = [replica for replica, until in self._passed_over if now < until]
-        return [replica for replica in replicas if replica not in passed_over]
+    def _ask(self, flight: _Flight) -> None:
+        """Send the undecided reads to all replicas."""
+        loop, n = asyncio.get_running_loop(), self._quorums.n
+        in_turn = [(self._designated + step) % n for step in range(n)]
+        asked = [replica for replica in in_turn if self._connections.may_answer(replica)]
+        if len(asked) < self._quorums.quorum:
+            self._give_up(self._end(flight))
+            return
+        self._designated = designated = asked[0]
+        nonce, places = next(self._nonces), tuple(flight.collector.undecided)
+        operations = tuple([flight.reads[place].operation for place in places])
+        both = {in_full: encode_frame(Query(nonce, operations, in_full)) for in_full in (False, True)}
+        frames = {
+            replica: both[sends_in_full(replica, designated=designated, failed_attempts=len(flight.nonces))]
+            for replica in asked
+        }
+        self._attempts[nonce] = attempt = _Attempt(flight, places, designated, loop.time(), frames, set())
+        flight.nonces.append(nonce)
+        flight.due = attempt.sent_at + TIMEOUT_S
+        self._timer.set(flight.due, loop)
+        for replica, frame in frames.items():
+            self._connections.send(replica, frame)
 
     # --- the end of an attempt
 
-    def _advance(self, nonce: int) -> None:
-        """End the attempt, unless an answer is still worth waiting for."""
-        flight, quorum = self._flights[nonce], self._quorums.quorum
-        answers = len(flight.collector)
-        loop = asyncio.get_running_loop()
-        now = loop.time()
-        if not flight.collector.undecided or answers + len(flight.silent) < quorum:
-            self._give_up(self._end(nonce).undecided)
-        elif answers >= quorum and not self._awaited(flight, now):
-            self._ask_again(nonce)
-        elif answers == quorum:
-            flight.due = min(flight.due, now + max(PATIENCE_MIN_S, now - flight.sent_at))
+    def _advance(self, flight: _Flight) -> None:
+        """End the latest attempt as soon as a quorum has answered: the other replicas may be faulty, and never do.
+
+        Only a large result is waited for, as long again as the quorum took, because it takes longer than a digest.
+        """
+        attempt, quorum = self._attempts[flight.nonces[-1]], self._quorums.quorum
+        if not flight.collector.undecided or len(attempt.answered) + len(attempt.frames) < quorum:
+            self._give_up(self._end(flight))
+        elif len(attempt.answered) < quorum:
+            return
+        elif flight.collector.lacks_result and attempt.designated in attempt.frames:
+            loop = asyncio.get_running_loop()
+            flight.due = min(flight.due, 2 * loop.time() - attempt.sent_at)
             self._timer.set(flight.due, loop)
+        else:
+            self._ask_again(flight)
 
-    def _awaited(self, flight: _Flight, now: float) -> Collection[ReplicaId]:
-        """In the end all replicas, because a slow replica's answer may be needed to outvote a quick liar."""
-        return self._not_passed_over(flight.silent, now) if flight.failed_attempts < CHEAP_ATTEMPTS else flight.silent
-
-    def _ask_again(self, nonce: int) -> None:
+    def _ask_again(self, flight: _Flight) -> None:
         """Send the reads on which the replicas disagree, and those that the answers left out."""
-        flight = self._end(nonce)
-        is_disputed = flight.collector.is_disputed
-        if is_disputed and self._designated == flight.designated:
+        collector = flight.collector
+        if collector.lacks_result and self._designated == self._attempts[flight.nonces[-1]].designated:
             self._designated += 1
-        if reads := flight.undecided:
-            failed_attempts = flight.failed_attempts + 1 if is_disputed else 0
-            self._send(reads, floor=flight.collector.floor, failed_attempts=failed_attempts)
+        if not flight.undecided:  # the callers have left
+            self._end(flight)
+        elif not collector.is_disputed:
+            self._begin(self._end(flight), floor=collector.floor)
+        elif len(flight.nonces) < ATTEMPTS_MAX:
+            self._ask(flight)
+        else:
+            self._fail(flight)
 
-    def _end(self, nonce: int) -> _Flight:
-        flight = self._flights.pop(nonce)
+    def _fail(self, flight: _Flight) -> None:
+        """Have the reads ordered, and for a while all others: then failing flights cost a fifth of the time at most."""
+        now = asyncio.get_running_loop().time()
+        self._paused_until = max(self._paused_until, now + PAUSE_FACTOR * min(now - flight.sent_at, TIMEOUT_S))
+        self._give_up(self._end(flight))
+
+    def _end(self, flight: _Flight) -> list[_Read]:
+        """Return the undecided reads."""
+        self._flights.remove(flight)
+        for nonce in flight.nonces:
+            del self._attempts[nonce]
         self._flush_soon()
-        return flight
+        return flight.undecided
 
     def _on_timeout(self) -> None:
         loop = asyncio.get_running_loop()
@@ -215,24 +258,15 @@ class FastReader:
             reads = self._outstanding()
             self._give_up([read for read in reads if read.until <= now])
             self._earliest_until = min([read.until for read in reads if read.until > now], default=math.inf)
-        for nonce in [nonce for nonce, flight in self._flights.items() if flight.due <= now]:
-            self._on_overdue(nonce, now)
-        self._timer.set(min([self._earliest_until, *[flight.due for flight in self._flights.values()]]), loop)
-
-    def _on_overdue(self, nonce: int, now: float) -> None:
-        flight = self._flights[nonce]
-        if len(flight.collector) < self._quorums.quorum:  # the reads that wait would fare no better
-            self._give_up([*self._end(nonce).undecided, *self._waiting])
-            self._waiting.clear()
-        elif now < flight.sent_at + TIMEOUT_S and any(map(self._connections.is_answering, self._awaited(flight, now))):
-            flight.due = now + PATIENCE_MIN_S  # a large result takes time on a slow link
-        else:
-            late = self._not_passed_over(flight.silent, now)
-            self._passed_over.extend([(replica, now + PASSED_OVER_S) for replica in late])
-            self._ask_again(nonce)
+        for flight in [flight for flight in self._flights if flight.due <= now]:
+            if len(self._attempts[flight.nonces[-1]].answered) < self._quorums.quorum:
+                self._fail(flight)
+            else:
+                self._ask_again(flight)
+        self._timer.set(min([self._earliest_until, *[flight.due for flight in self._flights]]), loop)
 
     def _outstanding(self) -> list[_Read]:
-        return [*[read for flight in self._flights.values() for read in flight.undecided], *self._waiting]
+        return [*[read for flight in self._flights for read in flight.undecided], *self._waiting]
 
     def _give_up(self, reads: Iterable[_Read]) -> None:
         for read in reads:

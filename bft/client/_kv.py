@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Sequence
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -46,8 +47,9 @@ def entry_of(stored: ProvenState) -> Entry | None:
 class KeyValueClient(ABC):
     """The operations of a cluster with ``service = "bft.kv:KeyValue"``.
 
-    All operations are ordered and therefore linearizable, reads too, unless you choose another ``consistency``.  Every
-    operation raises the errors of `call`.  Keys have 1 to 4000 bytes, values up to 1.5 MiB.
+    All operations are linearizable: a read shows every call that has returned, unless you ask `get` for a stale read.
+    A read is a fast read, which is not ordered; see `query` for ``consistency``.  Every operation raises the errors of
+    `call`.  Keys have 1 to 4000 bytes, values up to 1.5 MiB.
     """
 
     __slots__ = ()
@@ -102,12 +104,12 @@ class KeyValueClient(ABC):
         return read(kv.decode_put, await self.call(kv.encode_put(key, value, ttl, lease), timeout=timeout))
 
     async def get(
-        self, key: bytes, *, consistency: Consistency = "ordered", timeout: float | None = None
+        self, key: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> Entry | None:
         """The entry of ``key``, or None.
 
-        ``"linearizable"`` avoids ordering, see `query`.  ``"stale"`` asks one replica and
-        verifies a proof from a checkpoint that may be old: `prove` tells how old.
+        ``consistency`` is as for `query`, or ``"stale"``: then one replica answers, with a proof from a checkpoint that
+        may be old.  `prove` tells how old.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> entry = await client.get(b"greeting")
@@ -160,7 +162,7 @@ class KeyValueClient(ABC):
         revision: int = 0,
         count: bool = False,
         keys_only: bool = False,
-        consistency: Consistency = "ordered",
+        consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> RangeResult:
         """Entries with start <= key < end (None: to the last key) in key order, at most ``limit`` (0..1000).
@@ -170,7 +172,7 @@ class KeyValueClient(ABC):
         Compacted if the history does not reach back so far.  With ``count``, the result's ``count`` is the number of
         keys in the whole range.  With ``keys_only``, the entries have empty values.
 
-        ``consistency`` is ``"ordered"`` or ``"linearizable"``, see `query`.
+        ``consistency`` is as for `query`.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -206,6 +208,7 @@ class KeyValueClient(ABC):
         prefix: bytes | None = None,
         limit: int = kv.RANGE_LIMIT_MAX,
         revision: int = 0,
+        consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> AsyncGenerator[tuple[bytes, Entry], None]:
         """All entries of a range, read in pages of at most ``limit`` entries.
@@ -221,7 +224,9 @@ class KeyValueClient(ABC):
             raise ValueError("a page of a scan has at least one entry")
         following: bytes | None = start
         while following is not None:
-            page = await self.range(following, end, prefix=prefix, limit=limit, revision=revision, timeout=timeout)
+            page = await self.range(
+                following, end, prefix=prefix, limit=limit, revision=revision, consistency=consistency, timeout=timeout
+            )
             for item in page.items:
                 yield item
             following = page.next
@@ -251,12 +256,14 @@ class KeyValueClient(ABC):
         then: Sequence[TxnOperation] = (),
         otherwise: Sequence[TxnOperation] = (),
         *,
+        consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> TxnResult:
         """Execute ``then`` if all conditions in ``compare`` hold, and ``otherwise`` if not, in one step.
 
         ``results`` has one result for each operation of the branch that was taken.  At most 128 conditions, and 256
         operations in each branch.  An operation may be a nested `Txn`, and a condition may be about a range of keys.
+        A transaction that writes in no branch is a read, with ``consistency`` as for `query`.
 
         >>> from bft.client import Compare, Delete, Get, Put
         >>> revision = await client.put(b"from", b"10")
@@ -269,8 +276,8 @@ class KeyValueClient(ABC):
         (True, True)
         """
         operation = kv.encode_txn(compare, then, otherwise)
-        result = await self.call(operation, timeout=timeout)
-        return read(lambda value: kv.decode_txn(value, then, otherwise), result)
+        ask = self.call if _writes((*then, *otherwise)) else partial(self.query, consistency=consistency)
+        return read(lambda value: kv.decode_txn(value, then, otherwise), await ask(operation, timeout=timeout))
 
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
         """Give up the history before ``revision`` ahead of time.
@@ -294,6 +301,14 @@ class KeyValueClient(ABC):
         True
         """
         return read(kv.decode_status, await self.query(kv.encode_status(), consistency=consistency, timeout=timeout))
+
+
+def _writes(operations: Sequence[TxnOperation]) -> bool:
+    """Whether any of the operations of a transaction may write."""
+    return any(
+        _writes((*each.then, *each.otherwise)) if isinstance(each, kv.Txn) else not isinstance(each, kv.Get | kv.Range)
+        for each in operations
+    )
 
 
 def within_prefix(prefix: bytes, start: bytes, end: bytes | None) -> tuple[bytes, bytes | None]:

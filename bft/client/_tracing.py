@@ -1,13 +1,15 @@
 """OpenTelemetry spans of a client's calls. Spans cost nothing if the extra `tracing` is not installed."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
-from bft.client._result import Result
+from bft.client._result import Read, Result
 from bft.errors import BftError
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer
+
+T = TypeVar("T", Result, Read)
 
 
 def tracer() -> "Tracer | None":
@@ -29,12 +31,12 @@ def has_provider() -> bool:
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 
-async def traced(tracer: "Tracer", call: Callable[[], Awaitable[Result]], *, cluster: str, operation: bytes) -> Result:
-    """Await ``call`` in a span `bft.call`, which records the sequence number or the error."""
+async def traced(tracer: "Tracer", name: str, call: Callable[[], Awaitable[T]], *, cluster: str, operation: bytes) -> T:
+    """Await ``call`` in a span, which records the sequence number and how a read was served, or the error."""
     from opentelemetry.trace import SpanKind  # noqa: PLC0415 (as above)
 
     attributes: dict[str, str | int] = {"bft.cluster": cluster, "bft.operation.size": len(operation)}
-    with tracer.start_as_current_span("bft.call", kind=SpanKind.CLIENT, attributes=attributes) as span:
+    with tracer.start_as_current_span(name, kind=SpanKind.CLIENT, attributes=attributes) as span:
         try:
             result = await call()
         except BftError as error:
@@ -42,4 +44,6 @@ async def traced(tracer: "Tracer", call: Callable[[], Awaitable[Result]], *, clu
             span.set_attribute("bft.ambiguous", bool(getattr(error, "ambiguous", False)))
             raise
         span.set_attribute("bft.seq", result.seq)
+        if isinstance(result, Read):
+            span.set_attribute("bft.consistency", result.consistency)
         return result

@@ -14,12 +14,13 @@ _PAUSE_S: Final = 0.05
 class RecordingClient(KeyValueClient):
     """Forwards operations to another client, and remembers the last result."""
 
-    __slots__ = ("_client", "last", "read")
+    __slots__ = ("_client", "_needs_receipt", "last")
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, *, needs_receipt: bool) -> None:
+        """With `needs_receipt` every read is ordered, because a fast read has no receipt."""
         self._client = client
+        self._needs_receipt = needs_receipt
         self.last: Result | None = None
-        self.read: Read | None = None  # the last read that did not have to be ordered
 
     async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
         self.last = await self._client.call(operation, timeout=timeout)
@@ -28,8 +29,10 @@ class RecordingClient(KeyValueClient):
     async def query(
         self, operation: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> Read:
-        read = await self._client.query(operation, consistency=consistency, timeout=timeout)
-        self.last, self.read = read.result, read
+        read = await self._client.query(
+            operation, consistency="ordered" if self._needs_receipt else consistency, timeout=timeout
+        )
+        self.last = read.result
         return read
 
     async def prove_stored(

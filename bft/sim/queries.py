@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import count
 
 from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
@@ -31,6 +31,7 @@ class _Attempt:
     collector: ReadCollector
     designated: ReplicaId
     failed_attempts: int = 0
+    answered: set[ReplicaId] = field(default_factory=set)
 
 
 class Readers:
@@ -93,23 +94,19 @@ class Readers:
 
     def _on_answer(self, attempt: _Attempt, replica: ReplicaId, seq: Seq, result: bytes) -> None:
         collector = attempt.collector
-        if decided := collector.add(replica, seq, (result,)):
+        attempt.answered.add(replica)
+        if decided := collector.add(replica, seq, (result,), (0,)):
             answer = decode_result(decided[0][1].removesuffix(attempt.padding))
             if isinstance(answer, Ok):  # otherwise the client may not read the keys
                 observed, _ = decoded(_ALL_KEYS, answer.value)
                 self.history.append(
                     Operation("reader", _ALL_KEYS, attempt.invoked_ns, self._scheduler.now_ns, observed)
                 )
-        elif len(collector) == self._quorums.quorum and attempt.failed_attempts + 1 < ATTEMPTS_MAX:
+        elif len(attempt.answered) == self._quorums.quorum and attempt.failed_attempts + 1 < ATTEMPTS_MAX:
             self._scheduler.after(self._delay_ns(), self._ask_again, attempt)
 
     def _ask_again(self, attempt: _Attempt) -> None:
+        """Late answers to the earlier attempts still count."""
         if attempt.collector.undecided:
-            attempt.collector.undecided.clear()  # late answers decide nothing
-            collector = ReadCollector(self._quorums, 1, floor=attempt.collector.floor)
-            designated = (attempt.designated + 1) % self._options.n
-            self._ask(
-                replace(
-                    attempt, collector=collector, designated=designated, failed_attempts=attempt.failed_attempts + 1
-                )
-            )
+            designated, failed = (attempt.designated + 1) % self._options.n, attempt.failed_attempts + 1
+            self._ask(replace(attempt, designated=designated, failed_attempts=failed, answered=set()))

@@ -1111,7 +1111,17 @@ MUTANTS = (
     ),
     Mutant("reads: the floor is too low", _READ_COLLECTOR, "[self._quorums.quorum - 1]", "[self._quorums.quorum - 2]"),
     Mutant(
-        "reads: a digest passes for a result", _READ_COLLECTOR, " and (vote in self._large or not is_digest(vote))", ""
+        "reads: a digest passes for a result",
+        _READ_COLLECTOR,
+        "if vote in self._large or not is_digest(vote):",
+        "if True:",
+    ),
+    Mutant("reads: a replica votes in each attempt", _READ_COLLECTOR, "set())).add(replica)", "set())).add(id(said))"),
+    Mutant(
+        "reads: one replica's attempts make a quorum",
+        _READ_COLLECTOR,
+        "self._lowest[sender] = min(",
+        "self._lowest[-len(self._answers)] = min(",
     ),
     Mutant(
         "reads: a query does not wait for the prepared batches",

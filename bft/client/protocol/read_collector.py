@@ -13,7 +13,7 @@ from bft.protocol.messages import ReplicaId, Seq
 from bft.service.results import SHORT_RESULT_BYTES_MAX, abridge, is_digest
 
 ATTEMPTS_MAX: Final = 4  # of a read on which the replicas do not agree; then the read is ordered
-CHEAP_ATTEMPTS: Final = 2  # later attempts wait for every replica, and every replica sends large results in full
+CHEAP_ATTEMPTS: Final = 2  # in later attempts every replica sends large results in full
 
 
 def sends_in_full(replica: ReplicaId, *, designated: ReplicaId, failed_attempts: int) -> bool:
@@ -22,34 +22,39 @@ def sends_in_full(replica: ReplicaId, *, designated: ReplicaId, failed_attempts:
 
 
 class ReadCollector:
-    """The answers to one QUERY, the first of each replica.  The replicas got the QUERY after its reads began."""
+    """The answers to some reads, of all attempts.  The replicas got each QUERY after the reads began.
+
+    An answer stays valid when the client asks again, so the client need not wait for a replica that may never answer.
+    """
 
     def __init__(self, quorums: Quorums, reads: int, *, floor: Seq | None = None) -> None:
-        """`reads`: how many operations the QUERY has.  `floor`: of an earlier attempt of the same reads."""
+        """`reads`: how many there are.  `floor`: from other answers that were given after these reads began."""
         self._quorums = quorums
-        self._answers: dict[ReplicaId, tuple[Seq, Sequence[bytes]]] = {}  # with digests in place of large results
+        self._answers: list[tuple[ReplicaId, Seq, dict[int, bytes]]] = []  # by place; digests for large results
+        self._lowest: dict[ReplicaId, Seq] = {}  # of each replica's answers
         self._large: dict[bytes, bytes] = {}  # results that came in full, by digest
         self.floor = floor  # never rises, so that asking again does not chase a cluster that keeps writing
-        self.undecided = list(range(reads))  # places in the QUERY, ascending
+        self.undecided = list(range(reads))  # places of the reads, ascending
+        self.lacks_result = False  # whether f + 1 replicas agree on a digest whose result has not come
 
-    def __len__(self) -> int:
-        return len(self._answers)
-
-    def add(self, sender: ReplicaId, seq: Seq, results: Sequence[bytes]) -> list[tuple[int, bytes]]:
-        """Take a replica's results for the first operations; return the reads that are now decided, by place."""
-        self._answers.setdefault(sender, (seq, self._abridged(results)))
-        if len(self._answers) >= self._quorums.quorum:
-            floor = sorted([at for at, _ in self._answers.values()])[self._quorums.quorum - 1]
+    def add(
+        self, sender: ReplicaId, seq: Seq, results: Sequence[bytes], places: Sequence[int]
+    ) -> list[tuple[int, bytes]]:
+        """Take a replica's results for the first of the reads at `places`; return the reads that are now decided."""
+        self._answers.append((sender, seq, dict(zip(places, self._abridged(results), strict=False))))
+        self._lowest[sender] = min(seq, self._lowest.get(sender, seq))
+        if len(self._lowest) >= self._quorums.quorum:
+            floor = sorted(self._lowest.values())[self._quorums.quorum - 1]
             self.floor = floor if self.floor is None else min(self.floor, floor)
         if self.floor is None:
             return []
-        return self._decide([said for at, said in self._answers.values() if at >= self.floor])
+        return self._decide([(replica, said) for replica, at, said in self._answers if at >= self.floor])
 
     @property
     def is_disputed(self) -> bool:
         """Whether f + 1 replicas answered a read that is undecided.  Otherwise the answers were only cut short."""
         first = self.undecided[0]
-        return sum([len(said) > first for _, said in self._answers.values()]) >= self._quorums.weak
+        return len({replica for replica, _, said in self._answers if first in said}) >= self._quorums.weak
 
     def _abridged(self, results: Sequence[bytes]) -> Sequence[bytes]:
         if max(map(len, results)) <= SHORT_RESULT_BYTES_MAX:
@@ -58,18 +63,21 @@ class ReadCollector:
         self._large.update([pair for pair in zip(abridged, results, strict=True) if pair[0] != pair[1]])
         return abridged
 
-    def _decide(self, recent: list[Sequence[bytes]]) -> list[tuple[int, bytes]]:
+    def _decide(self, recent: list[tuple[ReplicaId, dict[int, bytes]]]) -> list[tuple[int, bytes]]:
         needed = self._quorums.weak
-        if len(recent) < needed:
-            return []
         decided: list[tuple[int, bytes]] = []
         undecided: list[int] = []
+        self.lacks_result = False
         for place in self.undecided:
-            votes = [said[place] for said in recent if place < len(said)]
-            for vote in votes:
-                if votes.count(vote) >= needed and (vote in self._large or not is_digest(vote)):
-                    decided.append((place, self._large.get(vote, vote)))
-                    break
+            voters: dict[bytes, set[ReplicaId]] = {}
+            for replica, said in recent:
+                if (vote := said.get(place)) is not None:
+                    (agreeing := voters.setdefault(vote, set())).add(replica)
+                    if len(agreeing) >= needed:
+                        if vote in self._large or not is_digest(vote):
+                            decided.append((place, self._large.get(vote, vote)))
+                            break
+                        self.lacks_result = True
             else:
                 undecided.append(place)
         self.undecided = undecided

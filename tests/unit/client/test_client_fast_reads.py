@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from bft.client import _fast_reads
+from bft.client._deadline_timer import DeadlineTimer
 from bft.client._fast_reads import FLIGHTS_MAX, FastReader
 from bft.client.protocol.read_collector import ATTEMPTS_MAX
 from bft.codec import Limits, MessageType, Query, QueryAnswer, decode_body
@@ -14,6 +15,7 @@ from bft.codec.limits import QUERY_BYTES, QUERY_OPERATIONS
 from bft.core.quorum import Quorums
 from bft.protocol.parameters import Parameters
 from bft.service.results import abridge
+from tests.integration.fake_replicas import until
 
 LIMITS = Limits.of(Parameters(n=4))
 LARGE = bytes(5000)
@@ -40,7 +42,7 @@ class Replicas:
         self.queries: list[list[Query]] = [[], [], [], []]
         self.delays_s = [0.0] * 4
         self.down: set[int] = set()
-        self.sending: set[int] = set()
+        self.dialling: set[int] = set()
         self.reader = FastReader(Quorums.of(4), self)
 
     def read(self, operation: bytes, until: float = math.inf):
@@ -51,19 +53,15 @@ class Replicas:
             return [agreed and agreed.result for agreed in await asyncio.gather(*map(self.read, operations))]
 
     def send(self, replica: int, frame: bytes) -> None:
+        if replica in self.dialling:
+            return
         query = decode_body(MessageType.QUERY, frame[6:], LIMITS).unverified
         self.queries[replica].append(query)
         if (answer := self.behaviours[replica](query)) is not None:
             asyncio.get_running_loop().call_later(self.delays_s[replica], self.reader.on_answer, replica, answer)
 
-    def is_up(self, replica: int) -> bool:
+    def may_answer(self, replica: int) -> bool:
         return replica not in self.down
-
-    def is_answering(self, replica: int) -> bool:
-        return replica in self.sending
-
-    def describe_errors(self) -> str:
-        return ""
 
 
 @pytest.fixture(autouse=True)
@@ -115,19 +113,58 @@ async def test_a_faulty_designated_replica_costs_one_more_attempt_once(fault):
     assert [query.in_full for query in replicas.queries[1]] == [False, *[True] * 5]
 
 
-async def test_a_designated_replica_whose_answer_is_arriving_is_waited_for(monkeypatch):
-    monkeypatch.setattr(_fast_reads, "PATIENCE_MIN_S", 0.001)
-    replicas = Replicas()
-    replicas.delays_s[0], replicas.sending = 0.03, {0}
-    assert await replicas.results(LARGE) == [LARGE]
+async def test_a_large_result_that_comes_soon_after_the_digests_is_not_asked_for_again():
+    replicas = Replicas(silent)
+    replicas.delays_s[1:] = [0.3] * 3
+    reading = replicas.read(LARGE)
+    await asyncio.sleep(0.35)
+    replicas.reader.on_answer(0, QueryAnswer(1, 5, (LARGE,)))
+    assert await reading == (LARGE, 5)
     assert len(replicas.queries[1]) == 1
 
 
-async def test_a_replica_that_was_late_once_still_outvotes_a_quick_liar(monkeypatch):
-    replicas = Replicas(silent)
-    await replicas.results(LARGE)
-    monkeypatch.setattr(_fast_reads, "PATIENCE_MIN_S", 600)
-    replicas.behaviours[:2], replicas.delays_s[0] = [echoing(), echoing(2**60)], 0.02
+async def test_a_silent_replica_is_never_waited_for_when_the_others_disagree(monkeypatch):
+    monkeypatch.setattr(DeadlineTimer, "set", lambda *_: None)
+    replicas = Replicas(silent, echoing(6), *[lambda query: echoing(4 + query.nonce)(query)] * 2)
+    assert await replicas.results(b"a") == [b"a"]
+
+
+async def test_a_late_answer_to_an_earlier_attempt_outvotes_a_quick_liar():
+    replicas = Replicas(silent, lambda query: echoing(2**60)(query) if query.nonce == 1 else None)
+    reading = replicas.read(b"a")
+    await until(lambda: len(replicas.queries[0]) == 2)
+    replicas.reader.on_answer(0, QueryAnswer(1, 5, (b"a",)))
+    assert await reading == (b"a", 5)
+
+
+async def test_a_later_attempt_has_only_the_undecided_reads_and_each_gets_its_own_result():
+    def differing(replica: int) -> Behaviour:
+        return lambda query: QueryAnswer(1, 5, (b"a", b"%d" % replica)) if query.nonce == 1 else echoing()(query)
+
+    replicas = Replicas(*map(differing, range(4)))
+    assert await replicas.results(b"a", b"b") == [b"a", b"b"]
+    assert replicas.queries[0][1].operations == (b"b",)
+
+
+async def test_a_read_goes_to_a_replica_that_was_still_being_dialled():
+    replicas = Replicas()
+    replicas.dialling = {0, 1}
+    reading = replicas.read(b"a")
+    await asyncio.sleep(0)
+    replicas.dialling.remove(0)
+    replicas.reader.on_connected(0)
+    assert await reading == (b"a", 5)
+
+
+async def test_after_a_flight_that_failed_reads_are_ordered_at_once_for_a_while(monkeypatch):
+    monkeypatch.setattr(_fast_reads, "TIMEOUT_S", 0.05)
+    replicas = Replicas(silent, silent)
+    assert await replicas.results(b"a") == [None]
+    monkeypatch.setattr(_fast_reads, "TIMEOUT_S", 600)
+    replicas.behaviours = [echoing()] * 4
+    assert await replicas.results(b"a") == [None]
+    assert len(replicas.queries[0]) == 1
+    await asyncio.sleep(0.05 * _fast_reads.PAUSE_FACTOR + 0.01)
     assert await replicas.results(b"a") == [b"a"]
 
 

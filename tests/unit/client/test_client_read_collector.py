@@ -18,7 +18,7 @@ LARGE, FORGED = bytes(2000), bytes(2001)
 def asked(*answers: tuple[int, int, bytes], quorums: Quorums = FOUR, floor: int | None = None) -> bytes | None:
     """The accepted result after these answers (replica, seq, result), in this order."""
     collector = ReadCollector(quorums, 1, floor=floor)
-    decided = [result for replica, seq, said in answers for _, result in collector.add(replica, seq, (said,))]
+    decided = [result for replica, seq, said in answers for _, result in collector.add(replica, seq, (said,), (0,))]
     return decided[0] if decided else None
 
 
@@ -50,6 +50,18 @@ def test_a_replica_has_one_vote_however_often_it_answers():
     assert asked((0, 5, b"x"), (0, 5, b"x"), (1, 5, b"y"), (2, 5, b"z")) is None
 
 
+def test_the_answers_of_one_replica_to_several_attempts_are_no_quorum():
+    assert asked((0, 5, b"old"), (3, 5, b"old"), (3, 5, b"old"), (0, 5, b"old")) is None
+
+
+def test_answers_to_different_attempts_agree_with_each_other():
+    assert asked((0, 7, b"x"), (1, 6, b"old"), (2, 5, b"older"), (0, 8, b"new"), (1, 7, b"x")) == b"x"
+
+
+def test_a_replica_that_has_caught_up_does_not_lend_its_new_state_to_its_old_answer():
+    assert asked((0, 7, b"x"), (1, 5, b"old"), (3, 7, b"old"), (1, 8, b"new")) is None
+
+
 def test_equal_results_of_a_quorum_are_not_enough():
     """A key was written (seq 6, completed) and written back (seq 10, known to replica 0 alone so far).
 
@@ -69,11 +81,11 @@ def test_digests_do_not_vouch_for_another_result_and_are_no_result_themselves():
 
 def test_each_read_of_a_query_is_decided_by_itself():
     collector = ReadCollector(FOUR, 3)
-    collector.add(0, 5, (b"a", b"b"))
-    collector.add(3, 5, (b"lie", b"b", b"lie"))
-    assert collector.add(1, 4, (b"a", b"b")) == [(1, b"b")]
+    collector.add(0, 5, (b"a", b"b"), range(3))
+    collector.add(3, 5, (b"lie", b"b", b"lie"), range(3))
+    assert collector.add(1, 4, (b"a", b"b"), range(3)) == [(1, b"b")]
     assert collector.is_disputed
-    assert collector.add(2, 5, (b"a", b"b")) == [(0, b"a")]
+    assert collector.add(2, 5, (b"a", b"b"), range(3)) == [(0, b"a")]
     assert (collector.undecided, collector.is_disputed) == ([2], False)
 
 

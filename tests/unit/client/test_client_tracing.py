@@ -35,7 +35,7 @@ async def test_a_call_is_a_span_that_says_where_it_executed():
         return Result(b"", 7)
 
     spans = Recorder()
-    await traced(cast("Any", spans), call, cluster="c", operation=b"abc")
+    await traced(cast("Any", spans), "bft.call", call, cluster="c", operation=b"abc")
     assert spans.attributes == {"name": "bft.call", "bft.cluster": "c", "bft.operation.size": 3, "bft.seq": 7}
     assert spans.ended
 
@@ -46,7 +46,7 @@ async def test_a_call_that_fails_is_a_span_that_says_how():
 
     spans = Recorder()
     with pytest.raises(bft.Timeout):
-        await traced(cast("Any", spans), call, cluster="c", operation=b"")
+        await traced(cast("Any", spans), "bft.call", call, cluster="c", operation=b"")
     assert (spans.attributes["error.type"], spans.attributes["bft.ambiguous"]) == ("Timeout", True)
     assert spans.ended
 

@@ -96,7 +96,7 @@ mutants-sim: $(READY) ## Count how many of BUDGET=300 seeds the simulator needs 
 track-record: $(READY) ## Put known bugs of other systems into the code; each bug's scenario must fail
 	@$(PY) -m tests.mutants.track_record
 
-bench: $(READY) ## Measure this machine beside etcd, as one table in Markdown (< 5 minutes); ARGS='--system pbft' without etcd
+bench: $(READY) ## Measure this machine beside etcd, as one table in Markdown (about 6 minutes); ARGS='--system pbft' without etcd
 	@$(BIN)/bft bench suite $(ARGS)
 
 lock: $(READY) ## Pin the newest allowed dependencies again, with hashes (needs pip-tools)

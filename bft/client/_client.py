@@ -93,7 +93,7 @@ class Client(KeyValueClient):
         self._needs_session = session  # to be open
         self._connection = ClusterConnection(epochs, identity, self._settings, store=store)
         self._tracer = tracer() if self._settings.tracing else None
-        self._has_spans = self._tracer is not None and has_provider()  # refreshed once for each request
+        self._has_spans = self._tracer is not None and has_provider()  # refreshed by `_flush`
         self._inflight = InflightLimit(self._settings.calls_max)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._flush_due = False
@@ -190,7 +190,8 @@ class Client(KeyValueClient):
         if consistency not in ("linearizable", "ordered"):
             raise ValueError(f"consistency of a query is 'linearizable' or 'ordered', not {consistency!r}")
         loop, deadline = self._checked(operation, timeout)
-        if self._tracer is not None and has_provider():
+        self._flush_soon(loop)
+        if self._tracer is not None and self._has_spans:
             read = partial(self._read, loop, operation, deadline, consistency)
             return await traced(self._tracer, "bft.query", read, cluster=self._cluster.cluster, operation=operation)
         return await self._read(loop, operation, deadline, consistency)
@@ -249,10 +250,7 @@ class Client(KeyValueClient):
     ) -> asyncio.Future[Result]:
         waiter: asyncio.Future[Result] = loop.create_future()
         self._connection.dispatcher.submit(PendingCall(operation, deadline, waiter, kind))
-        if not self._flush_due:
-            # Later, so that all calls of the same turn of the loop go out in one request.
-            self._flush_due = True
-            loop.call_soon(self._flush)
+        self._flush_soon(loop)
         return waiter
 
     async def watch(
@@ -403,6 +401,12 @@ class Client(KeyValueClient):
             fast_read_fallbacks=reads.fallbacks,
             replicas=self._connection.replicas,
         )
+
+    def _flush_soon(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Later, so that all calls of the same turn of the loop go out in one request."""
+        if not self._flush_due:
+            self._flush_due = True
+            loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._flush_due = False

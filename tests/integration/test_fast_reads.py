@@ -76,6 +76,37 @@ async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path, monkeyp
         assert (status.fast_reads, status.fast_read_fallbacks) == (1, 0)
 
 
+async def test_a_client_that_only_reads_has_nothing_ordered_not_even_a_session(tmp_path, monkeypatch):
+    monkeypatch.setattr("bft.client._fast_reads.TIMEOUT_S", 60)
+    make_cluster(tmp_path, durability="memory")
+    async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as writer:
+        await writer.put(b"a", b"1")
+        await until_all_executed(nodes)
+        executed = nodes[0].core.last_executed
+        async with bft.connect(tmp_path, identity="test", timeout=60, session=False) as client:
+            entry = await client.get(b"a")
+            assert (await client.range(count=True)).items == ((b"a", entry),)
+            assert [item async for item in client.scan()] == [(b"a", entry)]
+            assert (await client.txn([kv.Compare.exists(b"a")], [kv.Txn(then=[kv.Get(b"a")])])).succeeded
+            assert (await client.store_status()).keys == 1
+            assert await client.holder(b"lock") is None
+            assert (client.status().session, client.status().fast_read_fallbacks) == (None, 0)
+            assert nodes[0].core.last_executed == executed
+            await client.txn(otherwise=[kv.Txn(otherwise=[kv.Delete(b"a")])])
+            assert client.status().session is not None
+
+
+async def test_fast_reads_alone_see_a_key_expire_on_an_idle_cluster(tmp_path, monkeypatch):
+    monkeypatch.setattr("bft.client._fast_reads.TIMEOUT_S", 60)
+    make_cluster(tmp_path, durability="memory")
+    async with running_cluster(tmp_path), bft.connect(tmp_path, identity="test", timeout=60) as client:
+        await client.put(b"a", b"1", ttl=0.1)
+        async with asyncio.timeout(60):
+            while await client.get(b"a") is not None:  # noqa: ASYNC110 (polling is what is tested)
+                await asyncio.sleep(0.05)
+        assert client.status().fast_read_fallbacks == 0
+
+
 async def test_many_reads_of_large_and_small_values_beside_a_liar_get_their_own_results(tmp_path, monkeypatch):
     monkeypatch.setattr("bft.client._fast_reads.TIMEOUT_S", 60)
     make_cluster(tmp_path, durability="memory")
@@ -87,7 +118,7 @@ async def test_many_reads_of_large_and_small_values_beside_a_liar_get_their_own_
         client = await stack.enter_async_context(bft.connect(tmp_path, identity="test", timeout=60))
         await asyncio.gather(*[client.put(key, value) for key, value in values.items()])
         await until(lambda: all(replica.connected for replica in client.status().replicas))
-        entries = await asyncio.gather(*[client.get(key, consistency="linearizable") for key in 2 * [*values]])
+        entries = await asyncio.gather(*[client.get(key) for key in 2 * [*values]])
         assert [entry and entry.value for entry in entries] == 2 * [*values.values()]
         assert client.status().fast_reads > 0
 
@@ -109,7 +140,7 @@ async def test_a_read_on_which_no_two_replicas_agree_is_ordered_instead(tmp_path
             await stack.enter_async_context(running(replica_config(tmp_path, replica), make_state=state))
         client = await stack.enter_async_context(bft.connect(tmp_path, identity="test", timeout=60))
         await until(lambda: sum(replica.connected for replica in client.status().replicas) == 3)
-        assert await client.get(b"a", consistency="linearizable") is None
+        assert await client.get(b"a") is None
         await client.put(b"a", b"1")
         read = await client.query(kv.encode_get(b"a"))
         entry = kv.decode_get(read.value)

@@ -9,7 +9,7 @@ import pytest
 from opentelemetry import trace
 
 import bft
-from bft.client import Result
+from bft.client import Read, Result
 from bft.client._tracing import has_provider, traced, tracer
 
 
@@ -38,6 +38,15 @@ async def test_a_call_is_a_span_that_says_where_it_executed():
     await traced(cast("Any", spans), "bft.call", call, cluster="c", operation=b"abc")
     assert spans.attributes == {"name": "bft.call", "bft.cluster": "c", "bft.operation.size": 3, "bft.seq": 7}
     assert spans.ended
+
+
+async def test_the_span_of_a_read_says_how_the_read_was_served():
+    async def read() -> Read:
+        return Read(b"", 7, "linearizable")
+
+    spans = Recorder()
+    await traced(cast("Any", spans), "bft.query", read, cluster="c", operation=b"")
+    assert (spans.attributes["name"], spans.attributes["bft.consistency"]) == ("bft.query", "linearizable")
 
 
 async def test_a_call_that_fails_is_a_span_that_says_how():

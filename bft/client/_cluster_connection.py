@@ -382,7 +382,8 @@ class ClusterConnection:
         up = sum(connection.is_up for connection in self._connections)
         needed = self._replicas_needed(session=session)
         if up < needed:
-            text = f"connected to {up} of {len(self._connections)} replicas, needs {needed}: {errors}"
+            wanted = f", needs {needed}" if session else ""  # otherwise that depends on the kind of read
+            text = f"connected to {up} of {len(self._connections)} replicas{wanted}: {errors}"
             return NoQuorum(text, replies=up)
         text = "no session was opened in time"
         return Timeout(f"{text}: {errors}" if errors else text, ambiguous=False)

@@ -24,7 +24,7 @@ def test_a_cluster_that_is_down_gets_a_line_while_it_is_tried_then_one_error_and
     assert all(str(replica.client) in trying for replica in load_cluster(cluster).replicas)
     assert "Connection refused" in trying
     assert_one_line(error)
-    assert "connected to 0 of 4 replicas, needs 2" in error
+    assert "connected to 0 of 4 replicas: " in error
 
 
 def test_a_missing_cluster_is_one_line(bft, tmp_path):

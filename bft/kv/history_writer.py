@@ -90,7 +90,7 @@ class _Account(Struct, array_like=True, gc=False):
     oldest_ns: int  # or older than this
 
 
-_read_accounts: Final = typed_reader(dict[str, _Account])
+_read_accounts: Final = typed_reader(list[tuple[str, _Account]])
 
 
 def part_of(name: str, events: list[Change]) -> tuple[Part, int]:
@@ -189,7 +189,7 @@ class HistoryWriter:
     def _save(self, accounts: dict[str, _Account]) -> None:
         self._head.held = sum([account.held for account in accounts.values()])
         if accounts:
-            self._store.put(ACCOUNTS, pack(accounts))
+            self._store.put(ACCOUNTS, pack(tuple(accounts.items())))
         else:
             self._store.delete(ACCOUNTS)
 
@@ -339,7 +339,7 @@ def _names_in(records: list[_Record]) -> list[str]:
 
 def _accounts_in(store: ReadStore) -> dict[str, _Account]:
     record = store.get(ACCOUNTS)
-    return {} if record is None else _read_accounts(record)
+    return {} if record is None else dict(_read_accounts(record))
 
 
 def _account_among(owners: dict[str, _Account] | dict[str, int], name: str) -> str:

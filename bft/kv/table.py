@@ -12,6 +12,8 @@ from heapq import merge
 from operator import itemgetter
 from typing import Final, cast
 
+from msgspec.structs import replace
+
 from bft.kv.expiry import Expiry, Lease
 from bft.kv.history import EVENT_WORK, Change, History
 from bft.kv.history_writer import PART_EVENTS_MAX, HistoryWriter, Retention, part_of, require_room
@@ -64,7 +66,7 @@ def head_of(store: ReadStore) -> Head:
 def end_batch(ctx: Context, retention: Retention) -> None:
     """Write the head and the events of a batch, and remove some old history."""
     store = ctx.store
-    head = head_of(store).__copy__()
+    head = replace(head_of(store))
     if store.deferred or (head.due_ns is not None and head.due_ns <= ctx.time_ns):
         writer = HistoryWriter(ctx, head, retention)
         writer.append([part for _, part in store.deferred if part])
@@ -95,7 +97,7 @@ class Table:
         self.store = store = cast("ReadWriteStore", ctx.store)
         self._retention = retention
         self._head_before = head_of(store)
-        self.head = head = self._head_before.__copy__()
+        self.head = head = replace(self._head_before)
         if head.revision < ctx.lost_revisions.stop - 1:  # the cluster was restored, and has not written since
             head.lost_from, head.revision = head.revision + 1, ctx.lost_revisions.stop - 1
             head.floor, head.due_ns = last_position(head.revision), 0

@@ -124,11 +124,12 @@ def test_a_batch_writes_one_record_for_all_kinds_of_writes_of_all_clients(client
 
 @pytest.mark.parametrize("prefix", [b"", bytes(100)], ids=["short keys", "long keys"])
 def test_a_reader_of_old_revisions_skips_the_changes_of_the_keys_around_its_own(prefix):
+    client = Client()
+
     def work(own: bytes) -> int:
         question = kv.encode_txn([], [kv.Range(prefix + own, prefix + own + b"\xff", 0, revision=1, count=True)])
         return client.work([question])
 
-    client = Client()
     client.work([kv.encode_put(prefix + b"m", b"")])
     for _ in range(20):
         client.work([kv.encode_put(prefix + b"%c%d" % (b"az"[n % 2], n), bytes(100)) for n in range(500)])

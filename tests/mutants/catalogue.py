@@ -52,6 +52,7 @@ _STATE = "bft/execution/replicated_state.py"
 _KEY_VALUE = "bft/kv/service.py"
 _KEY_VALUE_TABLE = "bft/kv/table.py"
 _HISTORY = "bft/kv/history.py"
+_HISTORY_WRITER = "bft/kv/history_writer.py"
 _EXPIRY = "bft/kv/expiry.py"
 _TRANSACTIONS = "bft/kv/transactions.py"
 _KEY_SPACE = "bft/state/keyspace.py"
@@ -1074,8 +1075,8 @@ MUTANTS = (
     ),
     Mutant(
         "history: a tenant compacts all keys",
-        _HISTORY,
-        'if grants is None or grants.may("write", *_ALL_KEYS):',
+        _KEY_VALUE_TABLE,
+        'if grants is None or grants.may("write", b"", None):',
         "if True:",
     ),
     Mutant(
@@ -1085,19 +1086,28 @@ MUTANTS = (
         "if True:",
     ),
     Mutant(
-        "history: a tenant's overflow removes events of keys that the tenant may not write",
-        _HISTORY,
-        "if all(around):",
-        "if True:",
+        "history: a tenant's floor spans the keys between its ranges",
+        _HISTORY_WRITER,
+        '(b"", None) if grants is None else grants.alike("write", event[0])',
+        '(b"", None)',
     ),
     Mutant(
-        "history: a replaced long value counts for no tenant", _HISTORY, " + sum(map(_bytes_beside_log, events))", ""
+        "history: a replaced long value counts for no tenant",
+        _HISTORY_WRITER,
+        "beside += size + _STORE_KEY_BYTES",
+        "pass",
     ),
     Mutant(
         "history: a young record goes with an old record",
-        _HISTORY,
-        " or now_ns < time_ns + _kept_ns(head, position, self._retention):",
-        ":",
+        _HISTORY_WRITER,
+        " in excessive or self._is_over(owner, part.position, time_ns):",
+        " in excessive or True:",
+    ),
+    Mutant(
+        "history: the events of a refused operation stay",
+        _KEY_SPACE,
+        "        del self.deferred[notes:]\n",
+        "",
     ),
     Mutant(
         "import: clients are served during an import",

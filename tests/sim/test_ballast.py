@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.kv.history import History
+from bft.kv.history_writer import HistoryWriter
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import Simulation, scenario
@@ -26,21 +26,16 @@ def test_a_replica_that_was_cut_off_fetches_a_tree_of_three_levels_with_long_val
 
 
 def test_history_is_removed_for_its_age_and_for_its_size(monkeypatch):
-    calls: set[str] = set()
+    for_size: set[bool] = set()
+    thin = HistoryWriter._thin
 
-    def noting(name):
-        remove = getattr(History, name)
+    def noted(writer, records, segment, excessive):
+        for_size.add(bool(excessive))
+        return thin(writer, records, segment, excessive)
 
-        def noted(*arguments):
-            calls.add(name)
-            return remove(*arguments)
-
-        return noted
-
-    for name in ("_remove_aged", "_remove_excess"):
-        monkeypatch.setattr(History, name, noting(name))
+    monkeypatch.setattr(HistoryWriter, "_thin", noted)
     scenario(1, ballast=True, requests=30)
-    assert calls == {"_remove_aged", "_remove_excess"}
+    assert for_size == {False, True}
 
 
 def test_a_scrub_that_deletes_blocks_in_use_is_a_violation(monkeypatch):

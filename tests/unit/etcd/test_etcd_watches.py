@@ -139,7 +139,7 @@ async def test_a_previous_entry_that_is_too_large_for_the_stores_event_is_fetche
 
 async def test_a_slow_client_holds_up_no_other_and_its_events_wait_in_the_store(monkeypatch):
     monkeypatch.setattr(feeds, "_WAITING_BYTES_MAX", 5000)
-    cluster = HarnessCluster()
+    cluster = HarnessCluster(history_seconds=300)
     async with streams(cluster, 3) as (slow, too_slow, quick):
         for client in (slow, too_slow, quick):
             await client.create(b"a")
@@ -176,7 +176,7 @@ async def test_a_running_watch_outlives_a_compaction_that_refuses_a_new_watch():
 
 
 async def test_a_watch_hears_that_the_gateway_was_cut_off_for_too_long():
-    cluster = HarnessCluster()
+    cluster = HarnessCluster(history_seconds=300)
     async with streams(cluster, 1) as (client,):
         await client.create(b"a")
         cluster.is_silent = True

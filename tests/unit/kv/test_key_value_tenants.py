@@ -192,6 +192,15 @@ def test_a_tenant_that_lost_a_right_does_not_shorten_the_history_after_its_last_
     assert [event.revision for event in tenants.events(own, *ADAS, previous=True)] == [own]
 
 
+def test_a_tenant_does_not_shorten_the_history_of_the_keys_between_its_ranges(tenants):
+    tenants.admit(zoe=b"z")
+    tenants.change_policy(("grant", "ada", "zoe"))
+    tenants.work([kv.encode_put(b"m", b"")], "mallory")
+    overflow(tenants, "ada", b"a")
+    overflow(tenants, "ada", b"z")
+    assert oldest(tenants, MALLORYS) == 1 < oldest(tenants, ADAS)
+
+
 def test_the_compaction_of_a_tenant_frees_what_the_tenant_deleted(tenants):
     tenants.put(b"a", bytes(20_000))
     tenants.delete(b"a")

@@ -13,7 +13,7 @@ from typing import Final
 from bft.state.keyspace import KeySpace
 
 PREFIX: Final = b"~"  # of no key of the service
-SHORT_HISTORY: Final = {"history_seconds": 1, "history_bytes": 20_000}  # options of the service
+SHORT_HISTORY: Final = {"history_seconds": 1, "history_bytes": 5_000}  # options of the service
 KEY_OF_LONG_VALUES: Final = b"key-0"
 LONG_VALUE_BYTES: Final = 600
 _PADDING: Final = bytes(480)  # before the number, so that the keys in inner nodes are long too

@@ -36,7 +36,7 @@ class Sdk(KeyValueClient):
 @pytest.fixture
 def cluster():
     """A cluster with the leases 1 to 5, of 100 to 500 seconds."""
-    made = HarnessCluster()
+    made = HarnessCluster(history_seconds=300)
     for lease in range(1, 6):
         made.execute(kv.encode_lease_grant(lease, 100 * lease))
     return made

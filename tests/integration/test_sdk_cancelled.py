@@ -21,6 +21,7 @@ def only_this_task_is_left() -> bool:
 
 
 def open_files() -> int:
+    """The count is the whole process's, so it may fall at any time: earlier tests leave files to the collector."""
     return sum(1 for _ in Path("/proc/self/fd").iterdir())
 
 
@@ -55,7 +56,7 @@ async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tm
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         await until(lambda: all(replica.connected for replica in client.status().replicas))
         await client.call(b"before")
-        files, held = open_files(), held_by_clients()
+        held, files = held_by_clients(), open_files()
         ended = await cancel_at_random(client, rng, [b"%d" % number for number in range(10_000)])
         assert ended.keys() == {"CancelledError", "Result"}
         assert min(ended.values()) > 500
@@ -66,7 +67,7 @@ async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tm
         assert (status.queued, status.in_flight) == (0, 0)
         del status
         assert [len(connections) for connections in replicas.connections] == [1, 1, 1, 1]
-        assert open_files() == files
+        assert open_files() <= files
         await until(lambda: held_by_clients() <= held)  # of no kind more
     await asyncio.sleep(0)
     assert only_this_task_is_left()
@@ -79,7 +80,7 @@ async def test_what_was_cancelled_executes_at_most_once_and_costs_the_replicas_n
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         await until(lambda: all(replica.connected for replica in client.status().replicas))
         first = await client.put(b"before", b"")
-        session, files, held = client.status().session, open_files(), held_by_clients()
+        session, held, files = client.status().session, held_by_clients(), open_files()
         keys = [b"k%d" % number for number in range(10_000)]
         ended = await cancel_at_random(client, rng, [encode_put(key, b"") for key in keys])
         assert ended.keys() == {"CancelledError", "Result"}
@@ -90,7 +91,7 @@ async def test_what_was_cancelled_executes_at_most_once_and_costs_the_replicas_n
         status = client.status()
         assert (status.session, status.queued, status.in_flight) == (session, 0, 0)
         del entries, status
-        await until(lambda: open_files() == files)
+        await until(lambda: open_files() <= files)
         await until(lambda: held_by_clients() <= held)  # of no kind more; the nodes of this process wait for some, too
         await until(lambda: all(node.core.sizes["pending"] == 0 for node in nodes))
     await until(only_this_task_is_left)

@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from functools import wraps
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, overload
 
 from bft.client import (
     Change,
@@ -27,6 +27,7 @@ from bft.client import (
     Entry,
     Lease,
     Lock,
+    Progress,
     ServiceEvent,
 )
 from bft.client import connect as connect_async
@@ -168,9 +169,21 @@ class SyncClient:
             self._client.watch(prefix, key=key, start=start, end=end, since=since, previous=previous, progress=progress)
         )
 
-    def subscribe(self, topic_prefix: bytes = b"", *, since: int | None = None) -> Iterator[ServiceEvent]:
+    @overload
+    def subscribe(
+        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: Literal[False] = False
+    ) -> Iterator[ServiceEvent]: ...
+
+    @overload
+    def subscribe(
+        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: bool
+    ) -> Iterator[ServiceEvent | Progress]: ...
+
+    def subscribe(
+        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: bool = False
+    ) -> Iterator[ServiceEvent | Progress]:
         """As `bft.Client.subscribe`; each step waits for the next event."""
-        return self._iterate(self._client.subscribe(topic_prefix, since=since))
+        return self._iterate(self._client.subscribe(topic_prefix, since=since, progress=progress))
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
         try:

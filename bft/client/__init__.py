@@ -15,7 +15,7 @@ from bft.client._errors import (
     ResultLost,
     UpgradeRefused,
 )
-from bft.client._feeds import Change
+from bft.client._feeds import Change, Progress
 from bft.client._kv import KeyValueClient, ProvenEntry
 from bft.client._lease import Lease
 from bft.client._lock import Lock
@@ -97,6 +97,7 @@ __all__ = [
     "NotAuthorised",
     "Ok",
     "Overloaded",
+    "Progress",
     "ProofCheck",
     "ProvenEntry",
     "ProvenState",

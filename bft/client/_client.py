@@ -5,12 +5,12 @@ from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, aclosing
 from functools import partial
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, Literal, Self, overload
 
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._errors import NoProof
-from bft.client._feeds import Change, KeyFeed, TopicFeed
+from bft.client._feeds import Change, KeyFeed, Progress, TopicFeed
 from bft.client._inflight_limit import InflightLimit
 from bft.client._kv import KeyValueClient, within_prefix
 from bft.client._lease import Lease, held_lease
@@ -270,7 +270,7 @@ class Client(KeyValueClient):
         ``since``, or with the next change.  At least one correct replica vouches for each change, and none is
         left out; the watch survives lost connections and view changes.  With ``previous`` each event has the entry
         that the event replaced, unless that entry was very large.  ``start`` and ``end`` narrow the keys as in `range`.
-        With ``progress``, every few seconds a change without events tells how far only other keys have changed.
+        With ``progress``, about once a second a change without events tells how far only other keys have changed.
 
         To miss nothing and repeat nothing, resume after the revision that you read or handled last:
 
@@ -288,24 +288,31 @@ class Client(KeyValueClient):
         if since is None:
             since = (await self.store_status()).revision + 1
         start, end = within_prefix(prefix, start, end) if key is None else (key, key + b"\0")
-        async with aclosing(
-            self._connection.watches.follow(KeyFeed(start, end, previous), _revision(since))
-        ) as changes:
+        feed = KeyFeed(start, end, previous)
+        async with aclosing(self._connection.watches.follow(feed, _revision(since), progress=progress)) as changes:
             async for change in changes:
-                if isinstance(change, Change):
-                    yield change
-                elif progress:
-                    yield Change(change, ())
+                yield change if isinstance(change, Change) else Change(change.revision, ())
+
+    @overload
+    def subscribe(
+        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: Literal[False] = False
+    ) -> AsyncGenerator[ServiceEvent, None]: ...
+
+    @overload
+    def subscribe(
+        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: bool
+    ) -> AsyncGenerator[ServiceEvent | Progress, None]: ...
 
     async def subscribe(
-        self, topic_prefix: bytes = b"", *, since: int | None = None
-    ) -> AsyncGenerator[ServiceEvent, None]:
+        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: bool = False
+    ) -> AsyncGenerator[ServiceEvent | Progress, None]:
         """Every event of the service whose topic begins with ``topic_prefix``, once and in order, until you stop.
 
         The subscription begins with revision ``since``, or with the next event after the iteration has begun.  At least
         one correct replica vouches for each event, and none is left out; the subscription survives lost connections,
         view changes and changes of the members.  To miss nothing and repeat nothing, resume since the revision after
-        the last event that you handled.  A subscription counts as a watch.
+        the last event that you handled.  A subscription counts as a watch.  With ``progress``, about once a second a
+        `Progress` tells how far there were only events of other topics: resume after it, because old events go.
 
         >>> async def follow(handled: int) -> None:
         ...     async for event in client.subscribe(b"north/", since=handled + 1):
@@ -321,10 +328,10 @@ class Client(KeyValueClient):
         if len(topic_prefix) > TOPIC_BYTES_MAX:
             raise ValueError(f"a topic has at most {TOPIC_BYTES_MAX} bytes, not {len(topic_prefix)}")
         since = await self.next_revision() if since is None else _revision(since)
-        async with aclosing(self._connection.watches.follow(TopicFeed(topic_prefix, since), since)) as events:
+        feed = TopicFeed(topic_prefix, since)
+        async with aclosing(self._connection.watches.follow(feed, since, progress=progress)) as events:
             async for event in events:
-                if isinstance(event, ServiceEvent):
-                    yield event
+                yield event
 
     async def next_revision(self, *, timeout: float | None = None) -> int:
         """The revision since which `subscribe` gives the events of all later calls, and of no call that has returned.

@@ -206,6 +206,9 @@ class ClusterConnection:
     def may_answer(self, replica: int) -> bool:
         return not self._connections[replica].has_failed
 
+    def has_room(self, replica: int) -> bool:
+        return self._connections[replica].has_room
+
     def is_answering(self, replica: int) -> bool:
         return self._connections[replica].is_answering
 
@@ -320,6 +323,8 @@ class ClusterConnection:
                     self.fast_reads.on_answer(replica, decode_body(frame_type, body, self._limits).unverified)
                 elif frame_type == MessageType.WATCH_ANSWER:
                     self.watches.on_answer(replica, decode_body(frame_type, body, self._limits).unverified)
+                elif frame_type == MessageType.WATCH_PROGRESS:
+                    self.watches.on_progress(replica, decode_body(frame_type, body, self._limits).unverified)
         finally:
             self._after_event()
 

@@ -48,13 +48,13 @@ class EventMerger(Generic[T]):
 
     def ask(self, replica: ReplicaId) -> int:
         """The revision since which to ask this replica."""
-        return self.position if self._is_being_compacted else max(self._next[replica], self.position)
+        return self.position if self.is_being_compacted else max(self._next[replica], self.position)
 
     def on_compacted(self, replica: ReplicaId, since: int, oldest: int) -> None:
         """Note that the replica, asked for events since `since`, has no event before revision `oldest`."""
         if since == self.position:
             self._compacted[replica] = oldest
-        if self._is_being_compacted:
+        if self.is_being_compacted:
             self.forget_answers()
 
     def forget_answers(self) -> None:
@@ -64,7 +64,7 @@ class EventMerger(Generic[T]):
             self._next[replica] = self.position
 
     @property
-    def _is_being_compacted(self) -> bool:
+    def is_being_compacted(self) -> bool:
         """Whether a correct replica has compacted events from `position` on. In time all correct replicas will."""
         return len(self._compacted) >= self._quorums.weak
 
@@ -80,6 +80,13 @@ class EventMerger(Generic[T]):
             raise ValueError("an answer that leads backwards")
 
         self._claims[replica].extend([change for change in changes if change.revision >= self.position])
+        self._next[replica] = following
+        return self._advance()
+
+    def on_quiet(self, replica: ReplicaId, following: int) -> list[T]:
+        """As `add`, for a replica that has no change from where it was asked up to `following`, and looks further."""
+        if following <= self._next[replica]:
+            return []
         self._next[replica] = following
         return self._advance()
 

@@ -19,6 +19,12 @@ class Change(NamedTuple):
     events: tuple[kv.Event, ...]
 
 
+class Progress(NamedTuple):
+    """There is no further event up to this revision. To resume from here, subscribe since ``revision + 1``."""
+
+    revision: int
+
+
 class Feed(Protocol[T_co]):
     """Items in the order of their revisions, at most one item for each revision."""
 

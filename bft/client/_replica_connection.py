@@ -79,9 +79,13 @@ class ReplicaConnection:
     def is_answering(self) -> bool:
         return self._open is not None and self._open.unfinished_bytes > 0
 
+    @property
+    def has_room(self) -> bool:
+        return self._open is not None and self._open.unsent_bytes < UNSENT_BYTES_MAX
+
     def send(self, frame: bytes) -> None:
         """Queue a frame for `flush`, or drop the frame if there is no connection or no room."""
-        if self._open is not None and self._open.unsent_bytes < UNSENT_BYTES_MAX:
+        if self._open is not None and self.has_room:
             self._open.send(frame)
 
     def close(self, reason: str) -> None:

@@ -1,11 +1,9 @@
 """Settings of the SDK."""
 
 from dataclasses import dataclass, field
-from typing import Final
 
 from bft.client._retry import RetryPolicy
-
-WATCHES_PER_CONNECTION_MAX: Final = 128  # a replica holds no more
+from bft.codec.limits import WATCHES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,12 +18,12 @@ class ClientSettings:
     retry: RetryPolicy = field(default_factory=RetryPolicy)
     receipts: bool = False  #: results carry receipts, for which each call waits one message delay longer
     tracing: bool = True  #: spans of the calls and reads, if OpenTelemetry's API is installed
-    watches_max: int = WATCHES_PER_CONNECTION_MAX  #: watches open at the same time
+    watches_max: int = WATCHES  #: watches open at the same time
 
     def __post_init__(self) -> None:
         if not self.timeout_s > 0:
             raise ValueError("timeout_s must be positive")
-        if not 0 <= self.watches_max <= WATCHES_PER_CONNECTION_MAX:
-            raise ValueError(f"watches_max is 0 to {WATCHES_PER_CONNECTION_MAX}")
+        if not 0 <= self.watches_max <= WATCHES:
+            raise ValueError(f"watches_max is 0 to {WATCHES}")
         if min(self.calls_max, self.bundles_max, self.bundle_operations_max, self.bundle_bytes_max) < 1:
             raise ValueError("calls_max, bundles_max, bundle_operations_max and bundle_bytes_max must be positive")

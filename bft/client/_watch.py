@@ -1,30 +1,55 @@
-"""The watches and subscriptions of a client: when to ask each replica for changes."""
+"""The watches and subscriptions of a client: when to ask each replica for changes.
+
+A question stays at its replica until there is news, so a quiet watch sends nothing and has no timer.  Each replica says
+in one WATCH_PROGRESS how far all its waiting questions have nothing.  The client only notes that, and a watch looks at
+the note when it needs its position.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator
+from contextlib import suppress
+from dataclasses import dataclass
 from itertools import count
-from typing import Any, Final, Generic
+from typing import Any, Final, Generic, Protocol
 
 from bft.client._event_merger import EventMerger, T
-from bft.client._feeds import Feed
+from bft.client._feeds import Feed, Progress
 from bft.client._ports import Connections
-from bft.codec import Watch, WatchAnswer, encode_frame
+from bft.codec import Watch, WatchAnswer, WatchProgress, encode_frame
 from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Compacted, Overloaded
 from bft.protocol.messages import ReplicaId
 from bft.service.results import Error, Ok, decode_result
 
-WAIT_S: Final = 5.0  # a replica that has no news answers after this time
-OVERDUE_S: Final = WAIT_S + 5.0  # a replica that has not answered by then is asked again
-PAUSE_S: Final = 1.0  # until a replica that answered with an error is asked again
-POLL_PAUSE_S: Final = 0.05  # at most, until a replica is asked again whose answer brought no news
-_CHECK_S: Final = 1.0  # how often a waiting stream looks for overdue answers
+PROGRESS_S: Final = 1.0  # how often a quiet watch with `progress` looks at its position
+PAUSE_S: Final = 1.0  # at least, until a replica that answered with an error is asked again
+POLL_PAUSE_S: Final = 0.05  # until a replica is asked again whose answer brought no news; doubles each time
+PAUSE_MAX_S: Final = 5.0
 _ANSWER_BYTES_MAX: Final = 4 << 20
 _TOO_MANY: Final = "too_many_watches"
 
 
+class WatchConnections(Connections, Protocol):
+    """A question is sent only once on a connection, so it must not be lost."""
+
+    def has_room(self, replica: ReplicaId) -> bool:
+        """Whether a frame that is sent now arrives, unless the connection ends."""
+        ...
+
+
 class NoEvents(ValueError):
     """A well-formed answer without events: ask again later."""
+
+
+@dataclass(slots=True)
+class _Source:
+    """One replica, as one watch sees it."""
+
+    nonce: int | None = None  # of the open question
+    since: int = 0  # likewise
+    is_named: bool = False  # the replica's WATCH_PROGRESS covers the open question
+    pause: asyncio.TimerHandle | None = None  # the replica is not asked before this has fired
+    pause_s: float = POLL_PAUSE_S  # of the next pause
 
 
 class WatchStream(Generic[T]):
@@ -37,10 +62,7 @@ class WatchStream(Generic[T]):
         quorums = hub.quorums
         self._quorums = quorums
         self._merger: EventMerger[T] = EventMerger(quorums, since)
-        self._asked: list[tuple[int, int] | None] = [None] * quorums.n  # nonce and revision of each open question
-        self._again_at = [0.0] * quorums.n  # not to be asked before, in the loop's time
-        self._paused: set[ReplicaId] = set()  # not to be asked until the timer has fired
-        self._pause_timer: asyncio.TimerHandle | None = None
+        self._sources = [_Source() for _ in range(quorums.n)]
         self._errors: dict[ReplicaId, Error] = {}
         self._failure: BftError | None = None
         self._changes: list[T] = []
@@ -51,17 +73,19 @@ class WatchStream(Generic[T]):
         """Right after `next`: all changes before this revision were returned."""
         return self._merger.position
 
-    async def next(self) -> list[T]:
-        """The next changes, or none after a while.  Raises Compacted, Overloaded or ApplicationError."""
+    async def next(self, timeout: float | None) -> list[T]:
+        """The next changes; perhaps none, at the latest after `timeout`.
+
+        Raises Compacted, Overloaded or ApplicationError.
+        """
         self._news.clear()
         if not self._changes:
             self._check()
             self._ask_all()
-            try:
-                async with asyncio.timeout(_CHECK_S):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
                     await self._news.wait()
-            except TimeoutError:
-                pass
+            self._take_progress()
             self._check()
         changes, self._changes = self._changes, []
         self._ask_all()
@@ -74,52 +98,81 @@ class WatchStream(Generic[T]):
 
     def enter_epoch(self, quorums: Quorums) -> None:
         """Continue with the replicas of a new epoch."""
+        self._take_progress()
+        for source in self._sources:
+            self._reset(source)
         self._quorums = quorums
         self._merger = EventMerger(quorums, self._merger.position)
-        self._asked = [None] * quorums.n
-        self._again_at = [0.0] * quorums.n
-        self._paused.clear()
+        self._sources = [_Source() for _ in range(quorums.n)]
         self._errors.clear()
+        self._news.set()
 
     def on_connected(self, replica: ReplicaId) -> None:
-        """Ask again on a new connection, because the query on the old connection is lost."""
-        self._asked[replica] = None
-        self._again_at[replica] = 0.0
-        self._paused.discard(replica)
-        self._ask(replica, asyncio.get_running_loop().time())
+        """Ask again on a new connection, because the question on the old connection is lost."""
+        self._take_progress()
+        self._reset(self._sources[replica])
+        self._ask(replica)
 
-    def on_answer(self, replica: ReplicaId, answer: WatchAnswer) -> None:
-        asked = self._asked[replica]
-        if asked is None or asked[0] != answer.nonce:
-            return
-        self._asked[replica] = None
+    def on_named(self, replica: ReplicaId) -> None:
+        """The open question waits at the replica, which so has no objection to it any more."""
+        self._sources[replica].is_named = True
+        self._errors.pop(replica, None)
+
+    def on_answer(self, replica: ReplicaId, result: bytes) -> None:
+        self._take_progress()
+        source = self._sources[replica]
+        self._reset(source)
         before, position = len(self._changes), self.position
         try:
-            self._take(replica, asked[1], answer.result)
+            self._take(replica, source.since, result)
         except ValueError:
-            self._again_at[replica] = asyncio.get_running_loop().time() + PAUSE_S
+            self._pause(replica, PAUSE_S)
         else:
-            self._again_at[replica] = 0.0
-            if len(self._changes) == before and self.position > position:
-                self._paused.clear()  # the replicas page through changes that the feed leaves out
-            elif len(self._changes) == before and self._merger.wants(replica):
-                self._pause(replica)
+            if len(self._changes) > before:
+                for each in self._sources:
+                    each.pause_s = POLL_PAUSE_S
+            elif self.position > position:  # the replicas page through changes that the feed leaves out
+                for each in self._sources:
+                    _end_pause(each)
+            elif self._merger.wants(replica):
+                self._pause(replica, POLL_PAUSE_S)
         if self._changes or self._errors or self._merger.compacted is not None:
             self._news.set()
         if not self._changes:
             self._ask_all()
 
-    def _pause(self, replica: ReplicaId) -> None:
-        """Ask the replica a little later, so that a replica that answers at once cannot keep the client busy."""
-        self._paused.add(replica)
-        if self._pause_timer is None:
-            self._pause_timer = asyncio.get_running_loop().call_later(POLL_PAUSE_S, self._on_pause_timeout)
+    def _take_progress(self) -> None:
+        """Count the replicas' word that the questions which wait there have no news."""
+        for replica, source in enumerate(self._sources):
+            if source.is_named:
+                self._changes += self._merger.on_quiet(replica, self._hub.progress[replica][self._feed.is_subscription])
 
-    def _on_pause_timeout(self) -> None:
-        self._pause_timer = None
-        self._paused.clear()
+    def _pause(self, replica: ReplicaId, least_s: float) -> None:
+        """Ask the replica later, so that a replica that answers at once cannot keep the client busy."""
+        source = self._sources[replica]
+        pause_s = max(least_s, source.pause_s)
+        source.pause = asyncio.get_running_loop().call_later(pause_s, self._on_pause_timeout, source)
+        source.pause_s = min(2 * source.pause_s, PAUSE_MAX_S)
+
+    def _on_pause_timeout(self, source: _Source) -> None:
+        source.pause = None
         if not self._changes:
+            self._take_progress()
             self._ask_all()
+
+    def _reset(self, source: _Source) -> None:
+        """Give up the open question, and let the replica be asked at once."""
+        if source.nonce is not None:
+            del self._hub.questions[source.nonce]
+        source.nonce, source.is_named = None, False
+        _end_pause(source)
+
+    def _ask_again(self) -> None:
+        """Have every replica asked from the position on.  A question that waits would otherwise wait for ever."""
+        self._merger.forget_answers()
+        for source in self._sources:
+            if source.is_named:
+                self._reset(source)
 
     def _take(self, replica: ReplicaId, since: int, result: bytes) -> None:
         """Raises ValueError for an answer that brings no events, or that no correct replica gives."""
@@ -129,12 +182,14 @@ class WatchStream(Generic[T]):
         if not isinstance(decoded, Ok):
             self._errors[replica] = decoded
             if self._refusals(decoded) >= self._quorums.weak:
-                self._merger.forget_answers()
+                self._ask_again()
             raise NoEvents(decoded.code)
         self._errors.pop(replica, None)
         page = self._feed.decode(decoded.value)
         if isinstance(page, int):
             self._merger.on_compacted(replica, since, page)
+            if self._merger.is_being_compacted:
+                self._ask_again()
             raise NoEvents("compacted")
         self._changes += self._merger.add(replica, since, *page)
 
@@ -158,66 +213,69 @@ class WatchStream(Generic[T]):
         return 0 if error.code == _TOO_MANY else list(self._errors.values()).count(error)
 
     def _ask_all(self) -> None:
-        now = asyncio.get_running_loop().time()
         for replica in range(self._quorums.n):
-            self._ask(replica, now)
+            self._ask(replica)
 
-    def _ask(self, replica: ReplicaId, now: float) -> None:
-        is_due = now >= self._again_at[replica] and replica not in self._paused
-        if not (is_due and self._merger.wants(replica) and self._hub.connections.is_up(replica)):
+    def _ask(self, replica: ReplicaId) -> None:
+        source, hub = self._sources[replica], self._hub
+        is_due = source.nonce is None and source.pause is None
+        if not (is_due and self._merger.wants(replica) and hub.connections.is_up(replica)):
             return
-        since = self._merger.ask(replica)
-        nonce = next(self._hub.nonces)
-        self._asked[replica] = nonce, since
-        self._again_at[replica] = now + OVERDUE_S
-        self._send(replica, since, nonce=nonce, wait_ms=round(WAIT_S * 1000))
-
-    def _send(self, replica: ReplicaId, since: int, *, nonce: int, wait_ms: int) -> None:
-        watch = Watch(self.number, nonce, wait_ms, self._feed.question(since), self._feed.is_subscription)
-        self._hub.connections.send(replica, encode_frame(watch))
+        if not hub.connections.has_room(replica):
+            self._pause(replica, PAUSE_S)
+            return
+        source.nonce, source.since = next(hub.nonces), self._merger.ask(replica)
+        hub.questions[source.nonce] = self, replica
+        watch = Watch(self.number, source.nonce, self._feed.question(source.since), self._feed.is_subscription)
+        hub.connections.send(replica, encode_frame(watch))
 
     def end(self) -> None:
         """Cancel the watch at the replicas."""
-        if self._pause_timer is not None:
-            self._pause_timer.cancel()
-        for replica, asked in enumerate(self._asked):
-            if asked is not None:
-                self._send(replica, asked[1], nonce=0, wait_ms=0)
+        for replica, source in enumerate(self._sources):
+            self._reset(source)
+            self._hub.connections.send(replica, encode_frame(Watch(self.number, 0, b"")))
+
+
+def _end_pause(source: _Source) -> None:
+    if source.pause is not None:
+        source.pause.cancel()
+        source.pause = None
 
 
 class ClientWatches:
     """All watches and subscriptions of one client."""
 
-    def __init__(self, quorums: Quorums, connections: Connections, *, watches_max: int) -> None:
+    def __init__(self, quorums: Quorums, connections: WatchConnections, *, watches_max: int) -> None:
         self.quorums = quorums
         self.connections = connections
         self.nonces = count(1)
+        self.questions: Final[dict[int, tuple[WatchStream[Any], ReplicaId]]] = {}  # that are open, by nonce
+        self.progress = [(0, 0)] * quorums.n  # on each replica's connection; by `is_subscription`
         self._watches_max = watches_max
         self._streams: dict[int, WatchStream[Any]] = {}
+        self._free: list[int] = []  # numbers are used again, which also ends a watch whose cancellation was lost
 
     def __len__(self) -> int:
         return len(self._streams)
 
-    async def follow(self, feed: Feed[T], since: int) -> AsyncGenerator[T | int, None]:
-        """The feed's changes from revision `since` on, until the caller stops asking.
-
-        A revision in place of a change says that the feed has nothing else up to that revision.
-        """
-        number = next((number for number in range(self._watches_max) if number not in self._streams), None)
-        if number is None:
+    async def follow(self, feed: Feed[T], since: int, *, progress: bool) -> AsyncGenerator[T | Progress, None]:
+        """The feed's changes from revision `since` on, until the caller stops asking."""
+        if len(self._streams) >= self._watches_max:
             raise Overloaded(f"this client has {self._watches_max} watches already: end some, or set watches_max")
+        number = self._free.pop() if self._free else len(self._streams)
         stream = self._streams[number] = WatchStream(number, self, feed, since)
         try:
             while True:
-                changes = await stream.next()
-                if not changes and stream.position > since:
+                changes = await stream.next(PROGRESS_S if progress else None)
+                if progress and not changes and stream.position > since:
                     since = stream.position
-                    yield since - 1
+                    yield Progress(since - 1)
                 for change in changes:
                     since = change.revision + 1
                     yield change
         finally:
             del self._streams[number]
+            self._free.append(number)
             stream.end()
 
     def enter_epoch(self, quorums: Quorums) -> None:
@@ -225,6 +283,7 @@ class ClientWatches:
         self.quorums = quorums
         for stream in self._streams.values():
             stream.enter_epoch(quorums)
+        self.progress = [(0, 0)] * quorums.n
 
     def close(self, error: BftError) -> None:
         """End every watch with this error."""
@@ -235,7 +294,20 @@ class ClientWatches:
         """The connection to a replica came up."""
         for stream in self._streams.values():
             stream.on_connected(replica)
+        self.progress[replica] = 0, 0
 
     def on_answer(self, replica: ReplicaId, answer: WatchAnswer) -> None:
-        for stream in self._streams.values():
-            stream.on_answer(replica, answer)
+        if (stream := self._asker(replica, answer.nonce)) is not None:
+            stream.on_answer(replica, answer.result)
+
+    def on_progress(self, replica: ReplicaId, progress: WatchProgress) -> None:
+        for nonce in progress.named:
+            if (stream := self._asker(replica, nonce)) is not None:
+                stream.on_named(replica)
+        keys, events = self.progress[replica]
+        self.progress[replica] = max(keys, progress.keys), max(events, progress.events)
+
+    def _asker(self, replica: ReplicaId, nonce: int) -> WatchStream[Any] | None:
+        """A liar can guess the nonces of the questions to other replicas."""
+        stream, asked = self.questions.get(nonce, (None, None))
+        return stream if asked == replica else None

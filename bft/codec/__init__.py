@@ -19,6 +19,7 @@ from bft.codec.transport_messages import (
     Replies,
     Watch,
     WatchAnswer,
+    WatchProgress,
 )
 from bft.codec.wire import MessageType
 
@@ -43,6 +44,7 @@ __all__ = [
     "Replies",
     "Watch",
     "WatchAnswer",
+    "WatchProgress",
     "decode_body",
     "decode_payload",
     "encode_body",

@@ -65,6 +65,7 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is n
         MessageType.QUERY_ANSWER,
         MessageType.WATCH,
         MessageType.WATCH_ANSWER,
+        MessageType.WATCH_PROGRESS,
         MessageType.PROVE,
         MessageType.PROOF,
     }

@@ -15,6 +15,7 @@ from bft.codec.limits import (
     REFUSAL_REASON,
     REPLY,
     WATCH_OPERATION,
+    WATCHES,
     Limits,
 )
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
@@ -33,6 +34,7 @@ from bft.codec.transport_messages import (
     Replies,
     Watch,
     WatchAnswer,
+    WatchProgress,
 )
 from bft.codec.wire import (
     ARRAYS_MIN,
@@ -327,6 +329,12 @@ def _query_answer(_: Decoder, body: bytes) -> QueryAnswer:
     return QueryAnswer(natural(nonce, "nonce"), natural(seq, "seq"), _blobs(results, "results", REPLY))
 
 
+def _watch_progress(_: Decoder, body: bytes) -> WatchProgress:
+    named, keys, events = unpack(body, fields=3, array_max=WATCHES, arrays_max=ARRAYS_MIN)
+    nonces = tuple([natural(nonce, "nonce") for nonce in array(named, "named", at_most=WATCHES)])
+    return WatchProgress(nonces, natural(keys, "keys"), natural(events, "events"))
+
+
 def _blobs(value: Any, name: str, bytes_max: int) -> tuple[bytes, ...]:
     """The operations of a QUERY or their results, with at most `bytes_max` together."""
     items = array(value, name, at_least=1, at_most=QUERY_OPERATIONS)
@@ -372,9 +380,10 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.QUERY: _query,
     MessageType.QUERY_ANSWER: _query_answer,
     MessageType.WATCH: _flat(
-        Watch, watch=natural, nonce=natural, wait_ms=natural, operation=_bytes(WATCH_OPERATION), is_subscription=flag
+        Watch, watch=natural, nonce=natural, operation=_bytes(WATCH_OPERATION), is_subscription=flag
     ),
     MessageType.WATCH_ANSWER: _flat(WatchAnswer, nonce=natural, seq=natural, result=_bytes(REPLY)),
+    MessageType.WATCH_PROGRESS: _watch_progress,
     MessageType.PROVE: _flat(Prove, nonce=natural, key=_bytes(PROVE_KEY)),
     MessageType.PROOF: _flat(ProofAnswer, nonce=natural, proof=_bytes(REPLY)),
     MessageType.INSPECT: _flat(Inspect, nonce=natural),

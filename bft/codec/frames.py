@@ -19,6 +19,7 @@ from bft.codec.transport_messages import (
     Replies,
     Watch,
     WatchAnswer,
+    WatchProgress,
 )
 from bft.codec.wire import MessageType
 from bft.messagepack import pack
@@ -57,6 +58,7 @@ FrameMessage: TypeAlias = (
     | QueryAnswer
     | Watch
     | WatchAnswer
+    | WatchProgress
     | Prove
     | ProofAnswer
     | Inspect
@@ -153,8 +155,9 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Heartbeat: (MessageType.HEARTBEAT, lambda _: ()),
     Query: (MessageType.QUERY, lambda m: (m.nonce, m.operations, m.in_full)),
     QueryAnswer: (MessageType.QUERY_ANSWER, lambda m: (m.nonce, m.seq, m.results)),
-    Watch: (MessageType.WATCH, lambda m: (m.watch, m.nonce, m.wait_ms, m.operation, m.is_subscription)),
+    Watch: (MessageType.WATCH, lambda m: (m.watch, m.nonce, m.operation, m.is_subscription)),
     WatchAnswer: (MessageType.WATCH_ANSWER, lambda m: (m.nonce, m.seq, m.result)),
+    WatchProgress: (MessageType.WATCH_PROGRESS, lambda m: (m.named, m.keys, m.events)),
     Prove: (MessageType.PROVE, lambda m: (m.nonce, m.key)),
     ProofAnswer: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),
     Inspect: (MessageType.INSPECT, lambda m: (m.nonce,)),

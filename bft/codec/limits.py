@@ -34,6 +34,7 @@ EPOCH_PROOFS: Final = 1 << 20
 QUERY_OPERATIONS: Final = 256
 QUERY_BYTES: Final = 64 << 10  # of a QUERY's operations together, which a replica keeps while the QUERY waits
 WATCH_OPERATION: Final = 8192  # a replica keeps the operation while the watch waits
+WATCHES: Final = 16_384  # of a connection: a tenant's account holds no more
 
 
 def signed(payload: int) -> int:
@@ -141,7 +142,7 @@ class Limits:
                 | {
                     MessageType.REQUEST: framed[MessageType.REQUEST],
                     MessageType.QUERY: query + 2,
-                    MessageType.WATCH: 1 + 3 * INTEGER + HEAD + WATCH_OPERATION + 3,
+                    MessageType.WATCH: 1 + 2 * INTEGER + HEAD + WATCH_OPERATION + 3,
                     MessageType.PROVE: 1 + INTEGER + HEAD + PROVE_KEY + 2,
                     MessageType.FETCH_STATE: framed[MessageType.FETCH_STATE],  # of administrators
                     MessageType.INSPECT: 1 + INTEGER + 2,  # likewise
@@ -156,6 +157,7 @@ class Limits:
                     MessageType.REFUSAL: 1 + 2 * INTEGER + HEAD + REFUSAL_REASON + 2,
                     MessageType.QUERY_ANSWER: REPLY,
                     MessageType.WATCH_ANSWER: REPLY,
+                    MessageType.WATCH_PROGRESS: 1 + HEAD + (WATCHES + 2) * INTEGER + 2,
                     MessageType.PROOF: REPLY,
                     MessageType.INSPECTION: REPLY,
                     MessageType.STABLE_CHECKPOINT: framed[MessageType.STABLE_CHECKPOINT],

@@ -55,15 +55,14 @@ class QueryAnswer(Struct, frozen=True):
 
 
 class Watch(Struct, frozen=True):
-    """WATCH: a read whose answer may wait for up to `wait_ms` until there is news; not signed, not ordered.
+    """WATCH: a read whose answer waits until there is news; not signed, not ordered.
 
     The next WATCH on the connection with the same `watch` replaces the earlier WATCH, which gets no answer any more.
     """
 
     watch: int  # of the client's choice
     nonce: int  # repeated in the answer
-    wait_ms: int
-    operation: bytes
+    operation: bytes  # empty: only ends the earlier WATCH
     is_subscription: bool = False  # the operation is no read of the service, but asks for the service's events
 
 
@@ -73,6 +72,14 @@ class WatchAnswer(Struct, frozen=True):
     nonce: int
     seq: int
     result: bytes
+
+
+class WatchProgress(Struct, frozen=True):
+    """WATCH-PROGRESS: the WATCHes that this connection has named and not answered have no news; not signed."""
+
+    named: tuple[int, ...]  # nonces, in addition to those of the earlier messages
+    keys: int  # the watches have no news before this revision
+    events: int  # likewise the subscriptions
 
 
 class Prove(Struct, frozen=True):

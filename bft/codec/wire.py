@@ -60,6 +60,7 @@ class MessageType(IntEnum):
     WATCH_ANSWER = 57
     HEARTBEAT = 58
     DEFRAGMENT = 59
+    WATCH_PROGRESS = 60
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

@@ -12,15 +12,16 @@ from collections.abc import Iterable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from itertools import groupby
 from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from bft import kv
 from bft.client import Change
 from bft.errors import ApplicationError, BftError, Compacted, Overloaded, Timeout
-from bft.etcd.checks import Keys, holds, keys_of
+from bft.etcd.checks import Keys, keys_of
 from bft.etcd.gateway import Gateway
+from bft.range_index import RangeIndex
 
 _WAITING_BYTES_MAX: Final = 4 << 20  # of one subscription; then its changes are dropped, and read again when wanted
 # Of the changes that a subscriber takes at once; the last change may go past the limit.  Many clients accept at most
@@ -168,14 +169,12 @@ class _Feed:
         self.failure: BftError | None = None
         self._gateway = gateway
         self._scope = keys, False  # the range, and whether events have the previous entry
-        self._of_key: dict[bytes, set[Subscription]] = {}
-        self._of_range: dict[Keys, set[Subscription]] = {}
+        self._subscriptions: RangeIndex[Subscription] = RangeIndex()
         self._following: asyncio.Task[None] | None = None
         self._catching_up = asyncio.Lock()
 
     def add(self, subscription: Subscription) -> None:
-        index, place = self._index_for(subscription.keys)
-        index.setdefault(place, set()).add(subscription)
+        self._subscriptions.add(subscription, *subscription.keys)
         ((start, end), previous), (low, high) = self._scope, subscription.keys
         keys = min(start, low), None if end is None or high is None else max(end, high)
         if self._following is None or (keys, previous or subscription.previous) != self._scope:
@@ -186,16 +185,13 @@ class _Feed:
 
     def remove(self, subscription: Subscription) -> bool:
         """Return whether subscriptions are left; otherwise the feed ends."""
-        index, place = self._index_for(subscription.keys)
-        index[place].remove(subscription)
-        if not index[place]:
-            del index[place]
-        if not (is_used := bool(self._of_key or self._of_range)) and self._following is not None:
+        self._subscriptions.remove(subscription)
+        if not (is_used := bool(self._subscriptions)) and self._following is not None:
             self._following.cancel()
         return is_used
 
     async def catch_up(self, revision: int) -> None:
-        """Ask for the changes, because a watch says only every few seconds that nothing has happened."""
+        """Ask for the changes, because a watch says only once a second that nothing has happened."""
         async with self._catching_up:
             while self.position <= revision:
                 keys, previous = scope = self._scope
@@ -224,7 +220,7 @@ class _Feed:
                 await asyncio.sleep(_PAUSE_S)
             except BftError as error:
                 self.failure = error
-        for subscription in self._subscriptions():
+        for subscription in self._subscriptions:
             subscription.on_failure()
 
     def _deliver(self, change: Change) -> None:
@@ -232,26 +228,17 @@ class _Feed:
             return
         concerned: dict[Subscription, list[kv.Event]] = {}
         for event in change.events:
-            for subscription in self._of_key.get(event.key, ()):
+            for subscription in self._subscriptions.holding(event.key):
                 concerned.setdefault(subscription, []).append(event)
-        for keys, subscriptions in self._of_range.items():
-            if events := [event for event in change.events if holds(keys, event.key)]:
-                concerned.update(dict.fromkeys(subscriptions, events))
         for subscription, events in concerned.items():
             subscription.on_change(Change(change.revision, tuple(events)))
         self.position = change.revision + 1
 
     def _skip_to(self, revision: int) -> None:
         if revision > self.position:
-            for subscription in self._subscriptions():
+            for subscription in self._subscriptions:
                 subscription.on_gap(revision)
             self.position = revision
-
-    def _subscriptions(self) -> list[Subscription]:
-        return [each for index in (self._of_key, self._of_range) for group in index.values() for each in group]
-
-    def _index_for(self, keys: Keys) -> tuple[dict[Any, set[Subscription]], bytes | Keys]:
-        return (self._of_key, keys[0]) if keys == keys_of(keys[0], b"") else (self._of_range, keys)
 
 
 async def _read(gateway: Gateway, keys: Keys, since: int, until: int, *, previous: bool) -> tuple[list[Change], int]:

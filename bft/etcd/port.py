@@ -3,7 +3,7 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Coroutine, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final, cast
 
 from aiohttp import web
@@ -14,10 +14,10 @@ from bft.etcd.grpc_interface import CONTENT_TYPE, GrpcInterface
 from bft.etcd.json_interface import JsonInterface
 from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.monitoring import Monitoring
-from bft.etcd.routes import Route
+from bft.etcd.routes import BidiStream, Route
 from bft.gateways.admission import Admission
 from bft.gateways.credentials import Credentials
-from bft.gateways.process import GRACE_S
+from bft.gateways.process import GRACE_S, POSITIONS_S
 
 _CLEANUP_S: Final = 1.0  # for handlers that were cancelled at shutdown
 
@@ -29,8 +29,8 @@ async def listening(
     """Serve etcd's clients at host:port or unix:PATH until the block ends.
 
     Raises the errors of `Admission.listen`.
-    At shutdown streams are cut at once.  Unary calls may finish, because a client without a response does not know
-    whether a write executed.
+    At shutdown the watches are told their positions, and then streams are cut.  Unary calls may finish, because a
+    client without a response does not know whether a write executed.
     """
     calls = Calls(maintenance.status)
     admission = Admission(address, credentials)
@@ -43,9 +43,18 @@ async def listening(
             yield
         finally:
             stop_accepting()
+            await _before_stop(routes)
             calls.stop()
     finally:
         await port.drain()
+
+
+async def _before_stop(routes: Sequence[Route]) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(POSITIONS_S):
+            for route in routes:
+                if isinstance(route, BidiStream) and route.before_stop is not None:
+                    await route.before_stop()
 
 
 class _Port:

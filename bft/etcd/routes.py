@@ -81,6 +81,7 @@ class BidiStream(_Method[Request]):
     """Many requests and many responses."""
 
     handler: Callable[[AsyncIterator[Request], Send], Awaitable[None]]
+    before_stop: Callable[[], Awaitable[None]] | None = None  # sends the last responses of all streams
 
 
 Route = Unary[Any] | Blocking[Any] | ServerStream[Any] | BidiStream[Any]
@@ -96,7 +97,7 @@ def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
         Unary("etcdserverpb.KV/DeleteRange", "kv/deleterange", m.DeleteRangeRequest, kv.delete_range),
         Unary("etcdserverpb.KV/Txn", "kv/txn", m.TxnRequest, kv.txn),
         Unary("etcdserverpb.KV/Compact", "kv/compaction", m.CompactionRequest, kv.compact),
-        BidiStream("etcdserverpb.Watch/Watch", "watch", m.WatchRequest, watches.watch),
+        BidiStream("etcdserverpb.Watch/Watch", "watch", m.WatchRequest, watches.watch, watches.tell_positions),
         Unary("etcdserverpb.Lease/LeaseGrant", "lease/grant", m.LeaseGrantRequest, leases.grant),
         Unary("etcdserverpb.Lease/LeaseRevoke", "lease/revoke kv/lease/revoke", m.LeaseRequest, leases.revoke),
         BidiStream("etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", m.LeaseRequest, leases.keep_alive),

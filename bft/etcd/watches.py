@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Final
@@ -20,6 +20,7 @@ from bft.service import DENIED
 
 PROGRESS_S: Final = 5.0  # between progress notifications of an idle watch
 FRAME_BYTES_MAX: Final = 2 << 20  # of a frame, if the watch takes fragments
+_CATCH_UP_S: Final = 1.0  # for the cluster's answers before a stop; then the feeds' positions will do
 _RETRY_S: Final = 0.01  # until a stream looks again whether all its watches have sent their events
 _FIRST_KEY: Final = b"\0"
 _NO_WATCH: Final = -1  # the watch ID of a response that is about no watch, or about the whole stream
@@ -31,15 +32,27 @@ class WatchService:
     def __init__(self, gateway: Gateway, feeds: Feeds) -> None:
         self._gateway = gateway
         self._feeds = feeds
+        self._streams: set[_Stream] = set()
 
     async def watch(self, requests: AsyncIterator[WatchRequest], send: Send) -> None:
         """Serve one stream until the client is gone.  Watches continue after the client's last request."""
-        async with asyncio.TaskGroup() as tasks:
-            stream = _Stream(self._gateway, self._feeds, send, tasks)
-            tasks.create_task(stream.notify_progress())
-            tasks.create_task(stream.answer_progress_requests())
-            async for request in requests:
-                await stream.on_request(request)
+        tasks = asyncio.TaskGroup()
+        self._streams.add(stream := _Stream(self._gateway, self._feeds, send, tasks))
+        try:
+            async with tasks:
+                tasks.create_task(stream.notify_progress())
+                tasks.create_task(stream.answer_progress_requests())
+                async for request in requests:
+                    await stream.on_request(request)
+        finally:
+            self._streams.remove(stream)
+
+    async def tell_positions(self) -> None:
+        """Before a stop, send every watch a progress notification.  Waits for ever for a client that does not read.
+
+        A client resumes after the last revision that it was told.  For a quiet watch that may have left the history.
+        """
+        await asyncio.gather(*[stream.tell_positions() for stream in self._streams], return_exceptions=True)
 
 
 @dataclass(slots=True, eq=False)
@@ -193,6 +206,26 @@ class _Stream:
                 # Not to the store's revision again: on a busy store that would bring new events each time.
                 watchers = list(self._watchers.values())
                 revision = await self._catch_up(watchers, max([revision, *[each.sent for each in watchers]]))
+
+    async def tell_positions(self) -> None:
+        """Notify each watch that has not been sent the store's revision, also one without `progress_notify`.
+
+        A notification never names the revision of the watch's last event: Go's client of etcd 3.4 resumes with the
+        notified revision and not after it, and would get that event twice.
+        """
+        left, revision = list(self._watchers.values()), 0
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CATCH_UP_S):
+                revision = await self._catch_up(left) if left else 0
+        while left:
+            watchers, left = left, []
+            for watcher in watchers:
+                async with self._sending:
+                    is_told = watcher.sent >= (revision or watcher.subscription.revision)
+                    is_over = is_told or self._watchers.get(watcher.number) is not watcher
+                    if not (is_over or await self._send_progress(watcher.number, [watcher], revision)):
+                        left.append(watcher)
+            await asyncio.sleep(_RETRY_S if left else 0)
 
     async def _catch_up(self, watchers: list[_Watcher], revision: int = 0) -> int:
         """Let the watches' feeds reach a revision, by default the store's; return it, or 0 without an answer."""

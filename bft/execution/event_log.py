@@ -12,8 +12,9 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
+from bft.kv.types import prefix_end
 from bft.messagepack import pack_strict, typed_reader
-from bft.service import DENIED, ApplicationError, Context, Poll, ReadContext, StateMachine
+from bft.service import DENIED, ApplicationError, Changes, Context, Poll, Quiet, ReadContext, StateMachine
 from bft.service.events import (
     DATA_BYTES_MAX,
     PAGE_EVENTS_MAX,
@@ -38,6 +39,7 @@ _OVERHEAD_BYTES: Final = 512  # that an event counts in addition to its record, 
 _EVENT_WORK: Final = 8192  # to write the event and the tenant's sum, and to remove the event later; bytes add to that
 _SLACK_NS: Final = 5 * 10**9  # events go in groups, so that an idle cluster does not order a batch for each event
 _STEP_BYTES: Final = PAGE_EVENTS_MAX * _OVERHEAD_BYTES  # as events count: read for one answer, or removed in one batch
+_MATCHED_BYTES: Final = 32 * _STEP_BYTES  # likewise, read for `topics`: about as many as a batch can emit
 
 _read_record: Final = typed_reader(tuple[int, str, bytes, bytes])
 
@@ -138,7 +140,7 @@ class EventLog:
 
     # --- subscribers
 
-    def poll(self, context: ReadContext, question: bytes, *, next_revision: int) -> Poll:
+    def poll(self, context: ReadContext, question: bytes, since: int, *, next_revision: int) -> Poll:
         """Answer an encoded `Subscription`, as `StateMachine.poll` answers an operation.  Raises ApplicationError."""
         asked = Subscription.decode(question)
         if self._service.may_subscribe(context, asked.topic_prefix) is not True:
@@ -147,28 +149,41 @@ class EventLog:
         floor, lost = int.from_bytes(self._keys.get(_FLOOR) or b""), context.lost_revisions
         if lost.start < asked.first < lost.stop:  # the subscriber may have handled events that the restore undid
             return Poll(encode_answer(max(floor, lost.stop)))
-        if asked.since < floor:
+        since = max(since, asked.since)
+        if since < floor:
             return Poll(encode_answer(floor))
         events: list[ServiceEvent] = []
-        size, following = 0, max(asked.since, next_revision)
-        for revision, record in self._step(asked.since):
+        size, following = 0, max(since, next_revision)
+        for revision, record in self._step(since):
             _, _, topic, data = _read_record(record)
             if topic.startswith(asked.topic_prefix):
                 events.append(ServiceEvent(revision, topic, data))
             size += _size(record)
             if size >= _STEP_BYTES:
                 following = revision + 1
-        is_idle = not events and following >= next_revision
-        later = asked._replace(since=following).encode() if is_idle else None
-        return Poll(encode_answer(EventPage(tuple(events), following)), later)
+        is_quiet = not events and following >= next_revision
+        quiet = Quiet(asked.topic_prefix, prefix_end(asked.topic_prefix), next_revision) if is_quiet else None
+        return Poll(encode_answer(EventPage(tuple(events), following)), quiet)
 
-    def _step(self, since: int) -> Iterator[tuple[int, bytes]]:
-        """Yield revision and record of the events from `since` on, until the events count as `_STEP_BYTES`."""
+    def topics(self, since: int, *, next_revision: int) -> Changes | None:
+        """As `StateMachine.changes`: the topics of the events from `since` on."""
+        if not int.from_bytes(self._keys.get(_FLOOR) or b"") <= since <= next_revision:
+            return None
+        topics: list[tuple[int, bytes]] = []
+        size = 0
+        for revision, record in self._step(since, _MATCHED_BYTES):
+            topics.append((revision, _read_record(record)[2]))
+            size += _size(record)
+        has_more = size >= _MATCHED_BYTES
+        return Changes(topics, topics[-1][0] + 1 if has_more else next_revision, has_more)
+
+    def _step(self, since: int, bytes_max: int = _STEP_BYTES) -> Iterator[tuple[int, bytes]]:
+        """Yield revision and record of the events from `since` on, until the events count as `bytes_max`."""
         size = 0
         for key, record in self._keys.range(_EVENT + _NUMBER.pack(since), _EVENTS_END):
             yield int.from_bytes(key[len(_EVENT) :]), record
             size += _size(record)
-            if size >= _STEP_BYTES:
+            if size >= bytes_max:
                 return
 
 

@@ -13,7 +13,7 @@ from bft.execution.event_log import EventLog
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
 from bft.messagepack import bytes_of
-from bft.service import ApplicationError, Context, Grants, Poll, ReadContext, StateMachine
+from bft.service import ApplicationError, Changes, Context, Grants, Poll, ReadContext, StateMachine
 from bft.service.grants import shown
 from bft.service.results import encode_error, encode_ok
 from bft.service.state_machine import OPERATION_WORK_MAX
@@ -385,24 +385,36 @@ class ReplicatedState:
                 break
         return results
 
-    def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         """As `query`, for a client that is willing to wait: see `StateMachine.poll`."""
-        return self._poll(self._service.poll, operation, client, client_name)
+        return self._poll(lambda context: self._service.poll(context, operation, since), client, client_name)
 
-    def poll_events(self, question: bytes, *, client: bytes, client_name: str) -> Poll:
+    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         """As `poll`, for a subscriber of the service's events."""
-        return self._poll(partial(self._events.poll, next_revision=self.next_revision), question, client, client_name)
+        ask = partial(self._events.poll, question=question, since=since, next_revision=self.next_revision)
+        return self._poll(ask, client, client_name)
 
-    def _poll(
-        self, ask: Callable[[ReadContext, bytes], Poll], operation: bytes, client: bytes, client_name: str
-    ) -> Poll:
+    def _poll(self, ask: Callable[[ReadContext], Poll], client: bytes, client_name: str) -> Poll:
         context = self._read_context(client, client_name)
         try:
-            answer, later = ask(context, operation)
-            return Poll(_checked(answer), later)
+            answer, quiet = ask(context)
+            return Poll(_checked(answer), quiet)
         except BaseException as error:
             self._raise_unless_service_failed(error)
             return Poll(self._error_result(error))
+
+    def changes(self, since: int) -> Changes | None:
+        """See `StateMachine.changes`."""
+        try:
+            return self._service.changes(self._read_context(b"", ""), since)
+        except BaseException as bug:
+            self._raise_unless_service_failed(bug)
+            self.on_bug(bug)
+            return None
+
+    def emitted(self, since: int) -> Changes | None:
+        """As `changes`, with the topics of the service's events as keys."""
+        return self._events.topics(since, next_revision=self.next_revision)
 
     def _read_context(self, client: bytes, client_name: str) -> ReadContext:
         self._store.begin_query()

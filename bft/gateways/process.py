@@ -9,6 +9,7 @@ from bft.client import Client
 from bft.gateways.credentials import Credentials
 
 GRACE_S: Final = 10.0  # for calls in flight at shutdown
+POSITIONS_S: Final = 3.0  # before that, for telling the watchers and subscribers where to resume
 
 
 def begin(cluster: Client, credentials: Credentials | None) -> asyncio.Event:

@@ -12,10 +12,10 @@ from urllib.parse import parse_qsl
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from bft.client import Client, Read, Result
+from bft.client import Client, Progress, Read, Result
 from bft.errors import BftError, Overloaded
 from bft.gateways.admission import Admission
-from bft.gateways.process import GRACE_S
+from bft.gateways.process import GRACE_S, POSITIONS_S
 from bft.http.failures import Failure, bad_request, failure_of, unavailable, unknown_outcome
 from bft.ops.escaping import field
 from bft.ops.receipts import receipt_of
@@ -27,6 +27,7 @@ OPENING_S: Final = 1.0  # a subscription without events waits so long for a refu
 HEARTBEAT_S: Final = 15.0
 LAST_EVENT_S: Final = 1.0  # for a subscriber to take the error that ends the subscription
 _READY_S: Final = 3.0
+_TOLD_S: Final = 0.05  # until a gateway that stops looks again whether the subscribers know their positions
 _REVISION_MAX: Final = (1 << 64) - 1
 _STOPS: Final = "the gateway stops"
 _BYTES: Final = "application/octet-stream"
@@ -45,6 +46,7 @@ class HttpInterface:
         self._requests = 0
         self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, and its seconds after `stop`
         self._is_stopping = False
+        self._told: dict[web.Request, int] = {}  # the last `id` of each subscription
 
     def application(self) -> web.Application:
         @web.middleware
@@ -58,6 +60,14 @@ class HttpInterface:
         made.router.add_get("/livez", self._livez)
         made.router.add_get("/readyz", self._readyz)
         return made
+
+    async def tell_positions(self) -> None:
+        """Before `stop`, give the subscriptions a moment to reach the present, so that they resume from there."""
+        with suppress(TimeoutError, Failure):
+            async with asyncio.timeout(POSITIONS_S):
+                following = await self._next_revision(None) if self._told else 0
+                while any(told + 1 < following for told in self._told.values()):  # noqa: ASYNC110
+                    await asyncio.sleep(_TOLD_S)
 
     def stop(self) -> None:
         """End the subscriptions now, and the operations in flight after the grace period. Begin nothing more."""
@@ -147,12 +157,14 @@ class HttpInterface:
         try:
             async with self._until_stopped(0, unavailable(_STOPS)):
                 since = since or await self._next_revision(None)
-                async with aclosing(_frames(self._client.subscribe(prefix, since=since))) as frames:
-                    async for frame in frames:
+                self._told[request] = since - 1
+                async with aclosing(_frames(self._client.subscribe(prefix, since=since, progress=True))) as frames:
+                    async for frame, revision in frames:
                         if not stream.prepared:
                             await stream.prepare(request)
                             await stream.write(b"id: %d\n\n" % (since - 1))  # for a resumption before the first event
                         await stream.write(frame)  # waits for a slow subscriber, whose events wait at the replicas
+                        self._told[request] = revision or self._told[request]
         except ConnectionError:
             pass
         except (BftError, Failure) as error:
@@ -165,6 +177,8 @@ class HttpInterface:
                 return stream
             if request.transport is not None:  # a subscriber that does not read must not hold up a shutdown
                 request.transport.abort()
+        finally:
+            self._told.pop(request, None)
         return stream
 
 
@@ -227,8 +241,8 @@ def _number(name: str, text: str, least: int, most: int) -> int:
     return int(text)
 
 
-async def _frames(events: AsyncGenerator[ServiceEvent, None]) -> AsyncGenerator[bytes, None]:
-    """The events as server-sent events, and a comment whenever there is no event for a while. Closes `events`."""
+async def _frames(events: AsyncGenerator[ServiceEvent | Progress, None]) -> AsyncGenerator[tuple[bytes, int], None]:
+    """Server-sent events, each with its `id`, and a comment with 0 when nothing comes for a while. Closes `events`."""
     async with aclosing(events):
         following, wait_s = asyncio.ensure_future(anext(events)), OPENING_S
         try:
@@ -236,13 +250,20 @@ async def _frames(events: AsyncGenerator[ServiceEvent, None]) -> AsyncGenerator[
                 await asyncio.wait([following], timeout=wait_s)
                 wait_s = HEARTBEAT_S
                 if not following.done():
-                    yield b": heartbeat\n\n"
+                    yield b": heartbeat\n\n", 0
                     continue
-                revision, topic, data = following.result()
-                # JSON has no line breaks, so the data of an event cannot pose as another event.
-                document = json.dumps({"revision": revision, **field("topic", topic), **field("data", data)})
-                yield f"id: {revision}\ndata: {document}\n\n".encode()
+                yield _frame(event := following.result()), event.revision
                 following = asyncio.ensure_future(anext(events))
         finally:
             following.cancel()
             await asyncio.gather(following, return_exceptions=True)
+
+
+def _frame(event: ServiceEvent | Progress) -> bytes:
+    """An `id` without data is no event, but a library for server-sent events resumes after it."""
+    if isinstance(event, Progress):
+        return b"id: %d\n\n" % event.revision
+    revision, topic, data = event
+    # JSON has no line breaks, so the data of an event cannot pose as another event.
+    document = json.dumps({"revision": revision, **field("topic", topic), **field("data", data)})
+    return f"id: {revision}\ndata: {document}\n\n".encode()

@@ -15,6 +15,7 @@ from bft.gateways.credentials import Credentials
 from bft.gateways.process import GRACE_S, begin
 from bft.http.interface import HttpInterface
 
+SERVING: Final = ClientSettings(watches_max=128)  # so that subscriptions leave room for other requests
 # A receipt shows all operations and results of its request, so the operation of another caller must not be in there.
 PROVING: Final = ClientSettings(receipts=True, bundle_operations_max=1)
 
@@ -37,7 +38,7 @@ async def run(
     Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
     """
     async with (
-        connect(directory, identity=identity, timeout=timeout) as client,
+        connect(directory, identity=identity, timeout=timeout, settings=SERVING) as client,
         connect(directory, identity=identity, timeout=timeout, settings=PROVING) as proving,
     ):
         stop = begin(client, credentials)
@@ -65,6 +66,7 @@ async def listening(client: Client, proving: Client, admission: Admission) -> As
             yield
         finally:
             stop_accepting()
+            await interface.tell_positions()
             interface.stop()
     finally:
         await runner.cleanup()

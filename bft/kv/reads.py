@@ -23,7 +23,7 @@ from bft.kv.types import (
     last_position,
     revision_at,
 )
-from bft.service import OPERATION_WORK_MAX
+from bft.service import OPERATION_WORK_MAX, Changes
 
 ITEM_WORK: Final = 256  # for an entry or an event of a result, or a part of a transaction
 _PAGE_WORK_MAX: Final = OPERATION_WORK_MAX // 4
@@ -97,6 +97,23 @@ def events(table: Table, asked: op.Events) -> Events | tuple[int]:
                 _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
             ]
     return Events(tuple(found), last + 1)
+
+
+def changed_keys(table: Table, since: int) -> Changes | None:
+    """Return the keys of some whole revisions from `since` on; None if the history lacks any of their events."""
+    following, first = table.head.revision + 1, first_position(since)
+    if table.head.is_importing or since > following:
+        return None
+    if since < following and first < table.history.floor(b"", None, first):
+        return None
+    keys: list[tuple[int, bytes]] = []
+    for position, change in table.history.changes(b"", None, first) if since < following else ():
+        if change is not None:
+            revision = revision_at(position)
+            if keys and revision > keys[-1][0] and table.store.work > _PAGE_WORK_MAX:
+                return Changes(keys, revision, has_more=True)
+            keys.append((revision, change[0]))
+    return Changes(keys, following, has_more=False)
 
 
 def _event(table: Table, revision: int, key: bytes, stored: bytes, previous: bytes | None) -> Event:

@@ -16,7 +16,7 @@ from bft.kv.records import TABLE, UNCOUNTED, value_key
 from bft.kv.table import Table, end_batch, head_of
 from bft.kv.types import Events, LeaseResult, NewLease
 from bft.messagepack import pack
-from bft.service import ApplicationError, Context, Poll, ReadContext, ReadStore, StateMachine
+from bft.service import ApplicationError, Changes, Context, Poll, Quiet, ReadContext, ReadStore, StateMachine
 
 HISTORY_BYTES: Final = 1 << 30
 LEASES_PER_TENANT: Final = 20_000  # 25 MB
@@ -150,12 +150,17 @@ class KeyValue(StateMachine):
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         return pack(self._read(Table(ctx, self._retention), op.decode(operation)))
 
-    def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
-        """As `query`.  If there are no events yet, the replica asks again when the state has changed."""
+    def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll:
+        """As `query`.  A question for events that finds none up to the present waits for its keys to change."""
         asked, table = op.decode(operation), Table(ctx, self._retention)
-        result = self._read(table, asked)
-        is_idle = isinstance(result, Events) and not result.events and result.next > table.head.revision
-        return Poll(pack(result), pack(replace(asked, since=result.next)) if is_idle else None)
+        if not isinstance(asked, op.Events):
+            return Poll(pack(self._read(table, asked)))
+        result, following = self._read(table, replace(asked, since=max(asked.since, since))), table.head.revision + 1
+        is_quiet = isinstance(result, Events) and not result.events and result.next >= following and not asked.until
+        return Poll(pack(result), Quiet(asked.start, asked.end, following) if is_quiet else None)
+
+    def changes(self, ctx: ReadContext, since: int) -> Changes | None:
+        return reads.changed_keys(Table(ctx, self._retention), since)
 
     def _read(self, table: Table, asked: op.Operation) -> Any:
         if type(asked) not in _READS and not (isinstance(asked, op.Txn) and transactions.is_read_only(asked)):

@@ -29,13 +29,13 @@ class Resource(IntEnum):
 
     CONNECTIONS = 0
     INCOMING = 1  # bytes of frames that have begun, and are not handled yet
-    WAITING = 2  # bytes of queries and watches that wait for a batch
+    WAITING = 2  # bytes of queries and watches that wait
     OUTGOING = 3  # bytes of frames that wait for the disk or for the connection
 
 
 CONNECTIONS, INCOMING, WAITING, OUTGOING = Resource
 
-TENANT_MAX: Final = (512, 8 << 20, 8 << 20, 8 << 20)  # by resource
+TENANT_MAX: Final = (512, 8 << 20, 12 << 20, 8 << 20)  # by resource
 TENANTS_MAX: Final = (512, 40 << 20, 16 << 20, 32 << 20)
 PEER_MAX: Final = (2, 12 << 20, 0, 12 << 20)
 CONNECTION_BYTES: Final = 128 << 10  # of a client's connection: TLS, and a piece in each direction

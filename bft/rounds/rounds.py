@@ -29,7 +29,7 @@ from bft.rounds.saves import Saves
 from bft.rounds.turns import Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
-SWEEP_NS: Final = 250 * MS  # between two looks at the watches that expire, and at the connections that wait for room
+SWEEP_NS: Final = 250 * MS  # between two looks at the watches' progress, and at the connections that wait for room
 _PROGRESS: Final = frozenset({fx.Useful, fx.Executed, fx.CatchingUp})  # a peer's frame with such an effect was useful
 
 
@@ -160,12 +160,14 @@ class Rounds:
 
     def _plan_next(self, now_ns: int) -> int | None:
         due = [self._core.next_deadline_ns, self.saves.commit_if_due(now_ns)]
-        if self.answers.waiting or self.accounts.is_any_blocked:
+        watches = self.answers.watches
+        if self.answers.waiting or watches.watchers or self.accounts.is_any_blocked:
             if sweep := self._sweep_ns <= now_ns:
                 self._sweep_ns = now_ns + SWEEP_NS
                 self.accounts.retry_blocked()
-            self.answers.announce(now_ns, sweep=sweep)
-            due.append(self._sweep_ns)
+            self.answers.announce(sweep=sweep)
+            watches.announce(now_ns, sweep=sweep)
+            due.append(0 if watches.is_behind else self._sweep_ns)
         due += [self._turns.due_ns, *[self.shares.throttled_until_ns(tenant) for tenant in self._throttled]]
         due_ns = min([each for each in due if each is not None], default=None)
         return 0 if due_ns is not None and due_ns <= now_ns else due_ns
@@ -194,14 +196,12 @@ class Rounds:
         return Work.ASKED
 
     def answer_waiting(self, connection: Connection) -> Work | None:
-        if connection not in self.answers.waiting:
+        if connection not in self.answers.waiting and connection not in self.answers.watches.watchers:
             return None
         self._check_admission()
         if connection.is_open and self.answers.answer_query(connection):
             return Work.ASKED
-        return (
-            Work.WATCHED if connection.is_open and self.answers.poll_watch(connection, self._now.monotonic_ns) else None
-        )
+        return Work.WATCHED if connection.is_open and self.answers.watches.answer_due(connection) else None
 
     # --- effects
 

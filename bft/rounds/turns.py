@@ -35,7 +35,7 @@ class Work(Enum):
 
     USEFUL = auto()  # took a request, or a peer's message that advanced the protocol
     ASKED = auto()  # anything else that the party asked for just now
-    WATCHED = auto()  # polled a watch
+    WATCHED = auto()  # polled a watch, or told the watches' progress
 
 
 class Handler(Protocol):

@@ -6,8 +6,10 @@ from bft.service.events import EventRetention, ServiceEvent
 from bft.service.grants import DENIED, ROOT, Access, Grants
 from bft.service.state_machine import (
     OPERATION_WORK_MAX,
+    Changes,
     Context,
     Poll,
+    Quiet,
     ReadContext,
     ReadStore,
     ReadWriteStore,
@@ -22,10 +24,12 @@ __all__ = [
     "ROOT",
     "Access",
     "ApplicationError",
+    "Changes",
     "Context",
     "EventRetention",
     "Grants",
     "Poll",
+    "Quiet",
     "ReadContext",
     "ReadStore",
     "ReadWriteStore",

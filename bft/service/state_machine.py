@@ -134,11 +134,27 @@ class Context(ReadContext, frozen=True, kw_only=True):
     grants_of: Callable[[str], Grants | None]  #: as `grants`, of any certified name: `on_due` has no client
 
 
+class Quiet(NamedTuple):
+    """A watch has no news until one of the keys start <= key < end changes."""
+
+    start: bytes
+    end: bytes | None
+    next: int  #: the revision of the next change of any key
+
+
 class Poll(NamedTuple):
-    """The answer to a read now and, if there is no news yet, the operation to ask when the state has changed."""
+    """The answer to a watch now and, if that is no news, what the watch waits for."""
 
     answer: bytes
-    later: bytes | None = None
+    quiet: Quiet | None = None
+
+
+class Changes(NamedTuple):
+    """The keys that changed from some revision on, and before revision `next`."""
+
+    keys: Sequence[tuple[int, bytes]]  #: revision and key, in the order of the revisions
+    next: int
+    has_more: bool  #: there may be later changes already
 
 
 class StateMachine(ABC):
@@ -206,20 +222,26 @@ class StateMachine(ABC):
         """
         raise ApplicationError(NO_QUERIES, "this service answers no queries")
 
-    def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
-        """Answer a read of a client that is willing to wait for news.
+    def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll:
+        """Answer a watch, which is known to have no news before revision `since`; 0 for a new watch.
 
-        If the result has `later`, the replica asks that operation each time the state has changed, until there is news.
-        A client that times out before gets `answer`.  Make `later` cheap: let `later` begin after the part of the state
-        that this call has looked at.
+        If the result has `quiet`, the replica keeps the watch instead of answering.  It polls again when `changes`
+        names one of those keys, or the policy has changed.
         """
         return Poll(self.query(ctx, operation))
+
+    def changes(self, ctx: ReadContext, since: int) -> Changes | None:
+        """The keys that changed from revision `since` on; None if that is not known, and all watches have to be polled.
+
+        Called after each batch while a watch is quiet.  No tenant pays for the work, and `ctx.client` is empty.
+        """
+        return None
 
     def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
         """Whether the client may see all events whose topic begins with `topic_prefix`, which may be any bytes.
 
         By default every client may while access control is disabled, and no client otherwise.  Replicas ask again
-        before each answer, so a subscription ends when the right does.
+        before each answer, and from time to time, so a subscription ends when the right does.
         """
         return ctx.grants is None
 

@@ -68,7 +68,7 @@ class ServiceHarness:
             page = decode_answer(self._result(poll.answer))
             if isinstance(page, int):
                 raise Compacted(page)
-            if poll.later is not None:
+            if poll.quiet is not None:
                 return events
             events += page.events
             asked = asked._replace(since=page.next)

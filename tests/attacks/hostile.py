@@ -40,12 +40,13 @@ from bft_crypto.keys import PrivateKey
 
 HEARD: Final = 1  # the replica whose answers are decoded, which is correct in every attack
 UNDER_WAY: Final = 16  # how often a tenant plays its role at the same time
-ALONE: Final = ("proofs", "bursts", "refused", "administrator")  # roles that a tenant plays once at a time
+ALONE: Final = ("proofs", "ranges", "bursts", "refused", "administrator")  # roles that a tenant plays once at a time
 UNSENT_MAX: Final = 4 << 20  # of a connection: more for a slow reader would keep only this process busy
 RESEND_S: Final = 1.0
 FILLING_S: Final = 2.0  # until a flood has filled the backlog at the primary
 UNACKED: Final = 100  # results of a session; the window is 128
 SESSIONS: Final = 60
+NESTED: Final = 14_000  # watches, about as many as an account holds
 DELETED: Final = 7 << 10  # keys, fewer than one operation may remove
 UNKNOWN_SESSION: Final = 1  # a request in this session changes nothing, and so can be sent again and again
 RELAYED_BYTES: Final = 1_600_000  # of a large request under a made-up key
@@ -290,7 +291,19 @@ class Tenant:
 
     async def watches(self) -> None:
         for number in range(16):  # of everything, from the beginning
-            await self._ask(Watch(number, number, 10_000, kv.encode_events(1)))
+            await self._ask(Watch(number, number, kv.encode_events(1)))
+
+    async def ranges(self) -> None:
+        """Fill the account with quiet watches of nested ranges, and have one write wake them all, again and again."""
+        since, name = 1 << 40, self._identity.subject.name.encode()  # no revision to come is news
+        watches = [
+            kv.encode_events(since, b"%s/%05d" % (name, at), b"%s/%d" % (name, 99_999 - at)) for at in range(NESTED)
+        ]
+        frames = b"".join([encode_frame(Watch(number, number, watch)) for number, watch in enumerate(watches)])
+        for connection in self._connections:
+            connection.send(frames)
+        for _ in range(100):
+            await self._order((kv.encode_put(name + b"/5", b""),))
 
     async def proofs(self) -> None:
         """Request more proofs than the client can read, because a client that does not wait is the worst case."""

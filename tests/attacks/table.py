@@ -52,6 +52,7 @@ ATTACKS: Final = {
     "proofs": Attack(("proofs",)),
     "registers": Attack(("registers",)),
     "watches": Attack(("watches",)),
+    "ranges": Attack(("ranges",)),
     "results": Attack(("results",)),
     "refused": Attack(("refused",)),
     "administrator": Attack(("administrator",), administrators=True),

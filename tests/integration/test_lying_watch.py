@@ -81,7 +81,7 @@ class LiesToWatchers(ReplicatedState):
         self._lie = lie
         self.lied = asyncio.Event()
 
-    def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         true = decode_result(super().poll(operation, client=client, client_name=client_name).answer)
         assert isinstance(true, Ok)
         events, following = msgpack.unpackb(true.value)
@@ -100,7 +100,7 @@ class Says(ReplicatedState):
         self._said = answer
         self.lied = asyncio.Event()
 
-    def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         self.lied.set()
         return Poll(self._said)
 

@@ -141,7 +141,7 @@ async def test_an_administrator_that_revokes_itself_learns_of_the_revocation(tmp
             await alice.put(b"a", b"1")
 
 
-@pytest.mark.parametrize("question", [Query(1, (encode_get(b"a"),)), Watch(0, 1, 0, encode_get(b"a"))])
+@pytest.mark.parametrize("question", [Query(1, (encode_get(b"a"),)), Watch(0, 1, encode_get(b"a"))])
 async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_later_write(
     tmp_path, monkeypatch, question
 ):

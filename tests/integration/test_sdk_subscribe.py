@@ -23,7 +23,7 @@ SERVICE = "tests.emitter:Emitter"
 class Liar(ReplicatedState):
     """Invents an event for the topic `invents`, hides all events of `hides`, and calls any other subscriber late."""
 
-    def poll_events(self, question: bytes, *, client: bytes, client_name: str) -> Poll:
+    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         _, since, topic = Subscription.decode(question)
         lies = {
             b"invents": EventPage((ServiceEvent(since, topic, b"lie"),), since + 1),
@@ -49,13 +49,13 @@ async def test_a_lying_replica_invents_no_event_hides_none_and_ends_no_subscript
 
 async def test_a_subscription_begins_now_and_a_late_one_pages_past_other_topics_without_a_pause(tmp_path, monkeypatch):
     monkeypatch.setattr(_watch, "POLL_PAUSE_S", 1000)
-    monkeypatch.setattr(_watch, "OVERDUE_S", 2000)
+    monkeypatch.setattr(_watch, "PAUSE_MAX_S", 1000)
     make_cluster(tmp_path, durability="memory", service=SERVICE)
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         await client.call(b"emit" + b" other" * 600 + b" a=before")
         async with aclosing(client.subscribe(b"a")) as events:
             event = asyncio.ensure_future(anext(events))
-            await until(lambda: all(node.rounds.answers.watches == 1 for node in nodes))
+            await until(lambda: all(len(node.rounds.answers.watches) == 1 for node in nodes))
             await client.call(b"emit other a=after")
             assert (await event).data == b"after"
         async with aclosing(client.subscribe(b"a", since=1)) as events:

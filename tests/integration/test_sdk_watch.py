@@ -57,18 +57,17 @@ async def test_a_watch_without_a_revision_begins_now_and_one_key_is_not_its_neig
         await client.put(b"k", b"before")
         async with aclosing(client.watch(key=b"k")) as events:
             watching = asyncio.ensure_future(take(events, 2))
-            await until(lambda: all(node.rounds.answers.watches == 1 for node in nodes))
+            await until(lambda: all(len(node.rounds.answers.watches) == 1 for node in nodes))
             for key in (b"ka", b"k", b"j"):
                 await client.put(key, b"after")
             await client.delete(b"k")
             told = await watching
         assert [(event.kind.name, event.key) for event in told] == [("PUT", b"k"), ("DELETE", b"k")]
-        await until(lambda: not any(node.rounds.answers.watches for node in nodes))
+        await until(lambda: not any(len(node.rounds.answers.watches) for node in nodes))
 
 
 async def test_a_watch_with_progress_tells_how_far_only_other_keys_have_changed(tmp_path, monkeypatch):
-    monkeypatch.setattr(_watch, "WAIT_S", 0.05)
-    monkeypatch.setattr(_watch, "_CHECK_S", 0.05)
+    monkeypatch.setattr(_watch, "PROGRESS_S", 0.05)
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), client_of(tmp_path) as client, asyncio.timeout(60):
         other = await client.put(b"m", b"")
@@ -182,7 +181,7 @@ async def test_a_replica_holds_a_bounded_number_and_others_make_up_for_it(tmp_pa
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         revision = await client.put(b"k", b"")
         first = asyncio.ensure_future(take(client.watch(since=revision + 1), 1))
-        await until(lambda: all(node.rounds.answers.watches == 1 for node in nodes))
+        await until(lambda: all(len(node.rounds.answers.watches) == 1 for node in nodes))
         with pytest.raises(bft.Overloaded):
             await take(client.watch(since=revision + 1), 1)
         await client.put(b"k", b"")
@@ -216,7 +215,7 @@ async def test_a_watch_ends_when_the_connections_fail(tmp_path, monkeypatch):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         watching = asyncio.ensure_future(take(client.watch(since=1), 1, seconds=10))
-        await until(lambda: any(node.rounds.answers.watches for node in nodes))
+        await until(lambda: any(len(node.rounds.answers.watches) for node in nodes))
         monkeypatch.setattr(ReplicaConnection, "on_closed", lambda *_: None)
         monkeypatch.setattr(Backoff, "next", lambda _: "no number")
         close_clients(nodes[0])
@@ -236,7 +235,7 @@ async def test_watches_that_are_cancelled_at_any_moment_leave_nothing_behind(tmp
                 task.cancel()
             await asyncio.gather(*watching, return_exceptions=True)
         await until(lambda: not len(client._connection.watches))
-        await until(lambda: not any(node.rounds.answers.watches for node in nodes))
+        await until(lambda: not any(len(node.rounds.answers.watches) for node in nodes))
         await until(lambda: len(asyncio.all_tasks()) <= tasks)
 
 

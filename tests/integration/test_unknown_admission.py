@@ -46,7 +46,7 @@ async def assert_serves_only_the_status(directory, node: Node) -> None:
         FetchState(node.status()["snapshot_seq"], (b"",)),
         Prove(1, stored_key(b"secret")),
         Query(1, (encode_get(b"secret"),)),
-        Watch(0, 1, 0, encode_get(b"secret")),
+        Watch(0, 1, encode_get(b"secret")),
         KeySigner(key, cluster.domain).sign(register),
     ):
         async with connected(cluster, node.core.id, operator) as connection:

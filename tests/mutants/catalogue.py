@@ -72,6 +72,7 @@ _BLOCK_FILE = "bft/storage/block_file.py"
 _SAVES = "bft/rounds/saves.py"
 _ACCOUNTS = "bft/rounds/accounts.py"
 _ANSWERS = "bft/rounds/answers.py"
+_WATCHES = "bft/rounds/watches.py"
 _CONNECTIONS = "bft/rounds/connections.py"
 _GREETING = "bft/rounds/greeting.py"
 _OUTGOING = "bft/rounds/outgoing.py"
@@ -1891,8 +1892,32 @@ MUTANTS = (
     Mutant(
         "accounts: questions wait beyond the limit",
         _ANSWERS,
-        "if not self._accounts.has_room(connection.account, WAITING, size)",
+        "elif self._accounts.has_room(connection.account, WAITING, size := _size(query.operations))",
+        "elif size := _size(query.operations)",
+    ),
+    Mutant(
+        "watches: watches wait beyond the limit",
+        _WATCHES,
+        "if not self._accounts.has_room(connection.account, WAITING, watching.size)",
         "if False",
+    ),
+    Mutant(
+        "watches: progress overtakes the watches that are due",
+        _WATCHES,
+        "watcher.due[None] = None",
+        "watcher.due[None] = None; watcher.due.move_to_end(None, last=False)",
+    ),
+    Mutant(
+        "watches: a quiet watch outlives its right",
+        _WATCHES,
+        "if not (changes and is_permitted)",
+        "if not changes",
+    ),
+    Mutant(
+        "watches: changes that left the history wake no watch",
+        _WATCHES,
+        "if not (changes and is_permitted)",
+        "if not is_permitted",
     ),
     Mutant(
         "turns: a turn reads all that has arrived",

@@ -24,6 +24,7 @@ from bft.codec import (
     Replies,
     Watch,
     WatchAnswer,
+    WatchProgress,
     decode_body,
     decode_payload,
     encode_body,
@@ -205,6 +206,7 @@ FRAMES = {
     "defragment": st.builds(Defragment, numbers),
     "inspection": st.builds(Inspection, numbers, st.binary(max_size=300)),
     "query-answer": st.builds(QueryAnswer, numbers, numbers, blobs),
+    "watch-progress": st.builds(WatchProgress, st.lists(numbers).map(tuple), numbers, numbers),
     "watch-answer": st.builds(WatchAnswer, numbers, numbers, st.binary(max_size=300)),
 }
 PAYLOADS = {

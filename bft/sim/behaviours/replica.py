@@ -131,10 +131,10 @@ class ByzantineState(ReplicatedState):
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
         return self._behaviour.answer(operation, super().query(operation, client=client, client_name=client_name))
 
-    def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
-        answer, later = super().poll(operation, client=client, client_name=client_name)
-        return Poll(self._behaviour.answer(operation, answer), later)
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+        answer, quiet = super().poll(operation, since, client=client, client_name=client_name)
+        return Poll(self._behaviour.answer(operation, answer), quiet)
 
-    def poll_events(self, question: bytes, *, client: bytes, client_name: str) -> Poll:
-        answer, later = super().poll_events(question, client=client, client_name=client_name)
-        return Poll(self._behaviour.answer(question, answer), later)
+    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+        answer, quiet = super().poll_events(question, since, client=client, client_name=client_name)
+        return Poll(self._behaviour.answer(question, answer), quiet)

@@ -9,16 +9,19 @@ from typing import Any, cast
 
 import pytest
 
-from bft.client._feeds import TopicFeed
-from bft.client._watch import POLL_PAUSE_S, WAIT_S, ClientWatches
-from bft.codec import Limits, MessageType, Watch, WatchAnswer, decode_body
+from bft.client._feeds import Progress, TopicFeed
+from bft.client._watch import PAUSE_MAX_S, POLL_PAUSE_S, ClientWatches
+from bft.codec import Limits, MessageType, Watch, WatchAnswer, WatchProgress, decode_body
 from bft.core.quorum import Quorums
-from bft.errors import ApplicationError
+from bft.errors import ApplicationError, Compacted
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.parameters import Parameters
+from bft.rounds.ports import Remote
+from bft.rounds.watches import Watches
 from bft.service import DENIED, Context, ReadContext, ServiceEvent
-from bft.service.events import PAGE_EVENTS_MAX, EventPage, Subscription, decode_answer, encode_answer
+from bft.service.events import PAGE_EVENTS_MAX, EventPage, EventRetention, Subscription, decode_answer, encode_answer
 from bft.service.results import Ok, decode_result, encode_ok
+from bft_crypto.certificates import Role, Subject
 from tests.emitter import Emitter
 
 LIMITS = Limits.of(Parameters(n=4))
@@ -58,37 +61,67 @@ def simulate(main: Coroutine[Any, Any, None]) -> None:
         runner.run(main)
 
 
-class Replica:
-    """Holds one watch as a node does.  A liar answers at once."""
+class Connection:
+    """The replica's end of the client's connection."""
 
-    def __init__(self, answer: Callable[[WatchAnswer], None]) -> None:
+    is_open, account = True, None
+    remote = Remote(Subject(Role.CLIENT, "ada"), b"", b"", 0, None)
+
+
+class Replica:
+    """The watches of a real replica, whose core, accounts and outgoing frames this class stands for.
+
+    A liar answers at once, and claims that the question has no news for ever.
+    """
+
+    readable, last_prepared = True, 0
+
+    def __init__(self, answer: Callable[[WatchAnswer | WatchProgress], None]) -> None:
         self.lie: Lie | None = None
-        self.executed = 0
+        self.last_executed = self.questions = 0
+        self.connection: Any = Connection()
+        self.state = ReplicatedState(Club())
         self._answer = answer
-        self._state = ReplicatedState(Club())
-        self._waiting: Watch | None = None
+        ports: Any = self
+        self.watches = Watches(ports, self.state, accounts=ports, outgoing=ports)
+        self._sweep()
 
     def execute(self, operations: list[bytes]) -> None:
-        for operation in operations[self.executed :]:
-            self.executed += 1
-            self._state.apply(operation, client=b"", client_name="ada", seq=self.executed, time_ns=self.executed)
-        if self._waiting is not None:
-            self._poll(self._waiting)
+        for operation in operations[self.last_executed :]:
+            self.last_executed += 1
+            self.state.apply(operation, client=b"", client_name="ada", seq=self.last_executed, time_ns=_now_ns())
+        self.watches.announce(_now_ns(), sweep=False)
 
     def take(self, watch: Watch) -> None:
-        self._waiting = watch
-        self._poll(watch)
-        asyncio.get_running_loop().call_later(watch.wait_ms / 1000, lambda: self._poll(watch, is_last=True))
-
-    def _poll(self, watch: Watch, *, is_last: bool = False) -> None:
-        if watch is not self._waiting:
+        self.questions += 1
+        if self.lie is None or not watch.operation:
+            self.watches.on_watch(self.connection, watch, _now_ns())
             return
-        true, later = self._state.poll_events(watch.operation, client=b"", client_name="ada")
-        if later is None or is_last or self.lie:
-            self._waiting = None
-            result = self.lie(true, Subscription.decode(watch.operation).since) if self.lie else true
-            if result is not None:
-                self._answer(WatchAnswer(watch.nonce, self.executed, result))
+        true = self.state.poll_events(watch.operation, client=b"", client_name="ada").answer
+        if (result := self.lie(true, Subscription.decode(watch.operation).since)) is not None:
+            self._answer(WatchProgress(tuple(range(max(0, watch.nonce - 9), watch.nonce + 9)), 1 << 60, 1 << 60))
+            self._answer(WatchAnswer(watch.nonce, self.last_executed, result))
+
+    def _sweep(self) -> None:
+        self.watches.announce(_now_ns(), sweep=True)
+        asyncio.get_running_loop().call_later(0.25, self._sweep)
+
+    def has_room(self, *_: object) -> bool:
+        return True
+
+    def add(self, *_: object) -> None:
+        pass
+
+    def make_ready(self, connection: Any) -> None:
+        while self.watches.answer_due(connection):
+            pass
+
+    def answer_at_once(self, connection: Any, message: WatchAnswer | WatchProgress) -> None:
+        self._answer(message)
+
+
+def _now_ns() -> int:
+    return round(asyncio.get_running_loop().time() * 1e9)
 
 
 class Cluster:
@@ -97,51 +130,68 @@ class Cluster:
     def __init__(self, n: int = 4, delay_s: Callable[[int], float] = lambda _: DELAY_S) -> None:
         self.history: list[bytes] = []
         self.replicas = [self._replica(number) for number in range(n)]
-        self.watches = ClientWatches(Quorums.of(n), cast("Any", self), watches_max=1)
+        self.watches = ClientWatches(Quorums.of(n), cast("Any", self), watches_max=100)
+        self.is_full = False
+        self.told = 0  # the revision of the last `Progress`
         self.events: list[ServiceEvent] = []
         self._delay_s = delay_s
-        self._connections = [object() for _ in range(n)]
+        self._connections: list[list[Callable[[], None]]] = [[] for _ in range(n)]  # the frames under way
 
     def execute(self, *operations: bytes, at: tuple[int, ...] | None = None) -> None:
         self.history += operations
         for number in range(len(self.replicas)) if at is None else at:
             self.replicas[number].execute(self.history)
 
-    async def subscribe(self, count: int, since: int = 1) -> None:
+    async def subscribe(self, count: int, since: int = 1, *, progress: bool = False) -> None:
         """Take so many events of the topic `a`."""
-        async with aclosing(self.watches.follow(TopicFeed(b"a", since), since)) as items:
+        async with aclosing(self.watches.follow(TopicFeed(b"a", since), since, progress=progress)) as items:
             while len(self.events) < count:
-                if isinstance(item := await anext(items), ServiceEvent):
+                if isinstance(item := await anext(items), Progress):
+                    self.told = item.revision
+                else:
+                    assert item.revision > self.told
                     self.events.append(item)
 
     def reconnect(self, number: int) -> None:
-        self._connections[number] = object()
+        self._connections[number].clear()
+        self._connections[number] = []
+        replica = self.replicas[number]
+        replica.connection.is_open, replica.connection = False, Connection()
         self.watches.on_connected(number)
 
     def enter_epoch(self, n: int) -> None:
         self.replicas = [self._replica(number) for number in range(n)]
-        self._connections = [object() for _ in range(n)]
+        for connection in self._connections:
+            connection.clear()
+        self._connections = [[] for _ in range(n)]
         self.watches.enter_epoch(Quorums.of(n))
 
     def is_up(self, number: int) -> bool:
         return True
 
+    def has_room(self, number: int) -> bool:
+        return not self.is_full
+
     def send(self, number: int, frame: bytes) -> None:
         watch = decode_body(MessageType.WATCH, frame[6:], LIMITS).unverified
-        self._carry(number, lambda: self.replicas[number].take(watch))
+        if not self.is_full:
+            self._carry(number, lambda: self.replicas[number].take(watch))
 
     def _replica(self, number: int) -> Replica:
-        def answer(message: WatchAnswer) -> None:
+        def answer(message: Any) -> None:
+            take = self.watches.on_answer if isinstance(message, WatchAnswer) else self.watches.on_progress
             if replica in self.replicas:
-                self._carry(number, lambda: self.watches.on_answer(number, message))
+                self._carry(number, lambda: take(number, message))
 
         replica = Replica(answer)
         return replica
 
     def _carry(self, number: int, arrive: Callable[[], None]) -> None:
+        """In order, unless the connection ends."""
         connection = self._connections[number]
+        connection.append(arrive)
         loop = asyncio.get_running_loop()
-        loop.call_later(self._delay_s(number), lambda: arrive() if connection in self._connections else None)
+        loop.call_later(self._delay_s(number), lambda: connection.pop(0)() if connection else None)
 
 
 def silence(true: bytes, since: int) -> None:
@@ -195,10 +245,10 @@ def test_a_subscriber_gets_each_event_once_and_in_order_through_lies_lag_lost_co
         cluster = Cluster(rng.choice((4, 5, 7)), lambda _: rng.choice((DELAY_S, 0.03, 0.3)) * rng.random())
         cluster.history.append(b"open")
         corrupt(cluster)
-        subscribed = asyncio.ensure_future(cluster.subscribe(len(true)))
+        subscribed = asyncio.ensure_future(cluster.subscribe(len(true), progress=bool(seed % 2)))
         for operation in operations:
             n = len(cluster.replicas)
-            await asyncio.sleep(rng.choice((0, 0.02, 0.5)))
+            await asyncio.sleep(rng.choice((0, 0.02, 0.5, 2)))
             cluster.execute(operation, at=tuple(rng.sample(range(n), rng.randrange(n))))
             if rng.random() < 0.2:
                 cluster.reconnect(rng.randrange(n))
@@ -237,14 +287,14 @@ def test_a_subscription_ends_with_the_right_although_one_replica_is_silent_and_o
     simulate(main())
 
 
-def test_an_event_after_the_replicas_have_answered_without_news_waits_for_one_pause_at_most():
+def test_an_event_after_a_quiet_time_waits_for_no_pause():
     async def main() -> None:
         cluster, loop = Cluster(), asyncio.get_running_loop()
         cluster.execute(b"open")
-        emitted_s = WAIT_S + 0.3
+        emitted_s = 20.3
         loop.call_at(emitted_s, cluster.execute, b"emit a")
         await cluster.subscribe(1, since=2)
-        assert loop.time() < emitted_s + POLL_PAUSE_S + 3 * DELAY_S
+        assert loop.time() < emitted_s + 3 * DELAY_S
 
     simulate(main())
 
@@ -257,6 +307,109 @@ def test_a_replica_that_answers_first_and_then_falls_silent_delays_an_event_for_
         loop.call_at(10 * DELAY_S, cluster.execute, b"emit a")
         await cluster.subscribe(2)
         assert loop.time() < POLL_PAUSE_S + 20 * DELAY_S
+
+    simulate(main())
+
+
+def test_a_quiet_subscription_asks_each_replica_once_and_its_position_moves():
+    async def main() -> None:
+        cluster = Cluster()
+        cluster.execute(b"open")
+        subscribed = asyncio.ensure_future(cluster.subscribe(1, progress=True))
+        for _ in range(30):
+            cluster.execute(b"emit b")
+            await asyncio.sleep(3)
+        assert (cluster.told, [replica.questions for replica in cluster.replicas]) == (31, [1] * 4)
+        subscribed.cancel()
+
+    simulate(main())
+
+
+@pytest.mark.parametrize("is_new_epoch", [False, True])
+def test_a_quiet_subscription_goes_on_after_the_events_since_its_beginning_are_gone(is_new_epoch, monkeypatch):
+    monkeypatch.setattr(Club, "event_retention", lambda *_: EventRetention(seconds=1))
+
+    async def main() -> None:
+        cluster = Cluster()
+        cluster.execute(b"open")
+        subscribed = asyncio.ensure_future(cluster.subscribe(1))
+        for _ in range(10):
+            await asyncio.sleep(3)
+            cluster.execute(b"emit b")
+        await asyncio.sleep(3)
+        if is_new_epoch:
+            replicas = cluster.replicas
+            cluster.enter_epoch(4)
+            cluster.replicas = replicas
+        for number in range(4):
+            cluster.reconnect(number)
+        cluster.execute(b"emit a")
+        await subscribed
+
+    simulate(main())
+
+
+def test_a_subscriber_hears_that_it_is_too_late_although_its_question_waits_at_one_replica(monkeypatch):
+    monkeypatch.setattr(Club, "event_retention", lambda *_: EventRetention(seconds=1))
+
+    async def main() -> None:
+        cluster = Cluster()
+        cluster.replicas[0].lie = silence
+        cluster.execute(b"open", b"emit b", b"emit b")
+        await asyncio.sleep(10)
+        cluster.execute(b"emit b", at=(2, 3))
+        asyncio.get_running_loop().call_later(5, cluster.execute)
+        with pytest.raises(Compacted):
+            await cluster.subscribe(1)
+
+    simulate(main())
+
+
+def test_each_of_many_quiet_subscriptions_ends_with_a_right_that_is_in_the_services_state():
+    async def main() -> None:
+        cluster = Cluster()
+        cluster.execute(b"open")
+        asyncio.get_running_loop().call_later(5, cluster.execute, b"close")
+        ends = await asyncio.gather(*[cluster.subscribe(1) for _ in range(20)], return_exceptions=True)
+        assert [type(end) for end in ends] == [ApplicationError] * 20
+
+    simulate(main())
+
+
+def test_a_liar_that_answers_for_the_other_replicas_too_hides_no_event():
+    async def main() -> None:
+        cluster = Cluster(delay_s=lambda number: 5 if number else DELAY_S)
+        cluster.execute(b"open", b"emit a")
+        subscribed = asyncio.ensure_future(cluster.subscribe(1, progress=True))
+        cluster.replicas[0].lie = silence
+        await asyncio.sleep(1)
+        for nonce in range(10):
+            cluster.watches.on_answer(0, WatchAnswer(nonce, 0, encode_ok(encode_answer(EventPage((), 1 << 60)))))
+        await subscribed
+
+    simulate(main())
+
+
+def test_a_liar_that_answers_at_once_without_news_is_asked_ever_more_rarely():
+    async def main() -> None:
+        cluster = Cluster()
+        cluster.execute(b"open")
+        cluster.replicas[0].lie = lambda true, since: encode_ok(encode_answer(EventPage((), since)))
+        subscribed = asyncio.ensure_future(cluster.subscribe(1))
+        await asyncio.sleep(20 * PAUSE_MAX_S)
+        assert cluster.replicas[0].questions < 30
+        subscribed.cancel()
+
+    simulate(main())
+
+
+def test_a_question_waits_for_room_on_its_connection():
+    async def main() -> None:
+        cluster = Cluster()
+        cluster.execute(b"open", b"emit a")
+        cluster.is_full = True
+        asyncio.get_running_loop().call_later(3, setattr, cluster, "is_full", False)
+        await cluster.subscribe(1)
 
     simulate(main())
 

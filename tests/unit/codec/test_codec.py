@@ -378,7 +378,7 @@ class TestCounts:
         self.check(lambda count: QueryAnswer(1, 2, (b"",) * count), QUERY_OPERATIONS)
 
     def test_watch(self):
-        self.check(lambda size: Watch(1, 2, 3, bytes(size)), WATCH_OPERATION)
+        self.check(lambda size: Watch(1, 2, bytes(size)), WATCH_OPERATION)
 
     def test_bytes_of_a_key_to_prove(self):
         self.check(lambda size: Prove(1, bytes(size)), PROVE_KEY)

@@ -51,6 +51,17 @@ async def test_a_unix_socket_serves(tmp_path: Path):
         assert unknown == (grpc.StatusCode.UNIMPLEMENTED, "unknown method Nothing for service etcdserverpb.KV")
 
 
+async def test_at_the_end_a_quiet_watch_is_told_its_position_before_it_is_cut(tmp_path: Path):
+    address, cluster = f"unix:{tmp_path}/etcd.sock", HarnessCluster()
+    async with gateway_on(cluster) as gateway, grpc.aio.insecure_channel(address) as channel:
+        async with serving(gateway, address):
+            watch = channel.stream_stream("/etcdserverpb.Watch/Watch")()
+            await watch.write(m.WatchRequest(create_request=m.WatchCreateRequest(key=b"b")).SerializeToString())
+            await watch.read()
+            revision, told = cluster.put(b"other"), asyncio.ensure_future(watch.read())
+        assert m.WatchResponse.FromString(await told).header.revision == revision
+
+
 async def test_at_the_end_a_write_is_finished_and_a_watch_is_cut(tmp_path: Path):
     """A client without a response does not know whether to repeat the write."""
     address, cluster = f"unix:{tmp_path}/etcd.sock", SlowCluster()

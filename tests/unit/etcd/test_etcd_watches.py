@@ -365,6 +365,30 @@ async def test_a_notification_for_a_cancelled_watch_does_not_reach_the_next_watc
         assert (await client.rest())[-1].created
 
 
+@pytest.mark.parametrize("is_cluster_away", [False, True])
+async def test_before_a_stop_a_watch_is_told_a_position_unless_its_last_event_says_as_much(
+    monkeypatch, is_cluster_away
+):
+    monkeypatch.setattr(watches, "_RETRY_S", 0)
+    cluster, client = HarnessCluster(), Client()
+    async with gateway_on(cluster) as gateway:
+        service = watches.WatchService(gateway, feeds.Feeds(gateway))
+        async with running(service.watch(client.asked(), client.send)):
+            for key in (b"a", b"b", b"c"):
+                await client.create(key)
+            cluster.is_silent = not is_cluster_away
+            first, last = cluster.put(b"a"), cluster.put(b"b")
+            await turns()
+            if is_cluster_away:
+                monkeypatch.setattr(watches, "_CATCH_UP_S", 0)
+                cluster.latency = lambda: 10**6
+            await service.tell_positions()
+            frames = await client.rest()
+    told = [(frame.watch_id, [event.kv.mod_revision for event in frame.events]) for frame in frames]
+    assert sorted(told, key=lambda each: each[0]) == [(0, [first]), (0, []), (1, [last]), (2, [])]
+    assert {frame.header.revision for frame in frames if not frame.events} == {last}
+
+
 # --- any order of things, against the history -------------------------------------------------------------------------
 
 KEYS = [b"%c/%d" % (letter, number) for letter in b"ace" for number in range(3)]

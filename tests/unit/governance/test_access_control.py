@@ -203,12 +203,12 @@ def test_each_way_to_the_data_is_open_to_those_with_the_right_alone(
 
 def test_a_watch_that_waits_ends_when_its_right_is_taken() -> None:
     cluster = with_rights(KeyValue)
-    waiting = cluster.state.poll(encode_events(10**6, b"order/", b"order0"), client=b"", client_name="reader").later
-    assert waiting is not None
+    waiting = encode_events(10**6, b"order/", b"order0")
+    assert cluster.state.poll(waiting, client=b"", client_name="reader").quiet is not None
     cluster.change_policy(removed=[("grant", "reader", "read")])
     cluster.call("admin", PUT)
-    answer, later = cluster.state.poll(waiting, client=b"", client_name="reader")
-    assert (code(decode_result(answer)), later) == ("permission_denied", None)
+    answer, quiet = cluster.state.poll(waiting, client=b"", client_name="reader")
+    assert (code(decode_result(answer)), quiet) == ("permission_denied", None)
 
 
 def test_a_refusal_names_the_right_that_is_missing(cluster: Cluster) -> None:

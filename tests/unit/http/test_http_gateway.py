@@ -39,7 +39,7 @@ class FakeClient:
         self.subscriptions: list[tuple[bytes, int]] = []
         self.busy = 0  # calls and subscriptions in progress
         self.error: Exception | None = None
-        self.events: asyncio.Queue[bft.ServiceEvent | Exception] = asyncio.Queue()
+        self.events: asyncio.Queue[bft.ServiceEvent | bft.Progress | Exception] = asyncio.Queue()
         self.answers = asyncio.Event()
         self.answers.set()
 
@@ -62,7 +62,8 @@ class FakeClient:
             raise self.error
         return NEXT_REVISION
 
-    async def subscribe(self, prefix: bytes, *, since: int) -> AsyncIterator[bft.ServiceEvent]:
+    async def subscribe(self, prefix: bytes, *, since: int, progress: bool) -> AsyncIterator[object]:
+        assert progress
         self.subscriptions.append((prefix, since))
         self.busy += 1
         try:
@@ -329,6 +330,7 @@ async def test_a_subscription_that_is_refused_at_once_has_a_status(gateway, monk
 
 async def test_a_subscriber_that_does_not_read_takes_few_events_and_holds_up_no_shutdown(idle, monkeypatch):
     monkeypatch.setattr(interface, "LAST_EVENT_S", 0.001)
+    monkeypatch.setattr(interface, "POSITIONS_S", 0.001)
     monkeypatch.setattr("bft.http.run.GRACE_S", 600)
     event, events = bft.ServiceEvent(1, b"", b"x" * (64 << 10)), idle.client.events
     for _ in range(2000):
@@ -343,6 +345,15 @@ async def test_a_subscriber_that_does_not_read_takes_few_events_and_holds_up_no_
 
 
 # --- shutdown
+
+
+async def test_at_the_end_a_quiet_subscriber_is_told_the_present_position_first(idle):
+    async with idle.serving():
+        reader, _ = await idle.send("GET /subscribe?since=1")
+        await until(lambda: idle.client.busy == 1)
+        asyncio.get_running_loop().call_later(0.2, idle.client.events.put_nowait, bft.Progress(NEXT_REVISION - 1))
+    told = await reader.read()
+    assert 0 < told.find(b"id: %d\n\n" % (NEXT_REVISION - 1)) < told.find(b"event: error")
 
 
 async def test_at_the_end_a_subscription_is_told_and_a_call_is_finished(idle):

@@ -188,10 +188,10 @@ def test_a_revision_of_which_some_events_were_removed_is_not_given_in_part():
 
 def test_a_question_to_be_asked_later_does_not_look_at_the_same_events_again(client):
     last = [client.put(b"a") for _ in range(50)][-1]
-    answer, later = client.state.poll(kv.encode_events(1, b"b"), client=bytes(32), client_name="ada")
-    assert later == kv.encode_events(last + 1, b"b")
+    answer, quiet = client.state.poll(kv.encode_events(1, b"b"), client=bytes(32), client_name="ada")
+    assert quiet == (b"b", None, last + 1)
     client.put(b"b")
-    answer, nothing = client.state.poll(later, client=bytes(32), client_name="ada")
+    answer, nothing = client.state.poll(kv.encode_events(1), last + 1, client=bytes(32), client_name="ada")
     assert nothing is None
     decoded = decode_result(answer)
     assert isinstance(decoded, Ok)

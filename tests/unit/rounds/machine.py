@@ -128,7 +128,7 @@ class Machine:
     unsaved_bytes = 0
     disk_use: DiskUse | None = None
 
-    def __init__(self, n: int = 4, me: int = 1, **parameters: Any) -> None:
+    def __init__(self, n: int = 4, me: int = 1, *, service: KeyValue | None = None, **parameters: Any) -> None:
         self.now_ns, self.cpu_ns = _BEGINS_NS, 0
         self.slowdown = 1  # time by the clock over CPU time
         self.query_ns = self.step_ns = 0  # CPU time of a read, and of an event in the core
@@ -139,7 +139,7 @@ class Machine:
         self.events: list[Event] = []
         self.registry = Registry(n)
         self.parameters = Parameters(n=n, **parameters)
-        self.state = SlowState(KeyValue())
+        self.state = SlowState(service or KeyValue())
         self.state.on_read = lambda: self.work(self.query_ns)
         self.executor = executor = BatchExecutor(self.parameters, SymbolicAdmission(), self.state)
         signer = SymbolicSigner(self.registry, me)

@@ -1,19 +1,15 @@
-"""Queries, watches, proofs and backups: answered from a state that misses no write, at their tenant's cost."""
+"""Queries, proofs and backups: answered from a state that misses no write, at their tenant's cost."""
 
 import pytest
 
-from bft.codec import Defragment, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Watch, WatchAnswer
+from bft.codec import Defragment, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer
 from bft.core.effects import Rejection
 from bft.core.replica import Replica
 from bft.governance.policy import Policy
-from bft.kv import encode_events, encode_get, encode_put, stored_key
+from bft.kv import encode_get, encode_put, stored_key
 from bft.protocol.messages import FetchState, Refusal, StateChunk
-from bft.protocol.parameters import MS, SECOND
+from bft.protocol.parameters import MS
 from bft.rounds.accounts import TENANT_MAX, WAITING
-from bft.rounds.answers import WAIT_MAX_NS
-from bft.rounds.rounds import SWEEP_NS
-from bft.service import DENIED
-from bft.service.results import has_code
 from bft_crypto.certificates import Role
 from tests.unit.rounds.machine import Machine
 from tests.unit.rounds.test_outgoing import reach_checkpoint
@@ -27,11 +23,6 @@ def machine() -> Machine:
     machine = Machine()
     machine.write(encode_put(b"key", bytes(5000)))
     return machine
-
-
-def watch(machine: Machine, number: int = 1, *, wait_ms: int = 10_000, nonce: int | None = None) -> Watch:
-    """A watch of all later changes."""
-    return Watch(number, number if nonce is None else nonce, wait_ms, encode_events(machine.state.next_revision + 1))
 
 
 def prepare_a_batch(machine: Machine):
@@ -98,93 +89,6 @@ def test_queries_that_waited_are_answered_a_few_at_a_time_and_those_of_each_tena
     for _ in range(2):
         machine.rounds.run()
     assert (len(mallory.nonces), ada.nonces) == (1, [2])
-
-
-# --- watches
-
-
-def test_a_watch_is_answered_at_once_if_there_is_news_and_otherwise_when_there_is(machine):
-    (ada := machine.client()).say(Watch(1, 1, 10_000, encode_events(1)), watch(machine, 2))
-    machine.run()
-    assert ada.nonces == [1]
-    machine.write(encode_put(b"key", b""))
-    assert ada.nonces == [1, 2]
-    assert machine.account("ada").used[WAITING] == 0
-
-
-def test_the_next_watch_of_a_number_replaces_the_earlier_one(machine):
-    (ada := machine.client()).say(watch(machine), watch(machine, nonce=2))
-    machine.run()
-    machine.write(encode_put(b"key", b""))
-    assert ada.nonces == [2]
-
-
-def test_a_watch_without_patience_ends_the_earlier_one(machine):
-    (ada := machine.client()).say(watch(machine), watch(machine, nonce=2, wait_ms=0))
-    machine.run()
-    assert (ada.nonces, machine.rounds.answers.watches) == ([2], 0)
-
-
-@pytest.mark.parametrize(("wait_ms", "waits_ns"), [(1000, SECOND), (1 << 40, WAIT_MAX_NS)])
-def test_a_watch_is_answered_when_its_patience_or_the_replicas_ends(machine, wait_ms, waits_ns):
-    (ada := machine.client()).say(watch(machine, wait_ms=wait_ms))
-    machine.run(waits_ns - 1)
-    assert not ada.sent
-    machine.run(SWEEP_NS + 1)
-    assert ada.nonces == [1]
-
-
-def test_a_watch_on_an_unreadable_state_is_answered_once_the_state_is_readable(machine, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(Replica, "readable", False)
-        (ada := machine.client()).say(Watch(1, 1, 10_000, encode_events(1)))
-        machine.run(SECOND)
-        assert not ada.sent
-    machine.run()
-    assert ada.nonces == [1]
-
-
-def test_a_denial_waits_until_the_batches_that_were_prepared_are_executed(machine):
-    proposal = prepare_a_batch(machine)
-    machine.state.set_policy(NOBODY_MAY_READ)
-    (ada := machine.client()).say(watch(machine))
-    machine.run()
-    assert not ada.sent
-    machine.finish(proposal)
-    machine.run()
-    assert has_code(ada.sent[0].result, DENIED)
-
-
-def test_a_member_with_many_names_holds_the_watches_of_one_account_and_is_told_of_the_others(machine):
-    pipes = [machine.client(f"north/{name}") for name in range(20)]
-    for pipe in pipes:
-        pipe.say(*[watch(machine, number) for number in range(1000)])
-    machine.run(SECOND)
-    refused = [answer for pipe in pipes for answer in pipe.heard(WatchAnswer)]
-    assert 10_000 < machine.rounds.answers.watches == 20_000 - len(refused) < 20_000
-    assert all(has_code(answer.result, "too_many_watches") for answer in refused)
-
-
-def test_a_connections_watches_do_not_keep_its_next_frame_waiting(machine, monkeypatch):
-    (ada := machine.client()).say(*[watch(machine, number) for number in range(100, 200)])
-    machine.run()
-    machine.prepare(
-        proposal := machine.propose(machine.request(machine._writer, encode_put(b"k", b""), session=1 << 16))
-    )
-    machine.finish(proposal)
-    machine.rounds.run()
-    ada.say(Watch(1, 1, 0, encode_events(1)))
-    machine.run()
-    assert ada.nonces.index(1) <= 1
-    assert len(ada.nonces) == 101
-
-
-def test_the_watches_of_a_closed_connection_are_forgotten(machine):
-    (ada := machine.client()).say(watch(machine))
-    machine.run()
-    machine.rounds.connections.on_closed(ada)
-    machine.run(2 * SWEEP_NS)
-    assert not machine.rounds.answers.waiting
 
 
 # --- proofs, backups and the status

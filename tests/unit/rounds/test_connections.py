@@ -181,7 +181,7 @@ def test_a_revoked_client_reads_nothing_that_the_same_round_executed_after_the_r
     revocations = symbolic_revocations(1, [ada.remote.key])
     revoke = operation(50, revocations, kind=RequestKind.REVOKE, client=admin.remote.key, session=session)
     if waits:
-        ada.say(Watch(1, 1, 10_000, encode_events(1)))
+        ada.say(Watch(1, 1, encode_events(1)))
         machine.run()
     secret = machine.request(admin, encode_put(b"key", b"secret"), session=session)
     machine.prepare(proposal := machine.propose(machine.registry.mint(revoke.message), secret))

@@ -1,0 +1,100 @@
+"""Finds the ranges that hold a key, among many ranges that may overlap in any way."""
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Hashable, Iterator
+from itertools import accumulate, count
+from operator import itemgetter
+from typing import Final, Generic, TypeVar
+
+T = TypeVar("T", bound=Hashable)
+
+_BLOCK_MAX: Final = 128  # ranges; a block that has neighbours has at least a quarter as many
+_NO_END: Final = b"\xff" * 4097  # above every key
+_start: Final = itemgetter(0)
+_end: Final = itemgetter(1)
+
+
+class _Block(Generic[T]):
+    """Neighbouring ranges, each as start, end, a number that breaks ties, and item."""
+
+    __slots__ = ("ranges", "reach")
+
+    def __init__(self, ranges: list[tuple[bytes, bytes, int, T]]) -> None:
+        self.ranges: Final = ranges
+        self.reach: list[bytes] = []  # the highest end up to each range; empty after a change
+
+
+class RangeIndex(Generic[T]):
+    """Items, each with a range start <= key < end of keys of at most 4096 bytes.
+
+    The ranges are sorted by their start.  A key is in one of them exactly if the highest end among the ranges that
+    start at or before the key is above the key.  So a key that is in no range costs two binary searches, whatever the
+    ranges are.  The ranges are kept in blocks, so that a change of the index touches only one block's highest ends.
+    """
+
+    def __init__(self) -> None:
+        self._ranges: dict[T, tuple[bytes, bytes, int, T]] = {}
+        self._numbers = count()
+        self._blocks: list[_Block[T]] = []
+        self._firsts: list[tuple[bytes, bytes, int, T]] = []  # of each block
+        self._reach: list[bytes] = []  # the highest end up to each block; empty after a change
+
+    def __len__(self) -> int:
+        return len(self._ranges)
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self._ranges)
+
+    def __contains__(self, item: T) -> bool:
+        return item in self._ranges
+
+    def add(self, item: T, start: bytes, end: bytes | None) -> None:
+        """Add an item that is not in the index; `end=None`: to the last key."""
+        self._ranges[item] = added = start, _NO_END if end is None else end, next(self._numbers), item
+        if not self._blocks:
+            self._blocks, self._firsts = [_Block([])], [added]
+        at = max(0, bisect_right(self._firsts, added) - 1)
+        insort(self._blocks[at].ranges, added)
+        self._on_changed(at)
+
+    def remove(self, item: T) -> None:
+        """Raises KeyError if the item is not in the index."""
+        removed = self._ranges.pop(item)
+        at = bisect_right(self._firsts, removed) - 1
+        ranges = self._blocks[at].ranges
+        del ranges[bisect_left(ranges, removed)]
+        self._on_changed(at)
+
+    def holding(self, key: bytes) -> list[T]:
+        """The items whose range holds the key."""
+        last = bisect_right(self._firsts, key, key=_start) - 1
+        if last < 0:
+            return []
+        reach, block = self._reach or self._measure(), self._blocks[last]
+        if (not last or reach[last - 1] <= key) and block.reach[bisect_right(block.ranges, key, key=_start) - 1] <= key:
+            return []
+        return [
+            item
+            for each in self._blocks[bisect_right(reach, key) : last + 1]
+            if key < each.reach[-1]
+            for start, end, _, item in each.ranges
+            if start <= key < end
+        ]
+
+    def _measure(self) -> list[bytes]:
+        for block in self._blocks:
+            block.reach = block.reach or list(accumulate(map(_end, block.ranges), max))
+        self._reach = list(accumulate([block.reach[-1] for block in self._blocks], max))
+        return self._reach
+
+    def _on_changed(self, at: int) -> None:
+        """Replace the block, after joining a small block with a neighbour, and dividing a large block."""
+        ranges, stop = self._blocks[at].ranges, at + 1
+        if len(ranges) < _BLOCK_MAX // 4 and len(self._blocks) > 1:
+            at = max(0, at - 1)
+            ranges, stop = self._blocks[at].ranges + self._blocks[at + 1].ranges, at + 2
+        half = len(ranges) // 2
+        parts = [ranges[:half], ranges[half:]] if len(ranges) > _BLOCK_MAX else [ranges] if ranges else []
+        self._blocks[at:stop] = map(_Block, parts)
+        self._firsts[at:stop] = [part[0] for part in parts]
+        self._reach = []

@@ -46,7 +46,7 @@ class HttpInterface:
         self._requests = 0
         self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, and its seconds after `stop`
         self._is_stopping = False
-        self._told: dict[web.Request, int] = {}  # the last `id` of each subscription
+        self._told: dict[int, int] = {}  # by request: the last revision that each subscriber was sent
 
     def application(self) -> web.Application:
         @web.middleware
@@ -157,14 +157,14 @@ class HttpInterface:
         try:
             async with self._until_stopped(0, unavailable(_STOPS)):
                 since = since or await self._next_revision(None)
-                self._told[request] = since - 1
+                self._told[id(request)] = since - 1
                 async with aclosing(_frames(self._client.subscribe(prefix, since=since, progress=True))) as frames:
                     async for frame, revision in frames:
                         if not stream.prepared:
                             await stream.prepare(request)
                             await stream.write(b"id: %d\n\n" % (since - 1))  # for a resumption before the first event
                         await stream.write(frame)  # waits for a slow subscriber, whose events wait at the replicas
-                        self._told[request] = revision or self._told[request]
+                        self._told[id(request)] = revision or self._told[id(request)]
         except ConnectionError:
             pass
         except (BftError, Failure) as error:
@@ -178,7 +178,7 @@ class HttpInterface:
             if request.transport is not None:  # a subscriber that does not read must not hold up a shutdown
                 request.transport.abort()
         finally:
-            self._told.pop(request, None)
+            self._told.pop(id(request), None)
         return stream
 
 

@@ -22,8 +22,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
@@ -99,9 +99,26 @@ async def lasting_growth(target: Target, before: list[int]) -> float:
         await asyncio.sleep(1)
 
 
+@asynccontextmanager
+async def watching(victim: bft.Client, count: int) -> AsyncIterator[None]:
+    """Keep so many watches of keys that nobody writes; a watch that fails ends the run."""
+    since = await victim.put(f"{VICTIM}/small".encode(), b"") + 1
+
+    async def follow(number: int) -> None:
+        await anext(victim.watch(key=f"{VICTIM}/quiet/{number}".encode(), since=since))
+
+    watches = [asyncio.create_task(follow(number)) for number in range(count)]
+    try:
+        yield
+    finally:
+        for watch in watches:
+            if not watch.cancel():
+                watch.result()
+
+
 async def attack(target: Target, *, short: bool) -> Result:
     durations = SHORT if short else FULL
-    async with target.victim() as victim:
+    async with target.victim() as victim, watching(victim, target.attack.quiet_watches):
         # Any client may fill the caches with large values, so that counts as memory of before.
         for _ in range(WARM_UP_BYTES // len(LARGE) + 1):
             await victim.put(f"{VICTIM}/large".encode(), LARGE)

@@ -18,6 +18,7 @@ class Attack:
     relays: str = ""  # replica 3 does not run, and its key sends the requests that `hostile.RELAYS` makes
     member: str = ""  # replica 3 does not run, and its member follows this plan of `below_frames.member`
     strangers: bool = False  # without a certificate, on every port; meanwhile new clients and probes have to get in
+    quiet_watches: int = 0  # of the victim, on keys that nobody writes
     administrators: bool = False  # the victim and its two neighbours have admin certificates
 
     @property
@@ -79,6 +80,7 @@ ATTACKS: Final = {
     "ten-large": Attack(("large",) * 10),
     "ten-largest": Attack(("largest",) * 10),
     "ten-expensive": Attack(("bursts",) * 10),
+    "ten-and-watcher": Attack(("bundles",) * 10, quiet_watches=1000),
     "ten-mixed": Attack(_MIXED),
     # both
     "primary-and-ten": Attack(("piles",) * 10, primary="colluding"),

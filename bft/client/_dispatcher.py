@@ -369,7 +369,7 @@ class Dispatcher:
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
         exchange.to_all = not self._connections.is_up(self.primary) or self._probe.chooses(
-            outstanding=len(self._exchanges)
+            outstanding=max(1, len(self._exchanges))
         )
         for replica in range(self._quorums.n) if exchange.to_all else (self.primary,):
             self._connections.send(replica, exchange.frame)

@@ -377,6 +377,7 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.REFUSAL: _flat(Refusal, session=natural, number=natural, reason=partial(text, at_most=REFUSAL_REASON)),
     MessageType.HELLO: _hello,
     MessageType.HEARTBEAT: _flat(Heartbeat),
+    MessageType.REQUEST: Decoder.signed_request,
     MessageType.QUERY: _query,
     MessageType.QUERY_ANSWER: _query_answer,
     MessageType.WATCH: _flat(
@@ -391,9 +392,8 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.INSPECTION: _flat(Inspection, nonce=natural, status=_bytes(REPLY)),
     MessageType.EPOCH_PROOFS: _flat(EpochProofs, proofs=_bytes(EPOCH_PROOFS)),
 }
-_BARE: Final = frozenset(  # frames that are one signed statement
+_BARE: Final = frozenset(  # frames that are one statement of a replica
     {
-        MessageType.REQUEST,
         MessageType.PREPARE,
         MessageType.COMMIT,
         MessageType.CHECKPOINT,

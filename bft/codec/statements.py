@@ -40,6 +40,7 @@ _PLACE: Final = {"view": NATURAL, "seq": NATURAL}
 _PRE_PREPARE: Final = Shape("pre-prepare", **_PLACE, digest=DIGEST, replica=NATURAL)
 _COMMIT: Final = Shape("commit", **_PLACE, digest=DIGEST, replica=NATURAL)
 _BATCH_RESULT: Final = Shape("batch result", **_PLACE, root=DIGEST, replica=NATURAL)
+_SIGNED_REQUEST: Final = Shape("signed request", payload=bytes, signature=sized(bytes, 64, 64))
 _CHECKPOINT: Final = Shape("checkpoint", seq=NATURAL, root=DIGEST, replica=NATURAL)
 
 
@@ -160,14 +161,21 @@ class Decoder:
         self._claims[place] = kind, statement
         return statement
 
+    def signed_request(self, body: bytes) -> Authenticated[Request]:
+        """A request that stands alone."""
+        payload, signature = _SIGNED_REQUEST.read(body)
+        request = Authenticated(self.request(payload), payload, signature)
+        self._claims.append((MessageType.REQUEST, request))
+        return request
+
     def requests(self, raw: Any, *, claimed: bool) -> tuple[Authenticated[Request], ...]:
         """The signed requests of a batch.  Not `claimed`: a quorum vouches for the batch."""
         limits = self.limits
         signed = [_payload_and_signature(each) for each in array(raw, "requests", at_most=limits.batch_requests_max)]
-        size = sum(len(payload) for payload, _ in signed)
+        size = sum([len(payload) for payload, _ in signed])
         if size > limits.batch_bytes:
             raise InvalidMessage(f"a batch has {size} bytes, more than {limits.batch_bytes}")
-        requests = tuple(Authenticated(self.request(payload), payload, signature) for payload, signature in signed)
+        requests = tuple([Authenticated(self.request(payload), payload, signature) for payload, signature in signed])
         if claimed:
             self._claims += [(MessageType.REQUEST, request) for request in requests]
         return requests

@@ -55,7 +55,7 @@ class PendingRequests:
         if disposition is Disposition.OUTSIDE_WINDOW:
             return Rejection.OUTSIDE_WINDOW
         # Anybody can make up a key.  A small request is ordered all the same, because the replica may be behind.
-        if self._executor.tenant_of(message) is None and declared(request) > SESSIONLESS_MAX:
+        if declared(request) > SESSIONLESS_MAX and self._executor.tenant_of(message) is None:
             return Rejection.NO_SESSION
         return None if self._executor.upgrade_in(message) in (None, Upgrade.PERMITTED) else Rejection.UPGRADE_REFUSED
 

@@ -74,13 +74,14 @@ class BatchExecutor:
         surpluses: list[tuple[Tenant, int]] = []
         spent: dict[Tenant | None, int] = {}  # None: all requests without a session
         budget, operations = self._parameters.batch_cost_max, 0
-        for index, request in enumerate(batch.requests):
-            tenant, declared = self.tenant_of(request.message), cost.declared(request)
+        for position, request in enumerate(batch.requests, seq_position(seq, 0)):
+            session, declared = self._session_of(request.message), cost.declared(request)
+            tenant = None if session is None else session.tenant
             spent[tenant] = spent.get(tenant, 0) + declared
             if budget <= 0 and spent[tenant] > SMALL:
                 continue
             self._work = 0
-            outcome, fresh = self._execute_request(request, position=seq_position(seq, index), only_small=budget <= 0)
+            outcome, fresh = self._execute_request(request, session, position=position, only_small=budget <= 0)
             surplus = cost.surplus(declared, work=self._work, result_bytes=outcome.result_bytes if outcome else 0)
             spent[tenant] += surplus
             budget -= declared + surplus
@@ -210,8 +211,11 @@ class BatchExecutor:
 
     def tenant_of(self, request: Request) -> Tenant | None:
         """The tenant whose session the request names; None if the request's client has no such session."""
-        session = None if request.kind is RequestKind.REGISTER else self.sessions.find(request)
+        session = self._session_of(request)
         return None if session is None else session.tenant
+
+    def _session_of(self, request: Request) -> Session | None:
+        return None if request.kind is RequestKind.REGISTER else self.sessions.find(request)
 
     @property
     def due_ns(self) -> int | None:
@@ -250,15 +254,15 @@ class BatchExecutor:
             self.sessions.close(lambda certified: not self._admission.has_authority(certified.authority))
 
     def _execute_request(
-        self, request: Authenticated[Request], *, position: int, only_small: bool
+        self, request: Authenticated[Request], session: Session | None, *, position: int, only_small: bool
     ) -> tuple[Outcome | None, int]:
         """The outcome, None if the request proved not to be small; and the operations executed for the first time."""
         message = request.message
-        if message.kind == RequestKind.REGISTER:
-            return self._register(request, position=position)
-        disposition = self.sessions.judge(message)
-        session = self.sessions.find(message)
-        if disposition is not Disposition.FRESH or session is None:
+        if session is None:
+            if message.kind is RequestKind.REGISTER:
+                return self._register(request, position=position)
+            return self._no_op_outcome(request, Disposition.UNKNOWN_SESSION), 0
+        if (disposition := session.judge(message, self._parameters.session_window)) is not Disposition.FRESH:
             return self._no_op_outcome(request, disposition), 0
         if message.kind != RequestKind.APPLICATION:
             return self._apply_admin_command(request, session, position=position), 1

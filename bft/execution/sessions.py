@@ -40,14 +40,12 @@ class Session:
     outcome_bytes: int = 0  # their footprint
     stored_bytes: int = 0  # about their space on disk
     flushed: set[int] = field(default_factory=set, compare=False)  # the numbers whose outcomes have records
+    name: str = field(init=False)
     tenant: str = field(init=False)
 
     def __post_init__(self) -> None:
+        self.name = self.certified.name
         self.tenant = tenant_of(self.name)
-
-    @property
-    def name(self) -> str:
-        return self.certified.name
 
     def prefix_given(self, request: Request) -> int:
         """``contiguous`` after the request's ``acked``, because the client gives up every number up to there."""
@@ -58,7 +56,9 @@ class Session:
         number, contiguous = request.number, self.contiguous
         if number <= contiguous or self.window >> (number - contiguous - 1) & 1:
             return Disposition.EXECUTED
-        return Disposition.OUTSIDE_WINDOW if number > self.prefix_given(request) + window_size else Disposition.FRESH
+        if number > contiguous + window_size and number > self.prefix_given(request) + window_size:
+            return Disposition.OUTSIDE_WINDOW
+        return Disposition.FRESH
 
     def mark(self, number: int, acked: int) -> None:
         """Number, not executed and inside the window, is executed; results up to ``acked`` are no longer needed."""
@@ -71,8 +71,9 @@ class Session:
         while self.window & 1:
             self.window >>= 1
             self.contiguous += 1
-        for kept in [kept for kept in self.outcomes if kept <= acked]:
-            self._forget(kept)
+        if self.outcomes and min(self.outcomes) <= acked:
+            for kept in [kept for kept in self.outcomes if kept <= acked]:
+                self._forget(kept)
 
     def keep(self, number: int, outcome: Outcome, *, most: int, bytes_max: int) -> None:
         """Cache a result; the lowest numbers are evicted when the session's results grow too many or too large."""
@@ -250,8 +251,9 @@ class Sessions:
 
     def _count(self, session: Session, more_bytes: int) -> None:
         self.outcome_bytes += more_bytes
-        self._outcome_bytes_of[session.tenant] += more_bytes
-        if not self._outcome_bytes_of[session.tenant]:
+        if held := self._outcome_bytes_of[session.tenant] + more_bytes:
+            self._outcome_bytes_of[session.tenant] = held
+        else:
             del self._outcome_bytes_of[session.tenant]
 
     def _insert(self, session: Session) -> None:

@@ -1,6 +1,8 @@
 """The operations that may change the store, but for transactions and imports."""
 
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from bft.kv import operations as op
 from bft.kv.expiry import no_lease
@@ -21,7 +23,7 @@ ALARMS_MAX: Final = 16
 _KEPT_BYTE_WORK: Final = 8  # a value that is kept is written again, and costs as much as a value in a request
 
 
-class Write(NamedTuple):
+class Write(Struct, frozen=True, gc=False):
     """A put that cannot be refused any more, with the arguments of `Table.put`."""
 
     key: bytes

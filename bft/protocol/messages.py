@@ -10,10 +10,10 @@ Messages are trees, so the garbage collector need not track messages (``gc=False
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from enum import IntEnum
-from functools import cached_property
 from hashlib import sha256
-from typing import Generic, TypeAlias, TypeVar, final
+from typing import Any, Generic, TypeAlias, TypeVar, final
 
 from msgspec import Struct
 
@@ -28,6 +28,22 @@ ClientKey: TypeAlias = bytes  # raw Ed25519 public key, 32 bytes: the client's i
 SessionId: TypeAlias = int
 
 M_co = TypeVar("M_co", covariant=True)
+T = TypeVar("T")
+
+
+class _Cached(Generic[T]):
+    """`functools.cached_property`, which in Python 3.11 takes a lock and so costs more than a hash."""
+
+    def __init__(self, compute: Callable[[Any], T]) -> None:
+        self._compute = compute
+        self._name = compute.__name__
+        self.__doc__ = compute.__doc__
+
+    def __get__(self, message: object, owner: object = None) -> T:
+        if message is None:
+            return self  # type: ignore[return-value]  # for tools that look at the class
+        value = message.__dict__[self._name] = self._compute(message)
+        return value
 
 
 class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True):
@@ -40,7 +56,7 @@ class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True)
     payload: bytes  # the exact signed bytes; encoding is canonical, so re-encoding gives the same bytes
     signature: bytes  # Ed25519, 64 bytes
 
-    @cached_property
+    @_Cached
     def digest(self) -> Digest:
         """Identifies the exact signed bytes; two signatures of the same payload give different digests."""
         return sha256(self.payload + self.signature).digest()
@@ -101,7 +117,7 @@ class Batch(Struct, frozen=True, dict=True):
         """The reading of the agreed clock."""
         return self.reading_ns or self.time_ns
 
-    @cached_property
+    @_Cached
     def digest(self) -> Digest:
         """Binds both times and the exact bytes of every signed request, in order, and of all evidence.
 
@@ -114,7 +130,7 @@ class Batch(Struct, frozen=True, dict=True):
             parts.append(b"clock" + self.reading_ns.to_bytes(8, "big"))
         return tagged(b"bft-batch-v1", self.time_ns.to_bytes(8, "big"), *parts)
 
-    @cached_property
+    @_Cached
     def size(self) -> int:
         """Bytes of the payloads of the requests, and of the statements that the evidence is about."""
         size = sum([len(request.payload) for request in self.requests])
@@ -412,11 +428,11 @@ class Outcome(Struct, frozen=True, dict=True):
     name: str  # the certified name of the session in which the request executed; empty unless EXECUTED
     time_ns: int  # of the batch at ``seq``, by the primary's wall clock, ns since 1970
 
-    @cached_property
+    @_Cached
     def result_bytes(self) -> int:
         return sum(map(len, self.results))
 
-    @cached_property
+    @_Cached
     def leaf(self) -> bytes:
         """Merkle leaf that binds every field; cached, because a client may ask again and again."""
         numbers = struct.pack(">5Q", self.session, self.number, self.seq, self.status, self.time_ns)

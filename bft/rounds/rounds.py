@@ -239,5 +239,8 @@ class Rounds:
 
     def _charge(self, costs: Iterable[tuple[Tenant, int]]) -> None:
         """Requests are charged by the cost model, because a batch's CPU time cannot be told apart by tenant."""
+        together: dict[Tenant, int] = {}
         for tenant, cost in costs:
+            together[tenant] = together.get(tenant, 0) + cost
+        for tenant, cost in together.items():
             self.shares.charge(tenant, cost * UNIT_NS, now_ns=self._now.monotonic_ns)

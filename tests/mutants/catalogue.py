@@ -356,8 +356,8 @@ MUTANTS = (
     Mutant(
         "sessions have no window",
         _SESSIONS,
-        "if number > self.prefix_given(request) + window_size else",
-        "if False else",
+        "if number > contiguous + window_size and",
+        "if False and",
     ),
     Mutant("sessions are not part of the state", _EXECUTOR, "        self.sessions.flush(self.state.records)\n", ""),
     Mutant(
@@ -1350,8 +1350,8 @@ MUTANTS = (
     Mutant(
         "bound: a large request without a session is taken",
         _PENDING_REQUESTS,
-        "is None and declared(request) > SESSIONLESS_MAX:",
-        "is None and False:",
+        "if declared(request) > SESSIONLESS_MAX and",
+        "if False and",
     ),
     Mutant(
         "bound: the primary refuses a relay when the tenant's quota is full",

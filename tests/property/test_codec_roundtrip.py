@@ -199,7 +199,7 @@ FRAMES = {
     "heartbeat": st.just(Heartbeat()),
     "hello": st.builds(Hello, names, numbers, st.sampled_from(Role), names),
     "query": st.builds(Query, numbers, blobs, st.booleans()),
-    "watch": st.builds(Watch, numbers, numbers, numbers, st.binary(max_size=300), st.booleans()),
+    "watch": st.builds(Watch, numbers, numbers, st.binary(max_size=300), st.booleans()),
     "prove": st.builds(Prove, numbers, st.binary(max_size=300)),
     "proof": st.builds(ProofAnswer, numbers, st.binary(max_size=300)),
     "inspect": st.builds(Inspect, numbers),

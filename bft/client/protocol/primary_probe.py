@@ -3,7 +3,8 @@
 A primary may delay a request that no backup knows of, until the client retransmits.  When the backups know the request
 too, the backups measure the delay, and replace a primary that is slow without a reason (`slow_primary` in `bft.core`).
 A request to all costs n - 1 messages more each way, so only a random sample goes to all: few requests while all is
-well, more while requests take longer than before.  Of many concurrent requests, a few are enough.
+well, more while requests take longer than before.  Of many concurrent requests about one is enough, so
+an overloaded cluster gets no more load than before.
 
 A primary that is fast only while the backups watch gains nothing: requests to all are then much faster than other
 requests, so the client sends nearly every request to all.  After a retransmission the next few requests go to all as
@@ -18,7 +19,6 @@ _USUAL: Final = 1 / 16
 _SLOW: Final = 1 / 4  # not more, because a slow cluster may be overloaded
 _SUSPECTED: Final = 15 / 16  # not all, so that the client notices when the primary stops delaying
 _SLOW_FACTOR: Final = 4  # a slow request takes this many times as long as other requests
-_OUTSTANDING_MAX: Final = 16  # outstanding requests; above this number, no more requests go to all
 _AFTER_RETRY: Final = 4  # requests that go to all after a retransmission
 _NEVER_SLOW_S: Final = 0.05
 
@@ -45,8 +45,8 @@ class PrimaryProbe:
         """Whether the next request goes to all. `outstanding` counts that request and all unanswered requests."""
         self._certain, certain = max(0, self._certain - 1), self._certain > 0
         fraction = self.fraction
-        if fraction < _SUSPECTED and outstanding > _OUTSTANDING_MAX:
-            fraction *= _OUTSTANDING_MAX / outstanding
+        if fraction < _SUSPECTED:
+            fraction = min(fraction, 1 / outstanding)
         return self._chance() < fraction or certain
 
     def observe(self, took: float, *, to_all: bool, retried: bool) -> None:

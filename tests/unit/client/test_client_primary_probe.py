@@ -29,8 +29,12 @@ def test_more_requests_but_never_most_go_to_all_while_latency_rises(probe: Prima
 
 
 @pytest.mark.parametrize(("chance", "chosen"), [(1 / 101, True), (1 / 99, False)])
-def test_of_many_outstanding_requests_about_one_goes_to_all(chance: float, *, chosen: bool) -> None:
-    assert PrimaryProbe(lambda: chance).chooses(outstanding=100) is chosen
+@pytest.mark.parametrize("latest_s", [0.005, 0.7])
+def test_of_many_outstanding_requests_about_one_goes_to_all(chance: float, latest_s: float, *, chosen: bool) -> None:
+    probe = PrimaryProbe(lambda: chance)
+    probe.observe(0.005, to_all=False, retried=False)
+    probe.observe(latest_s, to_all=False, retried=False)
+    assert probe.chooses(outstanding=100) is chosen
 
 
 def test_nearly_every_request_goes_to_all_when_the_primary_is_fast_only_while_watched(probe: PrimaryProbe) -> None:

@@ -503,7 +503,7 @@ def nested_arrays(size: int) -> bytes:
 @pytest.mark.parametrize(
     ("kind", "body"),
     [
-        (MessageType.REQUEST, b"\x92" + nested_arrays(10_000) + b"\xc4\x00"),
+        (MessageType.VIEW_CHANGE, b"\x92" + nested_arrays(10_000) + b"\xc4\x00"),
         (MessageType.PROPOSAL, b"\x92" + nested_arrays(10_000) + b"\x90"),
     ],
 )

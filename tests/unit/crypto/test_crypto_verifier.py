@@ -40,7 +40,7 @@ def test_r_has_to_lie_in_the_prime_order_subgroup():
     ids=["neutral R", "S too large", "empty", "short", "long"],
 )
 def test_a_malformed_signature_is_refused_without_asking_the_library(monkeypatch, signature):
-    monkeypatch.delattr(verifier, "Ed25519Signature")
+    monkeypatch.delattr(verifier, "crypto_sign_open")
     assert not verify(point(SECRET), DATA, signature)
 
 

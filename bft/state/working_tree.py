@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from hashlib import sha256
+from itertools import chain
 from typing import Any, Final
 
 from bft.state.blocks import Blocks
@@ -156,7 +157,8 @@ class WorkingTree(Tree):
         old = leaf.values[at]
         short_bytes = len(old) if type(old) is bytes else 0
         self.grown += len(value) - (self._drop_long_value(leaf, at) if type(old) is int else short_bytes)
-        self._grow(leaf, (len(value) if link is None else 0) - short_bytes)
+        if more_bytes := (len(value) if link is None else 0) - short_bytes:
+            self._grow(leaf, more_bytes)
         if link is not None:
             self.blocks.write(name_of(self.generation, link), encode_record(leaf.keys[at], value))
         leaf.values[at], leaf.links[at] = value if link is None else self.generation, link
@@ -197,10 +199,10 @@ class WorkingTree(Tree):
         """Make all nodes from the top to the leaf for `key` changed nodes, and return the leaf."""
         node = self._top = self._top if isinstance(self._top, Node) else self._open(self._top, None)
         while node.height:
-            at = bisect_right(node.keys, key, 1) - 1
-            if type(node.links[at]) is bytes:
-                node.links[at] = self._open(node.links[at], node)
-            node = node.links[at]
+            child = node.links[at := bisect_right(node.keys, key, 1) - 1]
+            if type(child) is bytes:
+                child = node.links[at] = self._open(child, node)
+            node = child
         return node
 
     def _open(self, name: bytes, parent: Node | None) -> Node:
@@ -300,14 +302,16 @@ class WorkingTree(Tree):
         return Snapshot(self.blocks, name)
 
     def _store_node(self, node: Node) -> bytes:
-        links = node.links
-        for at, link in enumerate(links):
-            if link is None:
-                if (hot := self._hot.pop(node.keys[at], None)) is not None:
+        links, at = node.links, -1
+        if node.height:
+            for child in [link for link in links if type(link) is Node]:
+                self._store_node(child)
+        else:
+            for _ in range(links.count(None)):
+                key = node.keys[at := links.index(None, at + 1)]
+                if (hot := self._hot.pop(key, None)) is not None:
                     node.values[at] = hot[0]
-                links[at] = sha256(record_outline(node.keys[at], node.values[at])).digest()
-            elif type(link) is Node:
-                self._store_node(link)
+                links[at] = sha256(record_outline(key, node.values[at])).digest()
         name, block = encode_node(node)
         self.blocks.write(name, block)
         parent = self._forget(node)
@@ -325,7 +329,8 @@ def _length_at(leaf: Node, at: int) -> int:
 
 
 def _entry_memory_bytes(keys: list[bytes], values: list[Any]) -> int:
-    return ENTRY_MEMORY_BYTES * len(keys) + sum(map(len, keys + [value for value in values if type(value) is bytes]))
+    """Without a loop in Python, because the first write to each leaf comes here."""
+    return ENTRY_MEMORY_BYTES * len(keys) + sum(map(len, chain(keys, filter(bytes.__instancecheck__, values))))
 
 
 def _bytes_of(node: Node) -> int:

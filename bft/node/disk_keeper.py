@@ -54,7 +54,7 @@ class DiskKeeper:
                     is_asked or time.monotonic() > unasked_from_s
                 ):
                     await store.defragment()
-                    _log.info("the state's file is defragmented", bytes=store.blocks.sizes[0])
+                    _log.info("the state's file is defragmented", bytes=store.blocks.sizes.files)
             except NotDefragmented as error:
                 failure, unasked_from_s = str(error), time.monotonic() + _UNASKED_RETRY_S
                 _log.warning("the state's file is not defragmented", reason=failure)
@@ -65,7 +65,7 @@ class DiskKeeper:
                 self._is_asked, self._failure = False, failure
 
     async def _delete_garbage(self, store: SnapshotStore) -> None:
-        """Otherwise only further batches would turn the unused blocks into free pages."""
+        """Otherwise only further batches would turn the unused blocks into gaps."""
         while True:
             unsaved = store.blocks.unsaved_bytes
             self._state.collect_garbage()

@@ -64,7 +64,7 @@ class StatusReport:
         state, log, rounds, network = self.executor.state, self.data.wal, self.rounds, self.network
         gate, connections = rounds.gate, rounds.connections
         revocations = self.executor.admin_commands.revocations.encoded
-        file_bytes, used_bytes = (0, 0) if self.data.snapshots is None else self.data.snapshots.blocks.sizes
+        file_bytes, used_bytes, _ = (0, 0, 0) if self.data.snapshots is None else self.data.snapshots.blocks.sizes
         return {
             "id": core.id,
             "cluster": config.cluster.cluster,

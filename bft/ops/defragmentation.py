@@ -1,4 +1,4 @@
-"""Has the replicas of one member give the free pages of their state's files back to the file system."""
+"""Has the replicas of one member give the gaps in their state's files back to the file system."""
 
 import asyncio
 import json

@@ -161,7 +161,7 @@ class Process(Protocol):
         ...
 
     def defragment(self) -> None:
-        """Give the free pages of the state's file back to the file system, soon."""
+        """Give the gaps in the state's files back to the file system, soon."""
         ...
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:

@@ -22,7 +22,7 @@ from bft.scheduling.cost import Tenant
 
 # --- the disk
 RESERVE_BYTES: Final = 16 << 20  # a file holds so much space for a replica whose disk is full
-WAL_BYTES: Final = 8 << 20  # two further segments; free pages are of no use to the WAL
+WAL_BYTES: Final = 8 << 20  # two further segments; gaps are of no use to the WAL
 _MARGIN_BYTES: Final = 12 << 20  # for the batches in flight, the allowances, and the WAL up to the next checkpoints
 _MARGIN_SHARE: Final = 16  # and this part of the state: a delete writes before it frees anything
 _TIGHT_BYTES: Final = 24 << 20  # above that margin, checkpoints free the WAL before any request is refused
@@ -44,36 +44,37 @@ class DiskUse(NamedTuple):
     """The bytes on a replica's disk."""
 
     free: int  # in the file system; without the reserve, so negative once the replica has used a part of that
-    free_pages: int  # in the state's file
-    used_pages: int
-    unsaved: int  # that the executed batches will still take in the state's file
+    gaps: int  # in the state's files
+    used: int  # likewise
+    unsaved: int  # that the executed batches will still take there
+    slivers: int = 0  # of the gaps, the bytes that the next blocks may be unable to use
 
 
 def room_of(use: DiskUse) -> DiskRoom:
     """How much space a disk has left."""
-    left = use.free + use.free_pages - use.unsaved
+    left = use.free + use.gaps - use.slivers - use.unsaved
     if left < -RESERVE_BYTES // 2:
         return DiskRoom.NONE
-    spare = left - _MARGIN_BYTES - use.used_pages // _MARGIN_SHARE
+    spare = left - _MARGIN_BYTES - use.used // _MARGIN_SHARE
     if spare < 0 or use.free + RESERVE_BYTES < WAL_BYTES // 2:
         return DiskRoom.LOW
     return DiskRoom.TIGHT if spare < _TIGHT_BYTES or use.free < WAL_BYTES else DiskRoom.AMPLE
 
 
 def lacking_for_copy(use: DiskUse) -> int:
-    """The bytes that the disk lacks for a copy of the state without free pages, if the copy may use the reserve."""
-    return use.used_pages + WAL_BYTES - use.free - RESERVE_BYTES
+    """The bytes that the disk lacks for a copy of the state without gaps, if the copy may use the reserve."""
+    return use.used + WAL_BYTES - use.free - RESERVE_BYTES
 
 
 def should_defragment(use: DiskUse, *, is_asked: bool) -> bool:
-    """Whether a copy of the state is worth the free pages that it gives back.
+    """Whether a copy of the state is worth the gaps that it gives back.
 
-    Free pages count as free, so a replica that nobody has asked copies only for the sake of the WAL.  An administrator
-    that asks again and again gets no further copy until so many pages are free again.
+    Gaps count as free, so a replica that nobody has asked copies only for the sake of the WAL.  An administrator
+    that asks again and again gets no further copy until the gaps are as large again.
     """
     least = _DEFRAGMENTED_BYTES_MIN if is_asked else WAL_BYTES // 2
     is_wanted = is_asked or (use.free < WAL_BYTES and lacking_for_copy(use) <= 0)
-    return is_wanted and use.free_pages > max(least, use.used_pages // _MARGIN_SHARE)
+    return is_wanted and use.gaps > max(least, use.used // _MARGIN_SHARE)
 
 
 class DiskCost(NamedTuple):

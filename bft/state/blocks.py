@@ -25,7 +25,7 @@ class StateDamage(BaseException):
 
 
 class BlockStore(Protocol):
-    """Keeps blocks: LMDB in a replica, a map in the simulator.
+    """Keeps blocks: files in a replica, a map in the simulator.
 
     A crash may lose the latest writes, but never a write without all later writes.
     """

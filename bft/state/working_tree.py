@@ -33,7 +33,7 @@ from bft.state.tree import Tree, child_for
 
 # These decide the shape, so a change is a change of the execution's version.
 _SHORT_VALUE_BYTES_MAX: Final = 512
-_NODE_BYTES_MAX: Final = 4000  # with headers and checksum, one page of LMDB
+_NODE_BYTES_MAX: Final = 4000  # with its headers, less than PAGE_BYTES
 _RECORD_BYTES: Final = 40  # that a record takes in a leaf, besides key and short value
 _CHILD_BYTES: Final = 50  # that a child takes in an inner node, besides the key
 _PART_ENTRIES_MIN: Final = 4

@@ -1,10 +1,11 @@
-"""Blocks in LMDB, behind a bounded set of unsaved writes.
+"""Blocks in a file with an index in LMDB (`bft.storage.block_format`), behind a bounded set of unsaved writes.
 
-One table maps a block's name to the content, followed by the CRC-32C of name and content (4 bytes, big endian).  LMDB
-has no checksums, so a row that does not match its CRC counts as absent.
+A *commit* has all writes so far.  It writes the new blocks into gaps of the last commit or at the file's end, syncs
+them, and then commits one transaction of the index.  So after a crash the files have all writes up to some point, and
+no later write.  A thread waits for the disk, while the caller goes on reading and writing.
 
-A *commit* is one transaction with all writes so far.  So after a crash the file has all writes up to some point, and
-no later write.  A thread writes and syncs the commit's pages, while the caller goes on reading and writing.
+A new block may share a sector with an older block, whose bytes are then written again as they are.  That is safe
+because a power loss leaves a sector old or new, which LMDB needs too.
 """
 
 import os
@@ -12,32 +13,54 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, Final, NamedTuple, TypeAlias
 
-import google_crc32c as crc32c
 import lmdb
 
 from bft.errors import BftError, EnvironmentFailure, ForeignDataError, StorageFailure
-from bft.state.blocks import REMNANTS, Blocks, StateDamage
-from bft.storage.disk_space import DiskFull, DiskSpace
-from bft.storage.files import sync_directory
-from bft.storage.memory_limit import memory_limit_bytes
+from bft.state.blocks import Blocks, StateDamage
+from bft.state.nodes import PAGE_BYTES
+from bft.storage import files
+from bft.storage.block_format import (
+    BLOCKS_FILE,
+    HEAD,
+    INDEX_FILE,
+    INLINE,
+    PLACE,
+    checked,
+    crc_of,
+    finish_replacing,
+    packed,
+    read_content,
+    replace_files,
+    row_of,
+)
+from bft.storage.disk_space import DiskFull, DiskSpace, is_disk_full
+from bft.storage.gaps import SPACE, Gaps, Space
 
-DATA_FILE: Final = "data.mdb"
-HEAD: Final = b"head"  # the name of a row that is no block, like REMNANTS
-COMMIT_BYTES: Final = 48 << 20  # of memory for a commit, with LMDB's copy: so many unsaved writes begin a commit
+COMMIT_BYTES: Final = 48 << 20  # of memory for a commit, with all copies: so many unsaved writes begin a commit
 _SCRATCH_COMMIT_BYTES: Final = 12 << 20
-_ROW_BYTES: Final = 4096  # of that memory: LMDB copies a page for a row
-_COPIES: Final = 3  # of a block's content in that memory: the content, the row, and LMDB's copy
+_ROW_BYTES: Final = 3 * PAGE_BYTES  # of that memory: LMDB copies a page for a block's row, and two for a gap's rows
+_COPIES: Final = 3  # of a block in that memory: the block, its packed bytes, and the run that those are written in
+_ROW_DISK_BYTES: Final = PAGE_BYTES // 3  # several rows of a commit mostly share a new page of the index
 _RETRY_S: Final = 1.0  # after this time a full disk may have free space
-_MAP_BYTES: Final = 64 << 20  # of address space, at least; the file is only as large as the content
-_OWN_MEMORY_BYTES: Final = 1 << 30  # of a replica, besides the page cache
-_CRC_BYTES: Final = 4
+_MAP_BYTES: Final = 64 << 20  # of address space, at least; the index is only as large as the content
 _REREAD_PARTS: Final = 16
 _REREAD_BYTES_MAX: Final = 32 << 20  # a commit may have to wait for this read
 _DAMAGE: Final = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.CursorFullError)
+
+
+class Sizes(NamedTuple):
+    """The bytes of both files.  Free space is used again, but a file never shrinks."""
+
+    files: int
+    used: int
+    slivers: int  # of the free bytes, those that may be of no use to the next blocks
+
+
+_Run: TypeAlias = tuple[int, list[bytes]]  # start and blocks that follow each other in the file, and so take one write
 
 
 class BlockFile:
@@ -60,45 +83,47 @@ class BlockFile:
         self._commit: Future[None] | None = None
         self._full_until = 0.0  # monotonic: no write begins a commit before, because the disk was full
         self._failure: BaseException | None = None  # after a failed commit the file is never written again
-        self._reread_to = 0  # in the file
+        self._reread_to = dict.fromkeys((BLOCKS_FILE, INDEX_FILE), 0)
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="state")
         self.commits = 0  # that are durable
-        self.on_commit: Callable[[Iterable[bytes]], None] | None = None  # gets the names, once `row` shows the writes
+        self.on_commit: Callable[[Iterable[bytes]], None] | None = None  # gets the names, once `saved` shows them
         self._open()
 
     def _open(self) -> None:
-        file = self.path / DATA_FILE
+        index = self.path / INDEX_FILE
         try:
-            self.path.mkdir(mode=0o700, exist_ok=True)
-            os.close(os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))  # says why, if LMDB could not
-            self._env: Any = self._mapped(max(_MAP_BYTES, 2 * file.stat().st_size))
+            with ExitStack() as opened:
+                self.path.mkdir(mode=0o700, exist_ok=True)
+                finish_replacing(self.path)
+                for name in (INDEX_FILE, BLOCKS_FILE):  # says why, if LMDB could not
+                    os.close(os.open(self.path / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+                self._blocks = opened.enter_context((self.path / BLOCKS_FILE).open("r+b", buffering=0))
+                self._env: Any = opened.enter_context(self._mapped(max(_MAP_BYTES, 2 * index.stat().st_size)))
+                if index.stat().st_size < self._index_bytes:  # a page behind the end is a SIGBUS, and zeros are damage
+                    os.truncate(index, self._index_bytes)
+                files.sync_directory(self.path)
+                files.sync_directory(self.path.parent)
+                self._reader: Any = self._env.begin()
+                opened.pop_all()
         except (OSError, MemoryError, lmdb.Error) as error:
-            raise self._translated(error) from error
-        try:
-            if file.stat().st_size < self._used_bytes:  # a page behind the end would be a SIGBUS, and zeros are damage
-                os.truncate(file, self._used_bytes)
-            sync_directory(self.path)
-            sync_directory(self.path.parent)
-            self._reader: Any = self._env.begin()
-        except (OSError, lmdb.Error) as error:
-            self._env.close()
             raise self._translated(error) from error
 
     def _mapped(self, map_bytes: int) -> Any:
         """Open LMDB without a lock file: LOCK keeps other processes out, and `_reader` is at the last commit.
 
-        Readahead makes a cold scan five times as fast, but evicts needed pages if the file does not fit the memory.
+        A map's readahead reads around every page that is missed, which evicts needed pages when memory is short.  In
+        the file of blocks the system reads ahead only while the reads are in order.
         """
-        fits = (self.path / DATA_FILE).stat().st_size + _OWN_MEMORY_BYTES <= memory_limit_bytes()
         sync = self._sync
-        return lmdb.open(str(self.path), map_size=map_bytes, sync=sync, metasync=sync, lock=False, readahead=fits)
+        return lmdb.open(str(self.path), map_size=map_bytes, sync=sync, metasync=sync, lock=False, readahead=False)
 
     def close(self) -> None:
-        """Commit the unsaved writes if the disk takes them, and close the file."""
+        """Commit the unsaved writes if the disk takes them, and close the files."""
         with suppress(BftError, StateDamage):
             self.flush()
         self._worker.shutdown()
         self._env.close()
+        self._blocks.close()
 
     # --- the block store
 
@@ -107,29 +132,18 @@ class BlockFile:
             return self._waiting[name]
         if name in self._writing:
             return self._writing[name]
-        try:
-            return checked(name, self._reader.get(name))
-        except lmdb.Error as error:  # after a bad page the reader fails for good, whoever has asked
-            raise self._translated(error) from error
+        return self.saved(name)
 
-    def row(self, name: bytes) -> bytes | None:
-        """The row of this name in the last commit, sound or not.  Raises StateDamage."""
+    def saved(self, name: bytes) -> bytes | None:
+        """As `get`, in the last commit.  Damage in `HEAD` or `SPACE` raises, because only new files lack them."""
         try:
-            row: bytes | None = self._reader.get(name)
-        except lmdb.Error as error:
+            row = self._reader.get(name)
+            content = read_content(self._blocks.fileno(), name, row)
+        except (OSError, lmdb.Error) as error:  # after a bad page the reader fails for good, whoever has asked
             raise self._translated(error) from error
-        return row
-
-    def row_after(self, name: bytes) -> tuple[bytes, bytes] | None:
-        """As `row`, for the next name; with that name."""
-        try:
-            cursor = self._reader.cursor()
-            found: tuple[bytes, bytes] | None = cursor.item() if cursor.set_range(name + b"\0") else None
-        except lmdb.Error as error:
-            raise self._translated(error) from error
-        if found is not None and found[0] <= name:
-            raise StateDamage(f"{self.path}: the rows are not in order")
-        return found
+        if content is None and row is not None and name in (HEAD, SPACE):
+            raise StateDamage(f"{self.path}: the row {name!r} does not match its checksum")
+        return content
 
     def put(self, name: bytes, content: bytes | None) -> None:
         self._note(name, content)
@@ -146,9 +160,9 @@ class BlockFile:
             for name in cursor.iternext(values=False) if cursor.set_range(after) else ():
                 if name < after:
                     raise StateDamage(f"{self.path}: the rows are not in order")
-                if name not in (after, HEAD, REMNANTS):
+                if name != after and name < SPACE and name not in INLINE:
                     names.append(after := name)
-                if len(names) == limit:
+                if len(names) == limit or name == SPACE:
                     break
         except lmdb.Error as error:
             raise self._translated(error) from error
@@ -169,14 +183,14 @@ class BlockFile:
         if self._failure is not None:
             raise self._failure
         if self._commit is None and self._waiting:
-            room = self._used_bytes + 4 * self._waiting_bytes + _MAP_BYTES // 2
+            room = self._index_bytes + 4 * self._waiting_bytes + _MAP_BYTES // 2
             self._writing, self._writing_bytes = self._waiting, self._waiting_bytes
             self._waiting, self._waiting_bytes = {}, 0
             try:
                 if room > self._env.info()["map_size"]:
                     self._remap(2 * room)
-                self._commit = self._worker.submit(self._transaction().commit)
-            except (OSError, MemoryError, lmdb.Error) as error:
+                self._commit = self._worker.submit(self._make_durable, *self._transaction())
+            except (OSError, MemoryError, lmdb.Error, StateDamage) as error:
                 self._commit = Future()
                 self._commit.set_exception(error)
         return self._commit
@@ -190,7 +204,8 @@ class BlockFile:
     @property
     def unsaved_bytes(self) -> int:
         """About the disk space that the unsaved writes will take."""
-        return (self._waiting_bytes + self._writing_bytes) // _COPIES
+        rows = len(self._waiting) + len(self._writing)
+        return (self._waiting_bytes + self._writing_bytes - rows * _ROW_BYTES) // _COPIES + rows * _ROW_DISK_BYTES
 
     def is_under_way(self, commit: "Future[None]") -> bool:
         return commit is self._commit
@@ -232,22 +247,64 @@ class BlockFile:
             return
         self.begin_commit()
 
-    def _transaction(self) -> Any:
-        """The rows are written in this thread: the other thread would have to wait for the interpreter after each.
+    def _transaction(self) -> tuple[Any, list[_Run]]:
+        """Change the index and write the blocks; return the transaction, and the last run for `_make_durable`.
 
-        A transaction may change threads, because LMDB holds no lock.
+        This thread does that, because the other thread would have to wait for the interpreter after each call.  The
+        last run is the long one while the file grows.  A transaction may change threads, because LMDB holds no lock.
         """
         transaction = self._env.begin(write=True)
         try:
+            gaps = Gaps(transaction, self._space)
+            rows, runs = self._placed(gaps)
+            # The gaps that this commit leaves come only now: until it is durable, a crash needs the blocks there.
             for name in sorted(self._writing):
-                if (content := self._writing[name]) is None:
-                    transaction.delete(name)
-                else:
-                    transaction.put(name, content + _crc_of(name, content))
+                old = transaction.replace(name, rows[name]) if name in rows else transaction.pop(name)
+                if old is not None and name not in INLINE and (place := checked(name, old)) is not None:
+                    gaps.give(*PLACE.unpack(place)[:2])
+            transaction.put(SPACE, row_of(SPACE, gaps.space.encode()))
+            self._write(runs[:-1])
         except BaseException:
             transaction.abort()
             raise
-        return transaction
+        return transaction, runs[-1:]
+
+    def _placed(self, gaps: Gaps) -> tuple[dict[bytes, bytes], list[_Run]]:
+        """Each new row, and the runs in the file's order.
+
+        Blocks take their places in the order of the writes.  That is mostly the order of the keys, so a range or a
+        state transfer reads the file from front to back.
+        """
+        rows, placed = {}, []
+        for name, content in self._writing.items():
+            if content is None:
+                continue
+            if name not in INLINE:
+                data, least = packed(content)
+                start, taken = gaps.take(least)
+                placed.append((start, data.ljust(taken, b"\0")))
+                content = PLACE.pack(start, taken, len(data), crc_of(name, data))  # noqa: PLW2901 (of the row)
+            rows[name] = row_of(name, content)
+        runs: list[_Run] = []
+        end = None
+        for start, data in sorted(placed):
+            if start == end:
+                runs[-1][1].append(data)
+            else:
+                runs.append((start, [data]))
+            end = start + len(data)
+        return rows, runs
+
+    def _write(self, runs: list[_Run]) -> None:
+        for start, parts in runs:
+            files.write_at(self._blocks.fileno(), b"".join(parts), start)
+
+    def _make_durable(self, transaction: Any, runs: list[_Run]) -> None:
+        """In the other thread.  The blocks are durable before the index names them."""
+        with transaction:
+            self._write(runs)
+            if runs and self._sync:
+                files.sync(self._blocks.fileno())
 
     def _end_commit(self) -> None:
         commit, self._commit = self._commit, None
@@ -266,48 +323,64 @@ class BlockFile:
             self._note(name, written[name])
         failure = self._translated(error)
         if isinstance(failure, DiskFull):
-            os.truncate(self.path / DATA_FILE, self._used_bytes)  # the failed commit's pages stand behind that
+            os.truncate(self.path / INDEX_FILE, self._index_bytes)  # the failed commit's bytes stand behind the ends
+            files.set_size(self._blocks.fileno(), self._space.size)
             self._full_until = time.monotonic() + _RETRY_S
         else:
             self._failure = failure
         raise failure from error
 
-    # --- the file
+    # --- the files
 
     @property
-    def _used_bytes(self) -> int:
+    def _index_bytes(self) -> int:
         used: int = (self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"]
         return used
 
     @property
-    def sizes(self) -> tuple[int, int]:
-        """The bytes of the file and of the pages in use: LMDB reuses free pages, but never shrinks a file."""
-        stat = self._reader.stat()
-        pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
-        return (self.path / DATA_FILE).stat().st_size, pages * stat["psize"]
+    def _space(self) -> Space:
+        """Of the last commit.  Raises StateDamage."""
+        if (content := self.saved(SPACE)) is not None:
+            return Space.decode(content)
+        if self._reader.stat()["entries"]:
+            raise StateDamage(f"{self.path}: the index does not say which space is free")
+        return Space()
 
-    def replace_by(self, copy: Path) -> BinaryIO:
-        """Go on with a durable copy of the last commit; return the old file, to be closed.  Raises StorageFailure."""
+    @property
+    def sizes(self) -> Sizes:
+        """Raises StateDamage or OSError."""
+        stat, space = self._reader.stat(), self._space
+        index_used = (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]) * stat["psize"]
+        index, blocks = [(self.path / name).stat().st_size for name in (INDEX_FILE, BLOCKS_FILE)]
+        return Sizes(index + blocks, index_used + space.size - space.free, index - index_used + space.slivers)
+
+    def replace_by(self, copy: Path) -> ExitStack:
+        """Go on with a durable copy of the last commit; return the old files, to be closed.  Raises StorageFailure."""
+        old = ExitStack()
         try:
-            old = (self.path / DATA_FILE).open("rb", buffering=0)
+            old.enter_context(self._blocks)
+            old.enter_context((self.path / INDEX_FILE).open("rb", buffering=0))
             self._env.close()
-            copy.replace(self.path / DATA_FILE)
+            replace_files(self.path, copy)
         except OSError as error:
             raise self._translated(error) from error
         self._open()
         return old
 
     def reread_part(self) -> None:
-        """Have the page cache read the next part of the file from the disk again, so that the scrub sees the disk."""
+        """Have the page cache read the next part of each file from the disk again, so that the scrub sees the disk."""
         if self._commit is not None:  # the map cannot change now; the next pass has its turn
             return
-        start = self._reread_to if self._reread_to < self._used_bytes else 0
-        self._reread_to = start + min(_REREAD_BYTES_MAX, self._used_bytes // _REREAD_PARTS + _ROW_BYTES)
         try:
             self._remap(self._env.info()["map_size"])  # the system drops no page that is mapped
         except (OSError, lmdb.Error) as error:
             raise self._translated(error) from error
-        self._worker.submit(_reread, self.path / DATA_FILE, start, self._reread_to)
+        for name, size in ((BLOCKS_FILE, self._space.size), (INDEX_FILE, self._index_bytes)):
+            start = self._reread_to[name] if self._reread_to[name] < size else 0
+            self._reread_to[name] = start + min(
+                _REREAD_BYTES_MAX, (size // _REREAD_PARTS // PAGE_BYTES + 1) * PAGE_BYTES
+            )
+            self._worker.submit(_reread, self.path / name, start, self._reread_to[name])
 
     def _remap(self, map_bytes: int) -> None:
         self._env.close()
@@ -316,7 +389,7 @@ class BlockFile:
 
     def _translated(self, error: BaseException) -> BaseException:
         """The error that says the true cause.  Only what LMDB found in the file's bytes is called damage."""
-        if isinstance(error, _DAMAGE):
+        if isinstance(error, (StateDamage, *_DAMAGE)):
             return StateDamage(f"{self.path}: {error}")
         if isinstance(error, MemoryError | lmdb.MemoryError):
             return EnvironmentFailure(
@@ -325,10 +398,10 @@ class BlockFile:
             )
         if isinstance(error, lmdb.VersionMismatchError):
             return ForeignDataError(f"{self.path}: {error}: run the version of lmdb that wrote it")
-        if isinstance(error, OSError):
+        if isinstance(error, OSError) and not is_disk_full(error):
             return StorageFailure.of_file(self.path, error)
         # On a full disk LMDB mostly reports "Input/output error", because LMDB takes a short write for an I/O error.
-        if self._disk_space.is_full:
+        if is_disk_full(error) or self._disk_space.is_full:
             return DiskFull(f"{self.path}: the disk is full: the replica stops; free disk space, then start it again")
         return StorageFailure(
             f"{self.path}: {error}: the disk failed: the replica stops; replace the disk, then start it again"
@@ -337,7 +410,7 @@ class BlockFile:
 
 @contextmanager
 def scratch_blocks(directory: Path) -> Iterator[Blocks]:
-    """Blocks in a temporary file in `directory`, for a tool that fetches a state.  Raises BftError or OSError."""
+    """Blocks in temporary files in `directory`, for a tool that fetches a state.  Raises BftError or OSError."""
     with tempfile.TemporaryDirectory(prefix=".state-", dir=directory) as name:
         path = Path(name)
         with closing(BlockFile(path, DiskSpace(path), sync=False, commit_bytes=_SCRATCH_COMMIT_BYTES)) as file:
@@ -347,19 +420,6 @@ def scratch_blocks(directory: Path) -> Iterator[Blocks]:
                 raise EnvironmentFailure(
                     f"{directory}: no temporary copy of the state could be kept: free disk space, or check the disk"
                 ) from error
-
-
-def checked(name: bytes, row: bytes | None) -> bytes | None:
-    """The content in a row; None unless the row matches its CRC."""
-    if row is None:
-        return None
-    content = row[:-_CRC_BYTES]
-    return content if row[-_CRC_BYTES:] == _crc_of(name, content) else None
-
-
-def _crc_of(name: bytes, content: bytes) -> bytes:
-    crc: int = crc32c.extend(crc32c.value(name), content)
-    return crc.to_bytes(_CRC_BYTES)
 
 
 def _memory_of(content: bytes | None) -> int:

@@ -222,21 +222,25 @@ class DataDirectory:
         if (damage := salvage_if_reported(path)) is not None:
             _log.warning("the state's sound blocks were copied to a new file", damage=damage)
         snapshots = SnapshotStore(path, identity, limits, sync=sync)
-        disk_space.keep_reserve()
-        if any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries):
-            remove(path / LOST)
-        amnesiac = (path / LOST).exists()
-        saved = snapshots.load()
-        seq = 0 if saved is None else saved.certificate.seq
-        if seq < wal.truncated:
-            raise DataDirectoryError(
-                f"{path}: the saved state of {wal.truncated} or later is lost: run `bft replica repair` to rejoin "
-                "from the others"
-            )
-        if saved is not None:
-            entries = [entries[i] for i in retained([(entry.type, entry.seq) for entry in entries], seq)]
-        batches = WalBatches(wal, limits)
-        records = decode_records(load(entries), limits, truncated=seq, index=batches.index)
+        try:
+            disk_space.keep_reserve()
+            if any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries):
+                remove(path / LOST)
+            amnesiac = (path / LOST).exists()
+            saved = snapshots.load()
+            seq = 0 if saved is None else saved.certificate.seq
+            if seq < wal.truncated:
+                raise DataDirectoryError(
+                    f"{path}: the saved state of {wal.truncated} or later is lost: run `bft replica repair` to rejoin "
+                    "from the others"
+                )
+            if saved is not None:
+                entries = [entries[i] for i in retained([(entry.type, entry.seq) for entry in entries], seq)]
+            batches = WalBatches(wal, limits)
+            records = decode_records(load(entries), limits, truncated=seq, index=batches.index)
+        except BaseException:
+            snapshots.close()
+            raise
         return cls(path, lock, wal, snapshots, batches), Recovered(records, len(entries), saved, amnesiac)
 
     async def close(self) -> None:

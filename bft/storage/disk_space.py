@@ -5,6 +5,7 @@ smaller state, and each step writes before freeing anything.  So a reserve file 
 removed when a step finds the disk full, and made again when the disk has space.
 """
 
+import errno
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,6 +22,11 @@ _FULL_BYTES: Final = 1 << 20  # with less left, a failed write is blamed on a fu
 
 class DiskFull(StorageFailure):
     """The disk is full.  The new data was not written; all earlier data is unchanged."""
+
+
+def is_disk_full(error: BaseException) -> bool:
+    """Whether the disk is full, rather than broken."""
+    return isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}
 
 
 class DiskSpace:

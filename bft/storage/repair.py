@@ -16,7 +16,7 @@ from bft.state.blocks import Blocks, StateDamage
 from bft.state.scrub import Scrub
 from bft.state.snapshot import Snapshot
 from bft.storage import wal_segments as segments
-from bft.storage.block_file import DATA_FILE
+from bft.storage.block_format import INDEX_FILE
 from bft.storage.directory import LOCK
 from bft.storage.files import sync_directory
 from bft.storage.records import decode_records, of_epoch
@@ -102,7 +102,7 @@ def discard(aside: Path) -> None:
 def _read_state(directory: Path, identity: Identity, limits: Limits, truncated: int) -> str:
     state = directory / STATE
     seq = 0
-    if (state / DATA_FILE).exists():
+    if (state / INDEX_FILE).exists():
         if read_all(state) is Reading.DAMAGED:  # first, because a damaged page could end this process
             raise DataDirectoryError(
                 f"{state}: the saved state is damaged: its head or a block is not what was written"

@@ -1,7 +1,7 @@
-"""Reads every row of a damaged block file, and copies the sound blocks to a new file.
+"""Reads every row of a damaged state, and copies the sound blocks to new files.
 
 LMDB trusts its pages, so a damaged page may end the process that reads the page.  Therefore another process reads: this
-module, run with the file's directory and, to make a copy, the copy's directory.
+module, run with the state's directory and, to make a copy, the copy's directory.
 """
 
 import os
@@ -17,10 +17,11 @@ from typing import Final
 import lmdb
 
 from bft.errors import EnvironmentFailure
-from bft.state.blocks import REMNANTS
 from bft.state.nodes import is_sound
-from bft.storage.block_file import DATA_FILE, HEAD, BlockFile, checked
+from bft.storage.block_file import BlockFile
+from bft.storage.block_format import BLOCKS_FILE, HEAD, INDEX_FILE, INLINE, checked, finish_replacing, read_content
 from bft.storage.disk_space import DiskFull, DiskSpace
+from bft.storage.gaps import SPACE
 
 _CRASHES: Final = (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE)
 _COMMIT_BYTES: Final = 8 << 20  # of the copy: a crash loses no more
@@ -39,7 +40,8 @@ def read_all(source: Path, copy: Path | None = None) -> Reading:
 
     Raises OSError or EnvironmentFailure if something other than the file's bytes or a full disk hinders the reading.
     """
-    (source / DATA_FILE).open("rb").close()  # says why, if LMDB could not
+    finish_replacing(source)
+    (source / INDEX_FILE).open("rb").close()  # says why, if LMDB could not
     command = [sys.executable, "-P", "-m", __name__, *[str(path) for path in (source, copy) if path is not None]]
     # The child gets the parent's module path: not every installation is where Python looks by default.
     modules = {"PYTHONPATH": os.pathsep.join(sys.path)}
@@ -57,7 +59,7 @@ def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
 
     A page that LMDB cannot follow ends a scan, so a second scan comes from the other end.
     """
-    size = (source / DATA_FILE).stat().st_size
+    size = (source / INDEX_FILE).stat().st_size
     try:
         env = lmdb.open(str(source), map_size=max(size, 1 << 20), readonly=True, lock=False)
         if (head := env.begin().get(HEAD)) is not None:
@@ -65,13 +67,17 @@ def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
     except (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError):
         yield HEAD, None
         return
+    blocks = os.open(source / BLOCKS_FILE, os.O_RDONLY | os.O_CREAT, 0o600)  # a lost file has lost all blocks
     for is_forward in (True, False):
         with suppress(lmdb.Error), env.begin() as transaction:
             cursor = transaction.cursor()
             for name, row in cursor.iternext() if is_forward else cursor.iterprev():
-                content = checked(name, row)
-                if name not in (HEAD, REMNANTS):  # the list of remnants may call a lost block's tree complete
+                # The copy has gaps of its own, and the list of remnants may call a lost block's tree complete.
+                if name < SPACE and name not in INLINE:
+                    content = read_content(blocks, name, row)
                     yield name, content if content is not None and is_sound(name, content) else None
+                elif name == SPACE and checked(name, row) is None:
+                    yield name, None
             return
         yield b"", None
 

@@ -23,19 +23,20 @@ from bft.protocol.parameters import Beginning
 from bft.scheduling.disk_guard import RESERVE_BYTES, DiskUse, lacking_for_copy
 from bft.state.blocks import StateDamage
 from bft.state.nodes import GENERATION_BYTES, NAME_BYTES
-from bft.storage.block_file import DATA_FILE, HEAD, BlockFile
+from bft.storage.block_file import BlockFile
+from bft.storage.block_format import HEAD, INDEX_FILE, replace_files
 from bft.storage.defragmentation import NotDefragmented, defragment
 from bft.storage.disk_space import DiskSpace
-from bft.storage.files import remove, sync_directory, touch
+from bft.storage.files import remove, touch
 from bft.storage.records import RecordType, WalEntry, decode_record, encode_record
 from bft.storage.salvage import Reading, read_all
 from bft.storage.wal_format import Identity, other_format
 
-FORMAT_VERSION: Final = 7
+FORMAT_VERSION: Final = 8
 STATE: Final = "state"
 DAMAGE_REPORT: Final = "damage"  # beside STATE; if not empty, the next start copies the sound blocks to a new file
 _SALVAGED: Final = "salvaged"  # in STATE: the head's snapshot may lack blocks
-_REWRITTEN: Final = "state.tmp"  # a new file, until it replaces the old file
+_REWRITTEN: Final = "state.tmp"  # new files, until they replace the old files
 _HEAD: Final = struct.Struct(f">IQ{NAME_BYTES}sII")
 _REPAIR: Final = "run `bft replica repair` to discard it and rejoin from the others"
 
@@ -69,14 +70,14 @@ def salvage_if_reported(directory: Path) -> str | None:
     text = report.read_text(errors="replace")
     if not text:
         return None
-    if (state / DATA_FILE).exists():
+    if (state / INDEX_FILE).exists():
         shutil.rmtree(copy, ignore_errors=True)
         with DiskSpace(directory).reserve_in_use():
             touch(state / _SALVAGED)
             if read_all(state, copy) is not Reading.NO_SPACE or read_all(state) is Reading.DAMAGED:
-                (copy / DATA_FILE).replace(state / DATA_FILE)
-            shutil.rmtree(copy)
-        sync_directory(state)
+                replace_files(state, copy)
+            else:
+                shutil.rmtree(copy)
     report.write_bytes(b"")
     return text.partition("\n")[0]
 
@@ -99,12 +100,11 @@ class SnapshotStore:
 
     def load(self) -> Saved | None:
         """The saved state, if there is one; reads no block.  Raises DataDirectoryError."""
-        with suppress(StateDamage):
-            if (head := self.blocks.get(HEAD)) is not None:
-                return self._decode(head)
-            if self.blocks.row(HEAD) is None:
-                return None
-        raise self._damaged("its head is not what was written")
+        try:
+            head = self.blocks.get(HEAD)
+        except StateDamage as damage:
+            raise self._damaged("its head is not what was written") from damage
+        return None if head is None else self._decode(head)
 
     def save(self, certificate: CheckpointCertificate, name: bytes) -> None:
         """Make the certified snapshot the saved state; durable with the writes so far.  Raises as `BlockFile.put`."""
@@ -132,17 +132,17 @@ class SnapshotStore:
             raise StorageFailure.of_file(self.path, error) from error
 
     def disk_use(self, *, unstored_bytes: int = 0) -> DiskUse:
-        """The disk's numbers; `unstored_bytes` are not blocks yet.  Raises StorageFailure."""
+        """The disk's numbers; `unstored_bytes` are not blocks yet.  Raises StorageFailure or StateDamage."""
         try:
             self.blocks.is_committing()  # so that a finished commit does not count twice
-            size, used = self.blocks.sizes
+            size, used, slivers = self.blocks.sizes
             free = self._disk_space.available_bytes - RESERVE_BYTES
         except OSError as error:
             raise StorageFailure.of_file(self.path, error) from error
-        return DiskUse(free, size - used, used, self.blocks.unsaved_bytes + unstored_bytes)
+        return DiskUse(free, size - used, used, self.blocks.unsaved_bytes + unstored_bytes, slivers)
 
     async def defragment(self) -> None:
-        """Give the free pages back to the file system.  Raises as `bft.storage.defragmentation.defragment`."""
+        """Give the gaps back to the file system.  Raises as `bft.storage.defragmentation.defragment`."""
         if (lacking := lacking_for_copy(self.disk_use())) > 0:
             raise NotDefragmented(
                 f"a copy of the state needs {(lacking >> 20) + 1} MiB more than the disk has left: delete more data, "

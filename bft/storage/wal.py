@@ -21,6 +21,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 from bft.errors import StorageFailure
 from bft.storage import files
 from bft.storage import wal_segments as segments
+from bft.storage.disk_space import is_disk_full
 from bft.storage.records import WalEntry
 from bft.storage.wal_format import GroupKind, Identity, WalPosition
 from bft.storage.wal_segments import Base, Segment, SegmentPool, StoredEntry, WalContent
@@ -307,7 +308,7 @@ class FileWal:
         self._sealed = kind != GroupKind.DATA
         following = self._next
         if following is not self._checked and following.done():
-            if (error := following.exception()) is not None and not segments.is_disk_full(error):
+            if (error := following.exception()) is not None and not is_disk_full(error):
                 raise error  # the disk failed; a full disk does no harm before the next segment is needed
             self._checked = following
 
@@ -315,7 +316,7 @@ class FileWal:
         try:
             following = self._next.result()
         except OSError as error:
-            if not segments.is_disk_full(error):
+            if not is_disk_full(error):
                 raise
             following = self._pool.prepare(self._active.number + 1).result()  # there may be space by now
         self._write(GroupKind.END)

@@ -9,7 +9,6 @@ At every instant the WAL is the base with the highest number N and the segments 
 all entries that are needed, and the old files go only after the new base is durable.
 """
 
-import errno
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -23,7 +22,7 @@ import structlog
 
 from bft.errors import DataDirectoryError, StorageFailure
 from bft.storage import files
-from bft.storage.disk_space import DiskSpace
+from bft.storage.disk_space import DiskSpace, is_disk_full
 from bft.storage.records import WalEntry
 from bft.storage.wal_format import (
     PAGE,
@@ -50,11 +49,6 @@ _ZEROS: Final = bytes(1 << 16)  # at once: 4 MB would stay in the memory of the 
 SPARES_MAX: Final = 16
 _AMPLE: Final = 8  # spares are kept while the disk has space for this many times as many
 _log = structlog.get_logger()
-
-
-def is_disk_full(error: BaseException) -> bool:
-    """Whether the disk is full, rather than broken."""
-    return isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}
 
 
 @dataclass(slots=True)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import random
 import signal
 import urllib.request
 from pathlib import Path
@@ -20,7 +21,7 @@ from tests.unit.storage.test_snapshot import flip_last_byte_of
 pytestmark = pytest.mark.e2e
 MISSED = 1_500  # operations; the window below is passed many times
 KEYS = 6_000
-LONG = bytes(600)  # so each key is a block of its own in a state transfer
+LONG = random.Random(0).randbytes(600)  # so each key is a block of its own in a state transfer
 LARGE = bytes(100_000)
 WRITERS, WRITES = 3, 800  # of large values
 AWAY = int(os.environ.get("AWAY_OPERATIONS", "400000"))  # operations that are missed in the slow test
@@ -150,7 +151,7 @@ async def test_a_replica_that_is_killed_while_it_fetches_the_state_goes_on_where
     await asyncio.to_thread(wait_until, lambda: fetched(cluster, 3) > KEYS // 2)
     for peer in range(3):  # until the replica has saved what it has received
         os.kill(cluster.pid(peer), signal.SIGSTOP)
-    file = cluster.replica(3) / "data" / "state" / "data.mdb"
+    file = cluster.replica(3) / "data" / "state" / "blocks"
     await asyncio.to_thread(wait_until, lambda: file.stat().st_size > KEYS // 3 * len(LONG))
     kill(cluster, 3)
     for peer in range(3):
@@ -176,7 +177,7 @@ async def test_a_replica_that_fetches_state_after_state_keeps_none_of_the_old_on
                 await client.put(b"%d" % (number % 8), os.urandom(500_000))
             cluster.up("--replica", "3")
             await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
-    sizes = [(cluster.replica(replica) / "data" / "state" / "data.mdb").stat().st_size for replica in (0, 3)]
+    sizes = [(cluster.replica(replica) / "data" / "state" / "blocks").stat().st_size for replica in (0, 3)]
     assert sizes[1] < sizes[0] + (16 << 20), sizes
 
 

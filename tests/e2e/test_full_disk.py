@@ -86,6 +86,6 @@ async def test_a_defragmentation_shrinks_every_file_while_a_client_writes(cluste
             await writing.grows(by=50)
             assert (await bft(cluster, "cluster", "defragment", cluster.directory)).count("gave back") == 4
             await writing.grows(by=10)
-        assert all(path.stat().st_size < 3 << 20 for path in cluster.directory.glob("*/data/state/data.mdb"))
+        assert all(path.stat().st_size < 3 << 20 for path in cluster.directory.glob("*/data/state/*"))
         assert await read_back(client) == writing.done
     assert [replica["view_changes"] for replica in cluster.status()["replicas"]] == [0] * 4

@@ -311,12 +311,14 @@ def _state(h: History) -> Named:
             with closing(SnapshotStore(directory, IDENTITY, limits, sync=False)) as store:
                 store.save(h.certificate, Snapshot.from_export(Blocks(store.blocks), h.snapshot.export()).name)
             with lmdb.open(str(directory / STATE), lock=False) as file, file.begin() as reader:
-                return _table((bytes(name), bytes(row)) for name, row in reader.cursor())
+                return _table([(b"blocks", (directory / STATE / "blocks").read_bytes()), *reader.cursor()])
 
     def read_rows(path: Path) -> object:
         with _scratch() as directory:
             with lmdb.open(str(directory / STATE), lock=False, sync=False) as file, file.begin(write=True) as writer:
-                for name, row in _rows(path):
+                (_, blocks), *rows = _rows(path)
+                (directory / STATE / "blocks").write_bytes(blocks)
+                for name, row in rows:
                     writer.put(name, row)
             with closing(SnapshotStore(directory, IDENTITY, limits, sync=False)) as store:
                 saved = store.load()

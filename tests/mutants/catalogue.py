@@ -69,6 +69,7 @@ _SCRUB = "bft/state/scrub.py"
 _STATE_SYNC = "bft/state/transfer.py"
 _STORE = "bft/state/store.py"
 _BLOCK_FILE = "bft/storage/block_file.py"
+_BLOCK_FORMAT = "bft/storage/block_format.py"
 _SAVES = "bft/rounds/saves.py"
 _ACCOUNTS = "bft/rounds/accounts.py"
 _ANSWERS = "bft/rounds/answers.py"
@@ -1734,9 +1735,29 @@ MUTANTS = (
     Mutant("state: an export may end early", _SNAPSHOT, "if ahead != []:", "if ahead is None:"),
     Mutant(
         "state: a row's checksum is not compared",
-        _BLOCK_FILE,
-        "return content if row[-_CRC_BYTES:] == _crc_of(name, content) else None",
+        _BLOCK_FORMAT,
+        "return content if row[-_CRC_BYTES:] == _crc32c(name + content).to_bytes(_CRC_BYTES) else None",
         "return content",
+    ),
+    Mutant("state: a block's checksum is not compared", _BLOCK_FORMAT, "if crc_of(name, found) != crc:", "if False:"),
+    Mutant(
+        "state: a start takes half of a copy",
+        _BLOCK_FILE,
+        "                finish_replacing(self.path)\n",
+        "",
+    ),
+    Mutant("state: the index names blocks that are not synced", _BLOCK_FILE, "if runs and self._sync:", "if False:"),
+    Mutant(
+        "state: lost totals of the gaps mean an empty file",
+        _BLOCK_FILE,
+        'if self._reader.stat()["entries"]:',
+        "if False:",
+    ),
+    Mutant(
+        "state: the two rows of a gap are not compared",
+        "bft/storage/gaps.py",
+        'raise StateDamage("the index has two rows for a gap that do not agree")',
+        "pass",
     ),
     Mutant(
         "state: writes do not wait for a slow disk",
@@ -2048,11 +2069,12 @@ MUTANTS = (
         "if False:\n                raise",
     ),
     Mutant(
-        "disk: free pages count as used",
+        "disk: gaps count as used",
         _DISK_GUARD,
-        "use.free + use.free_pages - use.unsaved",
+        "use.free + use.gaps - use.slivers - use.unsaved",
         "use.free - use.unsaved",
     ),
+    Mutant("disk: slivers count as free", _DISK_GUARD, " - use.slivers", ""),
     Mutant("disk: one replica's claim refuses writes", _DISK_GUARD, "rooms[: self._quorum][-1]", "rooms[-1]"),
     Mutant("disk: a request may add more than its dry run", _DISK_GUARD, "if foreseen is not None:", "if False:"),
     Mutant(

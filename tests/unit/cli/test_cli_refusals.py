@@ -104,10 +104,7 @@ def in_a_segment_header(replica_dir: Path) -> None:
 
 
 def in_the_saved_state(replica_dir: Path) -> None:
-    """Every copy of the record: LMDB leaves old bytes in the free part of a split page."""
-    file = replica_dir / "data" / "state" / "data.mdb"
-    for found in re.finditer(b"sk7" + VALUE, file.read_bytes()):
-        flip(file, found.end() - 1)
+    flip(replica_dir / "data" / "state" / "blocks", 10)
 
 
 def in_the_head_of_the_saved_state(replica_dir: Path) -> None:

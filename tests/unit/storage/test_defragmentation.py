@@ -1,4 +1,4 @@
-"""The state's file shrinks while it is written, and a defragmentation that ends early loses nothing."""
+"""The state's files shrink while they are written, and a defragmentation that ends early loses nothing."""
 
 import asyncio
 import itertools
@@ -9,10 +9,12 @@ from contextlib import closing, nullcontext, suppress
 import lmdb
 import pytest
 
+from bft.state.blocks import REMNANTS
 from bft.storage import defragmentation
+from bft.storage.block_format import HEAD
 from bft.storage.defragmentation import NotDefragmented
 from bft.storage.snapshot import SnapshotStore
-from tests.unit.storage.test_snapshot import opened
+from tests.unit.storage.test_snapshot import before_each_commit, opened
 
 ROWS = 600
 
@@ -42,11 +44,14 @@ def rows(store: SnapshotStore) -> dict[bytes, bytes | None]:
 
 
 async def test_the_file_shrinks_to_its_rows(store):
-    before, (size, used) = rows(store), store.blocks.sizes
+    before, (size, used, _) = rows(store), store.blocks.sizes
     await store.defragment()
     assert rows(store) == before
     assert store.blocks.sizes[0] < 1.1 * used < size / 2
-    assert (store.path / "data.mdb").stat().st_mode & 0o777 == 0o600
+    assert {path.name: path.stat().st_mode & 0o777 for path in store.path.iterdir()} == {
+        "data.mdb": 0o600,
+        "blocks": 0o600,
+    }
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -122,13 +127,25 @@ async def test_a_cancelled_defragmentation_leaves_the_file_and_no_copy(store):
 
 
 async def test_a_copy_that_fails_does_not_stop_the_replica(store, monkeypatch):
-    def fail(_):
+    def fail():
         raise lmdb.Error("Input/output error")
 
     before = rows(store)
     with monkeypatch.context() as patched:
-        patched.setattr(defragmentation._Copy, "slice", fail)
+        before_each_commit(patched, fail)
         with pytest.raises(NotDefragmented, match="the copy failed"):
             await store.defragment()
     await store.defragment()
     assert rows(store) == before
+
+
+async def test_the_copy_has_the_rows_that_are_no_blocks_as_they_were_last_written(store):
+    store.blocks.put(REMNANTS, b"list")
+    store.blocks.put(HEAD, b"first")
+    store.blocks.flush()
+    running = asyncio.ensure_future(store.defragment())
+    await asyncio.sleep(0)
+    store.blocks.put(HEAD, b"second")
+    store.blocks.flush()
+    await running
+    assert (store.blocks.get(HEAD), store.blocks.get(REMNANTS)) == (b"second", b"list")

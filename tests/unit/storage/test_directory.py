@@ -260,11 +260,12 @@ async def test_recovery_starts_from_the_saved_state_with_the_certificate_that_wa
 
 @pytest.mark.parametrize(("durability", "syncs"), [(Durability.FSYNC, True), (Durability.OS, False)])
 async def test_the_saved_state_is_synced_if_the_wal_is(path, durability, syncs):
-    """The WAL drops the records that the state covers.  Only LMDB sees the state's syncs."""
+    """The WAL drops the records that the state covers."""
     data, _ = open_directory(path, durability)
-    flags = data.snapshots.blocks._env.flags()
+    blocks = data.snapshots.blocks
+    flags = blocks._env.flags()
     await data.close()
-    assert (data.wal._sync, flags["sync"], flags["metasync"]) == (syncs, syncs, syncs)
+    assert (data.wal._sync, blocks._sync, flags["sync"], flags["metasync"]) == (syncs,) * 4
 
 
 @pytest.mark.parametrize("saved", [None, stable(4)])

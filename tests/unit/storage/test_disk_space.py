@@ -1,6 +1,7 @@
 """A full disk keeps the saved state, takes deletes, and shrinks."""
 
 import os
+import random
 import subprocess
 from contextlib import closing, suppress
 from pathlib import Path
@@ -40,7 +41,7 @@ def fill(disk: Path, *, but: int) -> Path:
 
 
 def values(count: int) -> dict[bytes, bytes]:
-    return {b"%d" % number: bytes([number]) * MEGABYTE for number in range(count)}
+    return {b"%d" % number: random.Random(number).randbytes(MEGABYTE) for number in range(count)}
 
 
 async def test_a_replica_starts_on_a_full_disk_and_writes_a_thousand_batches(disk):
@@ -74,19 +75,19 @@ async def test_a_wal_that_is_truncated_often_needs_a_single_further_segment_on_a
     await data.close()
 
 
-def test_unsaved_blocks_and_free_pages_are_measured_and_the_reserve_counts_as_used(disk):
+def test_unsaved_blocks_and_gaps_are_measured_and_the_reserve_counts_as_used(disk):
     with closing(opened(disk)) as store:
         empty = store.disk_use()
         store.on_durable()
         assert (disk / RESERVE).exists()
         assert store.disk_use() == empty
-        store.blocks.put(b"block", bytes(5 * MEGABYTE))
+        store.blocks.put(b"block", os.urandom(5 * MEGABYTE))
         assert store.disk_use().unsaved == pytest.approx(5 * MEGABYTE, rel=0.01)
         store.blocks.flush()
         store.blocks.delete(b"block")
         store.blocks.flush()
         use = store.disk_use()
-        assert (use.free_pages, empty.free - use.free) == pytest.approx([5 * MEGABYTE] * 2, rel=0.01)
+        assert (use.gaps, empty.free - use.free) == pytest.approx([5 * MEGABYTE] * 2, rel=0.01)
 
 
 @pytest.mark.parametrize("is_saving", [False, True])
@@ -131,7 +132,7 @@ async def test_deletes_are_saved_on_a_full_disk_and_a_defragmentation_gives_it_s
                 store.blocks.delete(name)
         save(store, 12, values(1))
         await store.defragment()
-        assert (disk / "state" / "data.mdb").stat().st_size < 2 * MEGABYTE
+        assert (disk / "state" / "blocks").stat().st_size < 2 * MEGABYTE
         assert DiskSpace(disk).free_bytes > 10 * MEGABYTE
     with closing(opened(disk)) as again:
         assert content(again) == (12, values(1))
@@ -151,7 +152,7 @@ async def test_a_defragmentation_without_space_for_the_copy_says_how_much_is_lac
 def test_a_salvage_on_a_full_disk_keeps_the_head_and_makes_space_for_the_rest(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(25))
-    flip_last_byte_of(disk, b"7" + bytes([7]) * 8)
+    flip_last_byte_of(disk, values(8)[b"7"][:20])
     fill(disk, but=0)
     report_damage(disk, StateDamage("found"))
     salvage_if_reported(disk)

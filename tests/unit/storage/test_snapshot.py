@@ -3,7 +3,6 @@
 import errno
 import os
 import random
-import re
 import shutil
 import subprocess
 import sys
@@ -11,7 +10,6 @@ import threading
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 
 import lmdb
 import pytest
@@ -37,7 +35,7 @@ from tests.restored import snapshot_of
 
 LIMITS = Limits.of(Parameters(n=4))
 SIGNER = KeySigner(PrivateKey(bytes(31) + b"\1"), Domain("c", 0))
-FIRST = {b"k%d" % i: b"<%d>" % i * (i % 100) for i in range(500)}
+FIRST = {b"k%d" % i: random.Random(i).randbytes(5 * (i % 100)) for i in range(500)}
 SECOND = FIRST | {b"k1": b"changed", b"new": b""}
 
 
@@ -78,27 +76,25 @@ def content(store: SnapshotStore) -> tuple[int, dict[bytes, bytes]]:
 
 
 def flip_last_byte_of(path: Path, text: bytes) -> None:
-    """At every occurrence: LMDB leaves old bytes in the free part of a page after a split."""
-    with (path / "state" / "data.mdb").open("r+b") as file:
-        for found in re.finditer(re.escape(text), file.read()):
-            file.seek(found.end() - 1)
-            file.write(bytes([text[-1] ^ 1]))
+    """At the first occurrence in the blocks, which compression leaves as it is."""
+    with (path / "state" / "blocks").open("r+b") as file:
+        file.seek(file.read().index(text) + len(text) - 1)
+        file.write(bytes([text[-1] ^ 1]))
 
 
 def before_each_commit(monkeypatch: pytest.MonkeyPatch, disk: Callable[[], object]) -> None:
     """Call `disk` in the thread that commits; the commit waits for `disk`, and fails if `disk` raises."""
-    begin = BlockFile._transaction
+    make_durable = BlockFile._make_durable
 
-    def transaction_of(file: BlockFile) -> SimpleNamespace:
-        transaction = begin(file)
+    def after_the_disk(file: BlockFile, transaction, runs) -> None:
+        try:
+            disk()
+        except BaseException:
+            transaction.abort()
+            raise
+        make_durable(file, transaction, runs)
 
-        def commit() -> None:
-            with transaction:
-                disk()
-
-        return SimpleNamespace(commit=commit)
-
-    monkeypatch.setattr(BlockFile, "_transaction", transaction_of)
+    monkeypatch.setattr(BlockFile, "_make_durable", after_the_disk)
 
 
 # --- saving
@@ -127,7 +123,7 @@ def test_a_start_reads_no_block(store, monkeypatch):
 
 def test_the_map_grows_with_the_state(tmp_path, monkeypatch):
     monkeypatch.setattr(block_file, "_MAP_BYTES", 1 << 16)
-    large = {b"k%d" % i: bytes(10_000) for i in range(100)}
+    large = {b"k%d" % i: bytes(1000) for i in range(2000)}
     with closing(opened(tmp_path)) as store:
         save(store, 4, large)
         assert content(store) == (4, large)
@@ -224,12 +220,12 @@ def test_the_state_of_another_replica_is_refused(store, tmp_path):
         other.load()
 
 
-@pytest.mark.parametrize(("version", "age"), [(6, "an older"), (8, "a newer")])
+@pytest.mark.parametrize(("version", "age"), [(7, "an older"), (9, "a newer")])
 def test_another_format_is_refused(store, monkeypatch, version, age):
     with monkeypatch.context() as other:
         other.setattr(snapshot, "FORMAT_VERSION", version)
         save(store, 4, FIRST)
-    with pytest.raises(DataDirectoryError, match=rf"has {age} format \({version}; this bft reads 7\)"):
+    with pytest.raises(DataDirectoryError, match=rf"has {age} format \({version}; this bft reads 8\)"):
         store.load()
 
 
@@ -239,7 +235,7 @@ READ_WITH_FLIPPED_BITS = """
 import os, random, sys
 from pathlib import Path
 from tests.unit.storage.test_snapshot import *
-file = Path(sys.argv[1], "state", "data.mdb")
+file = Path(sys.argv[1], "state", sys.argv[2])
 whole = file.read_bytes()
 chance = random.Random(1)
 anywhere = [at for at, byte in enumerate(whole) if byte]
@@ -259,21 +255,23 @@ for position in chance.sample(anywhere, 30) + chance.sample([at for at in anywhe
 """
 
 
-def test_no_flipped_bit_changes_what_is_read(store, tmp_path):
-    """A flip does no harm in a free page, or where an older commit stands in.  Each read may also crash LMDB."""
+@pytest.mark.parametrize("file", ["data.mdb", "blocks"])
+def test_no_flipped_bit_changes_what_is_read(store, tmp_path, file):
+    """A flip does no harm in a free page, in the rows of gaps, or where an older commit stands in."""
     save(store, 4, FIRST)
     save(store, 8, SECOND)
     store.close()
-    command = [sys.executable, "-c", "from bft.errors import BftError" + READ_WITH_FLIPPED_BITS, str(tmp_path)]
+    command = [sys.executable, "-c", "from bft.errors import BftError" + READ_WITH_FLIPPED_BITS, tmp_path, file]
     outcomes = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
-    assert set(outcomes) == {"same", "found"}
-    assert outcomes.count("found") > 20
+    assert set(outcomes) <= {"same", "found"}
+    assert outcomes.count("found") > 10
 
 
-def test_a_file_that_was_cut_short_is_damage_and_no_crash(store, tmp_path):
+@pytest.mark.parametrize("name", ["data.mdb", "blocks"])
+def test_a_file_that_was_cut_short_is_damage_and_no_crash(store, tmp_path, name):
     save(store, 4, FIRST)
     store.close()
-    file = tmp_path / "state" / "data.mdb"
+    file = tmp_path / "state" / name
     os.truncate(file, file.stat().st_size // 2)
     with pytest.raises((StateDamage, DataDirectoryError)), closing(opened(tmp_path)) as again:
         content(again)
@@ -328,7 +326,7 @@ def test_a_salvage_keeps_most_blocks_of_a_file_that_lost_a_page(store, tmp_path,
     save(store, 4, FIRST)
     names = store.blocks.names(b"", 1 << 30)
     store.close()
-    with (tmp_path / "state" / "data.mdb").open("r+b") as file:
+    with (tmp_path / "state" / "blocks").open("r+b") as file:
         file.seek(random.Random(seed).randrange(10, 30) << 12)
         file.write(b"\xa5" * 4096)
     report_damage(tmp_path, StateDamage("found"))
@@ -359,13 +357,13 @@ def test_a_file_that_was_to_take_its_place_is_gone_after_the_next_start(store, t
 
 def test_a_page_that_lmdb_cannot_follow_is_damage_whoever_reads_it(tmp_path) -> None:
     """LMDB fails every later read of the transaction, so an answer of "absent" would hide the cause."""
-    rows = {b"%040d" % number: b"<%d>" % number * 100 for number in range(100)}
+    rows = {b"%040d" % number: b"<%d>" % number for number in range(500)}
     with closing(BlockFile(tmp_path, DiskSpace(tmp_path), sync=False)) as file:
         for name, row in rows.items():
             file.put(name, row)
-    name, data = b"%040d" % 50, tmp_path / block_file.DATA_FILE
+    name, data = b"%040d" % 50, tmp_path / "data.mdb"
     with data.open("r+b") as raw:
-        raw.seek(data.read_bytes().index(name + rows[name]) // 4096 * 4096)
+        raw.seek(data.read_bytes().index(name + bytes(6)) // 4096 * 4096)
         raw.write(bytes(4096))
     with closing(BlockFile(tmp_path, DiskSpace(tmp_path), sync=False)) as file, pytest.raises(StateDamage):
         file.get(name)

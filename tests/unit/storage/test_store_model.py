@@ -13,7 +13,8 @@ from bft.state.scrub import Scrub
 from bft.state.snapshot import Snapshot, named_blocks
 from bft.state.store import Store, application_key, system_key
 from bft.state.transfer import TOP, StateSync, answer_for
-from bft.storage.block_file import HEAD, BlockFile
+from bft.storage.block_file import BlockFile
+from bft.storage.block_format import HEAD
 from bft.storage.disk_space import DiskSpace
 from tests.seeds import some_of
 

@@ -1,0 +1,98 @@
+"""The gaps in the file of blocks, as rows of the index, so that they take no memory and change with each commit.
+
+    0xFF                        the `Space`
+    0xFF 'e' end                the length of the gap that ends there
+    0xFF 'l' length start       nothing: the same gap, in the order of lengths
+
+Numbers have 8 bytes, big endian.  No two gaps touch.  To take or to give space needs a few lookups, however many gaps
+there are.  Each gap has two rows that have to agree, so a damaged row is found before it costs a block.
+"""
+
+import struct
+from typing import Any, Final, NamedTuple
+
+from bft.state.blocks import StateDamage
+from bft.state.nodes import PAGE_BYTES
+
+SPACE: Final = b"\xff"  # after the names of all blocks, and before the rows of all gaps
+_BY_END: Final = SPACE + b"e"
+_BY_LENGTH: Final = SPACE + b"l"
+_SPACE: Final = struct.Struct(">QQQ")
+_PAIR: Final = struct.Struct(">QQ")
+_GAP_BYTES_MIN: Final = 256  # a shorter rest goes with the block, because the rows of a gap take about as much
+
+
+class Space(NamedTuple):
+    """The bytes of the file of blocks."""
+
+    size: int = 0
+    free: int = 0  # in gaps
+    slivers: int = 0  # of those, the bytes that are left if every gap is filled with nodes of a whole page
+
+    def encode(self) -> bytes:
+        return _SPACE.pack(*self)
+
+    @classmethod
+    def decode(cls, content: bytes) -> "Space":
+        return cls(*_SPACE.unpack(content))
+
+
+class Gaps:
+    """The gaps as one write transaction of LMDB changes them.  Methods raise StateDamage or lmdb.Error."""
+
+    def __init__(self, transaction: Any, space: Space) -> None:
+        self._transaction: Final = transaction
+        self._cursor: Final = transaction.cursor()
+        self._size, self._free, self._slivers = space
+
+    @property
+    def space(self) -> Space:
+        """For the caller to store as `SPACE`."""
+        return Space(self._size, self._free, self._slivers)
+
+    def take(self, length: int) -> tuple[int, int]:
+        """Return start and length of at least `length` bytes: of the shortest such gap, otherwise at the file's end."""
+        if not self._cursor.set_range(_BY_LENGTH + length.to_bytes(8)):
+            self._size += length
+            return self._size - length, length
+        key = self._cursor.key()
+        found, start = int.from_bytes(key[2:10]), int.from_bytes(key[10:])
+        if found < length or start + found > self._size:
+            raise StateDamage("the index has a gap that the file of blocks has not")
+        self._remove(start, found)
+        if found - length < _GAP_BYTES_MIN:
+            return start, found
+        self._add(start + length, found - length)
+        return start, length
+
+    def give(self, start: int, length: int) -> None:
+        """Make a gap of bytes that were taken, and join it with the gaps before and after."""
+        cursor, end = self._cursor, start + length
+        neighbours = []
+        is_found = cursor.set_range(_BY_END + start.to_bytes(8))
+        while is_found and (key := cursor.key()).startswith(_BY_END):
+            other_end = int.from_bytes(key[2:])
+            other_start = other_end - int.from_bytes(cursor.value())
+            if other_start > end:
+                break
+            if other_start < 0 or other_end > self._size or (other_end != start and other_start != end):
+                raise StateDamage("the index has a block within a gap")
+            neighbours.append((other_start, other_end))
+            is_found = other_end == start and cursor.next()
+        for other_start, other_end in neighbours:
+            self._remove(other_start, other_end - other_start)
+            start, end = min(start, other_start), max(end, other_end)
+        self._add(start, end - start)
+
+    def _add(self, start: int, length: int) -> None:
+        self._transaction.put(_BY_END + (start + length).to_bytes(8), length.to_bytes(8))
+        self._transaction.put(_BY_LENGTH + _PAIR.pack(length, start), b"")
+        self._free += length
+        self._slivers += length % PAGE_BYTES
+
+    def _remove(self, start: int, length: int) -> None:
+        is_agreed = self._transaction.pop(_BY_END + (start + length).to_bytes(8)) == length.to_bytes(8)
+        if not is_agreed or not self._transaction.delete(_BY_LENGTH + _PAIR.pack(length, start)):
+            raise StateDamage("the index has two rows for a gap that do not agree")
+        self._free -= length
+        self._slivers -= length % PAGE_BYTES

@@ -1,0 +1,234 @@
+"""Blocks take about their length, a read or a write takes few calls, and a crash never costs a saved block."""
+
+import errno
+import itertools
+import os
+import random
+import shutil
+from collections import Counter
+from contextlib import closing, suppress
+from pathlib import Path
+
+import lmdb
+import pytest
+
+from bft.scheduling.disk_guard import DiskUse, room_of
+from bft.state.blocks import StateDamage
+from bft.state.nodes import hash_of, name_of
+from bft.storage import block_file, block_format, files
+from bft.storage.block_file import BlockFile
+from bft.storage.block_format import HEAD
+from bft.storage.disk_space import DiskSpace
+from bft.storage.gaps import SPACE
+from bft.storage.salvage import Reading, read_all
+
+
+def opened(path: Path, *, sync: bool = False) -> closing[BlockFile]:
+    return closing(BlockFile(path, DiskSpace(path.parent), sync=sync))
+
+
+def name(number: int) -> bytes:
+    """As in a state transfer, the names come in no order."""
+    return bytes(8) + random.Random(number).randbytes(32)
+
+
+def commit(file: BlockFile, writes: dict[bytes, bytes | None]) -> None:
+    for each, content in writes.items():
+        file.put(each, content)
+    file.flush()
+
+
+def blocks_in(file: BlockFile) -> dict[bytes, bytes | None]:
+    return {each: file.get(each) for each in file.names(b"", 1 << 30)}
+
+
+def scatter_gaps(file: BlockFile, count: int, length: int = 1000) -> None:
+    commit(file, {name(number): os.urandom(length) for number in range(2 * count)})
+    commit(file, {name(number): None for number in range(0, 2 * count, 2)})
+
+
+# --- space
+
+
+@pytest.mark.parametrize("length", [600, 1400, 2100, 4200, 12_000])
+def test_a_block_of_any_length_takes_little_more_than_that(tmp_path, length):
+    with opened(tmp_path) as file:
+        commit(file, {name(number): os.urandom(length) for number in range(1000)})
+        assert file.sizes.files == sum(path.stat().st_size for path in tmp_path.iterdir())
+        assert file.sizes.files < 1000 * (1.01 * length + 230)
+
+
+def test_a_block_that_compresses_takes_less_but_at_least_half(tmp_path):
+    with opened(tmp_path) as file:
+        commit(file, {name(0): bytes(1 << 20)})
+        assert (tmp_path / "blocks").stat().st_size == 1 << 19
+
+
+def test_the_file_stops_growing_while_blocks_of_mixed_lengths_replace_each_other(tmp_path):
+    chance, live, numbers = random.Random(0), list(range(1000)), itertools.count(1000)
+    with opened(tmp_path) as file:
+        commit(file, {name(number): chance.randbytes(chance.randrange(600, 6000)) for number in live})
+        before = (tmp_path / "blocks").stat().st_size
+        for _ in range(100):
+            for at in chance.sample(range(1000), 100):
+                file.delete(name(live[at]))
+                live[at] = next(numbers)
+                file.put(name(live[at]), chance.randbytes(chance.randrange(600, 6000)))
+            file.flush()
+        assert (tmp_path / "blocks").stat().st_size < 1.3 * before
+
+
+def test_the_gaps_of_small_blocks_join_and_take_a_large_block(tmp_path):
+    with opened(tmp_path) as file:
+        scatter_gaps(file, 100)
+        size = (tmp_path / "blocks").stat().st_size
+        commit(file, dict.fromkeys(file.names(b"", 1000)))
+        commit(file, {name(0): os.urandom(200_000)})
+        assert (tmp_path / "blocks").stat().st_size == size
+
+
+def test_gaps_that_are_too_short_for_a_node_are_no_room_on_the_disk(tmp_path):
+    with opened(tmp_path) as file:
+        scatter_gaps(file, 100)
+        size, used, slivers = file.sizes
+    assert size - used == slivers > 100_000
+    assert room_of(DiskUse(9 << 20, 1 << 30, 0, 0, slivers=1 << 30)) is room_of(DiskUse(9 << 20, 0, 0, 0))
+
+
+# --- calls
+
+
+def test_a_long_block_is_one_read_of_its_own_bytes_also_between_gaps(tmp_path, monkeypatch):
+    reads, pread, long = [], os.pread, os.urandom(1 << 20)
+    with opened(tmp_path) as file:
+        scatter_gaps(file, 500, 5000)
+        commit(file, {name(0): long})
+        monkeypatch.setattr(os, "pread", lambda *asked: reads.append(asked[1]) or pread(*asked))  # type: ignore[func-returns-value]
+        assert file.get(name(0)) == long
+        assert reads == [pytest.approx(len(long), rel=0.01)]
+
+
+class Counted:
+    """Counts the calls of a transaction's methods, and of its cursors' methods."""
+
+    def __init__(self, wrapped: object, calls: Counter[str]) -> None:
+        self._wrapped, self._calls = wrapped, calls
+
+    def __getattr__(self, method: str):
+        self._calls[method] += 1
+        found = getattr(self._wrapped, method)
+        return (lambda: Counted(found(), self._calls)) if method == "cursor" else found
+
+
+def test_a_large_write_does_the_same_work_however_many_gaps_there_are(tmp_path, monkeypatch):
+    def work_with(gaps: int) -> Counter[str]:
+        calls, real = Counter[str](), block_file.Gaps  # type: ignore[attr-defined]
+        with opened(tmp_path / f"{gaps}") as file, monkeypatch.context() as patch:
+            scatter_gaps(file, gaps)
+            patch.setattr(block_file, "Gaps", lambda transaction, space: real(Counted(transaction, calls), space))
+            commit(file, {name(number): os.urandom(500_000) for number in range(0, 16, 2)})
+            assert file._reader.stat()["overflow_pages"] == 0  # so LMDB searches for no run of free pages
+        return calls
+
+    assert work_with(2000) == work_with(10) != Counter()
+
+
+# --- crashes
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_power_loss_during_a_commit_leaves_the_commit_before_or_this_one(tmp_path, monkeypatch, seed):
+    """The file of blocks loses any of the sectors that were not synced, with the old index and with the new one."""
+    chance, state, crashed = random.Random(seed), tmp_path / "state", tmp_path / "crashed"
+    synced = [b""]
+    monkeypatch.setattr(files, "sync", lambda _: synced.append((state / "blocks").read_bytes()))
+
+    def after_a_crash(index: bytes, old: bytes) -> dict[bytes, bytes | None]:
+        new = (state / "blocks").read_bytes()
+        old = old.ljust(len(new), b"\0")
+        crashed.mkdir(exist_ok=True)
+        (crashed / "data.mdb").write_bytes(index)
+        (crashed / "blocks").write_bytes(
+            b"".join(chance.choice((old, new))[at : at + 512] for at in range(0, len(new), 512))
+        )
+        with opened(crashed) as again:
+            return blocks_in(again)
+
+    saved: dict[bytes, bytes | None] = {}
+    with opened(state, sync=True) as file:
+        for _ in range(15):
+            index, old = (state / "data.mdb").read_bytes(), synced[-1]
+            contents = [None, *[chance.randbytes(chance.randrange(3000)) for _ in range(2)]]
+            writes = {name(chance.randrange(40)): chance.choice(contents) for _ in range(15)}
+            commit(file, writes)
+            assert after_a_crash(index, old) == saved
+            saved = {each: content for each, content in (saved | writes).items() if content is not None}
+            assert after_a_crash((state / "data.mdb").read_bytes(), synced[-1]) == saved
+
+
+def test_the_index_does_not_name_blocks_whose_sync_has_failed(tmp_path, monkeypatch):
+    def fail(_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(files, "sync", fail)
+    with opened(tmp_path, sync=True) as file:
+        file.put(name(0), b"block")
+    with opened(tmp_path) as again:
+        assert blocks_in(again) == {}
+
+
+@pytest.mark.parametrize(("renames", "found"), [(0, b"old"), (1, b"new"), (2, b"new"), (3, b"new")])
+def test_a_crash_while_a_copy_replaces_the_files_leaves_both_old_or_both_new(tmp_path, monkeypatch, renames, found):
+    for content in (b"old", b"new"):
+        with opened(tmp_path / content.decode()) as file:
+            file.put(HEAD, content)
+            file.put(name_of(0, hash_of(content)), content)
+    left = iter(range(renames))
+    with monkeypatch.context() as patch, suppress(StopIteration):
+        patch.setattr(block_format, "rename", lambda old, new: (next(left), old.rename(new)))
+        block_format.replace_files(tmp_path / "old", tmp_path / "new")
+    assert read_all(shutil.copytree(tmp_path / "old", tmp_path / "examined")) is Reading.SOUND
+    with opened(tmp_path / "old") as file:
+        assert (file.get(HEAD), *blocks_in(file).values()) == (found, found)
+
+
+# --- damage
+
+
+def test_an_unreadable_sector_is_a_missing_block(tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    with opened(tmp_path) as file:
+        commit(file, {name(0): b"block"})
+        monkeypatch.setattr(os, "pread", fail)
+        assert file.get(name(0)) is None
+
+
+@pytest.mark.parametrize("damage", ["longer gap", "lost totals", "changed totals"])
+def test_a_damaged_list_of_gaps_is_found_before_it_costs_a_block(tmp_path, damage):
+    with opened(tmp_path) as file:
+        scatter_gaps(file, 3)
+        before = blocks_in(file)
+    with lmdb.open(str(tmp_path), lock=False) as env, env.begin(write=True) as transaction:
+        if damage == "longer gap":
+            transaction.put(SPACE + b"l" + (3072).to_bytes(8) + bytes(8), b"")
+        elif damage == "lost totals":
+            transaction.delete(SPACE)
+        else:
+            transaction.put(SPACE, bytes(28))
+    with opened(tmp_path) as file, pytest.raises(StateDamage):
+        commit(file, {name(100): os.urandom(2500)})
+    with opened(tmp_path) as file:
+        assert blocks_in(file) == before
+
+
+def test_the_deletion_of_a_block_with_a_damaged_row_frees_no_other_block(tmp_path):
+    with opened(tmp_path) as file:
+        commit(file, {name(0): b"kept", name(1): b"deleted"})
+    with lmdb.open(str(tmp_path), lock=False) as env, env.begin(write=True) as transaction:
+        transaction.put(name(1), bytes(8) + (transaction.get(name(1)) or b"")[8:])
+    with opened(tmp_path) as file:
+        commit(file, {name(1): None})
+        commit(file, {name(2): b"new"})
+        assert blocks_in(file) == {name(0): b"kept", name(2): b"new"}

@@ -1,4 +1,4 @@
-"""Frees disk space: while the disk is low, and when an administrator asks."""
+"""Frees disk space: while the disk is low, when the gaps outgrow the state, and when an administrator asks."""
 
 import asyncio
 import time
@@ -45,8 +45,9 @@ class DiskKeeper:
         store, unasked_from_s = self._data.snapshots, 0.0
         while store is not None:
             await asyncio.sleep(_TURN_S)
-            is_asked, failure = self._is_asked, ""
-            if not is_asked and room_of(self._use(store)) is DiskRoom.AMPLE:
+            is_asked, failure, use = self._is_asked, "", self._use(store)
+            is_due = is_asked or (time.monotonic() > unasked_from_s and should_defragment(use, is_asked=False))
+            if not is_due and room_of(use) is DiskRoom.AMPLE:
                 continue
             try:
                 await self._delete_garbage(store)

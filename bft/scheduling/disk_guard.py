@@ -26,6 +26,7 @@ WAL_BYTES: Final = 8 << 20  # two further segments; gaps are of no use to the WA
 _MARGIN_BYTES: Final = 12 << 20  # for the batches in flight, the allowances, and the WAL up to the next checkpoints
 _MARGIN_SHARE: Final = 16  # and this part of the state: a delete writes before it frees anything
 _TIGHT_BYTES: Final = 24 << 20  # above that margin, checkpoints free the WAL before any request is refused
+_KEPT_GAPS_BYTES: Final = 512 << 20  # the batches between checkpoints leave so much, and soon use it again
 _DEFRAGMENTED_BYTES_MIN: Final = 1 << 20
 
 # --- requests, while space is low
@@ -69,11 +70,13 @@ def lacking_for_copy(use: DiskUse) -> int:
 def should_defragment(use: DiskUse, *, is_asked: bool) -> bool:
     """Whether a copy of the state is worth the gaps that it gives back.
 
-    Gaps count as free, so a replica that nobody has asked copies only for the sake of the WAL.  An administrator
-    that asks again and again gets no further copy until the gaps are as large again.
+    Gaps count as free, so a replica that nobody has asked copies only for the sake of the WAL, or if the gaps have
+    outgrown the state: a client that stores ever longer values could otherwise fill the disk with gaps that are too
+    short.  An administrator that asks again and again gets no further copy until the gaps are as large again.
     """
     least = _DEFRAGMENTED_BYTES_MIN if is_asked else WAL_BYTES // 2
-    is_wanted = is_asked or (use.free < WAL_BYTES and lacking_for_copy(use) <= 0)
+    is_needed = use.free < WAL_BYTES or use.gaps > max(use.used, _KEPT_GAPS_BYTES)
+    is_wanted = is_asked or (is_needed and lacking_for_copy(use) <= 0)
     return is_wanted and use.gaps > max(least, use.used // _MARGIN_SHARE)
 
 

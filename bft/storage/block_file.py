@@ -263,6 +263,7 @@ class BlockFile:
                 if old is not None and name not in INLINE and (place := checked(name, old)) is not None:
                     gaps.give(*PLACE.unpack(place)[:2])
             transaction.put(SPACE, row_of(SPACE, gaps.space.encode()))
+            self._read_edges_ahead(runs)
             self._write(runs[:-1])
         except BaseException:
             transaction.abort()
@@ -294,6 +295,12 @@ class BlockFile:
                 runs.append((start, [data]))
             end = start + len(data)
         return rows, runs
+
+    def _read_edges_ahead(self, runs: list[_Run]) -> None:
+        """The system reads a page before it writes a part of it.  So have all such pages read side by side."""
+        pages = {at // PAGE_BYTES for start, parts in runs for at in (start, start + sum(map(len, parts)) - 1)}
+        for page in sorted(pages):
+            os.posix_fadvise(self._blocks.fileno(), page * PAGE_BYTES, PAGE_BYTES, os.POSIX_FADV_WILLNEED)
 
     def _write(self, runs: list[_Run]) -> None:
         for start, parts in runs:
@@ -362,9 +369,11 @@ class BlockFile:
             old.enter_context((self.path / INDEX_FILE).open("rb", buffering=0))
             self._env.close()
             replace_files(self.path, copy)
-        except OSError as error:
-            raise self._translated(error) from error
-        self._open()
+            self._open()
+        except (OSError, DiskFull) as error:  # no DiskFull, after which a caller goes on: the files are closed
+            old.close()
+            self._failure = StorageFailure(f"{self.path}: {error}: free disk space or check the disk, then start again")
+            raise self._failure from error
         return old
 
     def reread_part(self) -> None:

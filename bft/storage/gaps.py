@@ -96,3 +96,18 @@ class Gaps:
             raise StateDamage("the index has two rows for a gap that do not agree")
         self._free -= length
         self._slivers -= length % PAGE_BYTES
+
+
+def are_gaps_sound(transaction: Any, space: Space) -> bool:
+    """Whether each gap has its two rows, and the gaps add up to `space`.  Reads them all; raises lmdb.Error."""
+    cursor, free, rows = transaction.cursor(), 0, 0
+    for key, value in cursor.iternext() if cursor.set_range(SPACE + b"\0") else ():
+        if key.startswith(_BY_LENGTH):
+            rows -= 1
+            length, start = int.from_bytes(key[2:10]), int.from_bytes(key[10:])
+            if start + length > space.size or transaction.get(_BY_END + (start + length).to_bytes(8)) != key[2:10]:
+                return False
+        else:
+            rows += 1
+            free += int.from_bytes(value)
+    return rows == 0 and free == space.free

@@ -21,7 +21,7 @@ from bft.state.nodes import is_sound
 from bft.storage.block_file import BlockFile
 from bft.storage.block_format import BLOCKS_FILE, HEAD, INDEX_FILE, INLINE, checked, finish_replacing, read_content
 from bft.storage.disk_space import DiskFull, DiskSpace
-from bft.storage.gaps import SPACE
+from bft.storage.gaps import SPACE, Space, are_gaps_sound
 
 _CRASHES: Final = (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE)
 _COMMIT_BYTES: Final = 8 << 20  # of the copy: a crash loses no more
@@ -76,8 +76,9 @@ def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
                 if name < SPACE and name not in INLINE:
                     content = read_content(blocks, name, row)
                     yield name, content if content is not None and is_sound(name, content) else None
-                elif name == SPACE and checked(name, row) is None:
-                    yield name, None
+            space = checked(SPACE, transaction.get(SPACE))
+            if transaction.stat()["entries"] and not (space and are_gaps_sound(transaction, Space.decode(space))):
+                yield SPACE, None
             return
         yield b"", None
 

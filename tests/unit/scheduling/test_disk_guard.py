@@ -33,8 +33,13 @@ def test_free_pages_count_as_free_but_not_for_the_wal_and_unsaved_blocks_count_a
     assert room_of(use) is room
 
 
-def test_a_replica_copies_its_state_unasked_only_for_the_sake_of_the_wal_and_if_the_copy_fits():
+def test_a_replica_copies_its_state_unasked_for_the_sake_of_the_wal_and_if_the_copy_fits():
     disks = [disk(5, pages=50, used=5), disk(20, pages=50, used=5), disk(5, pages=50, used=20)]
+    assert [should_defragment(each, is_asked=False) for each in disks] == [True, False, False]
+
+
+def test_a_replica_copies_its_state_unasked_once_large_gaps_have_outgrown_it():
+    disks = [disk(9999, pages=gaps, used=used) for gaps, used in ((900, 800), (700, 800), (400, 5))]
     assert [should_defragment(each, is_asked=False) for each in disks] == [True, False, False]
 
 

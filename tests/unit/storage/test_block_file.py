@@ -12,13 +12,14 @@ from pathlib import Path
 import lmdb
 import pytest
 
+from bft.errors import StorageFailure
 from bft.scheduling.disk_guard import DiskUse, room_of
 from bft.state.blocks import StateDamage
 from bft.state.nodes import hash_of, name_of
 from bft.storage import block_file, block_format, files
 from bft.storage.block_file import BlockFile
 from bft.storage.block_format import HEAD
-from bft.storage.disk_space import DiskSpace
+from bft.storage.disk_space import DiskFull, DiskSpace
 from bft.storage.gaps import SPACE
 from bft.storage.salvage import Reading, read_all
 
@@ -232,3 +233,46 @@ def test_the_deletion_of_a_block_with_a_damaged_row_frees_no_other_block(tmp_pat
         commit(file, {name(1): None})
         commit(file, {name(2): b"new"})
         assert blocks_in(file) == {name(0): b"kept", name(2): b"new"}
+
+
+def test_the_pages_of_all_gaps_are_asked_for_before_a_commit_writes_into_any(tmp_path, monkeypatch):
+    """Otherwise the event loop waits for the disk once or twice for each cold gap."""
+    asked: set[int] = set()
+    write_at, is_read_ahead = files.write_at, []
+
+    def write(descriptor: int, data: bytes, offset: int) -> None:
+        is_read_ahead.append({offset // 4096, (offset + len(data) - 1) // 4096} <= asked)
+        write_at(descriptor, data, offset)
+
+    with opened(tmp_path) as file:
+        scatter_gaps(file, 50, 3000)
+        monkeypatch.setattr(os, "posix_fadvise", lambda _, start, *__: asked.add(start // 4096))
+        monkeypatch.setattr(files, "write_at", write)
+        commit(file, {name(number): os.urandom(3000) for number in range(1000, 1050)})
+    assert is_read_ahead == [True] * 50
+
+
+@pytest.mark.parametrize("row", [SPACE, SPACE + b"e", SPACE + b"l"])
+def test_a_check_of_the_files_finds_a_lost_row_about_the_gaps(tmp_path, row):
+    blocks = [b"\0" + os.urandom(1000) for _ in range(3)]
+    with opened(tmp_path) as file:
+        commit(file, {name_of(0, hash_of(block)): block for block in blocks})
+        commit(file, {name_of(0, hash_of(blocks[1])): None})
+    assert read_all(tmp_path) is Reading.SOUND
+    with lmdb.open(str(tmp_path), lock=False) as environment, environment.begin(write=True) as transaction:
+        cursor = transaction.cursor()
+        assert cursor.set_range(row)
+        cursor.delete()
+    assert read_all(tmp_path) is Reading.DAMAGED
+
+
+def test_a_full_disk_while_the_files_are_replaced_stops_the_replica(tmp_path, monkeypatch):
+    """After DiskFull the replica would go on, with files that are closed."""
+
+    def rename(*_: Path) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(block_format, "rename", rename)
+    with opened(tmp_path) as file, pytest.raises(StorageFailure, match="No space left") as failed:
+        file.replace_by(tmp_path / "copy")
+    assert not isinstance(failed.value, DiskFull)

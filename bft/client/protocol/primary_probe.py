@@ -8,7 +8,8 @@ an overloaded cluster gets no more load than before.
 
 A primary that is fast only while the backups watch gains nothing: requests to all are then much faster than other
 requests, so the client sends nearly every request to all.  After a retransmission the next few requests go to all as
-well, because the backups saw the retransmitted request late and took the primary for prompt.
+well, because the backups saw the retransmitted request late and took the primary for prompt.  Here too about one of
+many concurrent requests is enough: in an overloaded cluster many are retransmitted.
 """
 
 from collections.abc import Callable
@@ -30,7 +31,7 @@ class PrimaryProbe:
         self._chance = chance or SystemRandom().random  # no primary can foresee the choice
         self._quickest: float | None = None  # of the recent requests
         self._latest = 0.0
-        self._certain = 0  # how many of the next requests go to all in any case
+        self._after_retry = 0  # how many of the next requests count as coming after a retransmission
         self._smoothed: dict[bool, float] = {}  # latency, by whether the request went to all
 
     @property
@@ -43,16 +44,15 @@ class PrimaryProbe:
 
     def chooses(self, *, outstanding: int = 1) -> bool:
         """Whether the next request goes to all. `outstanding` counts that request and all unanswered requests."""
-        self._certain, certain = max(0, self._certain - 1), self._certain > 0
+        self._after_retry, is_after_retry = max(0, self._after_retry - 1), self._after_retry > 0
         fraction = self.fraction
-        if fraction < _SUSPECTED:
-            fraction = min(fraction, 1 / outstanding)
-        return self._chance() < fraction or certain
+        most = 1.0 if fraction == _SUSPECTED else 1 / outstanding
+        return self._chance() < min(1.0 if is_after_retry else fraction, most)
 
     def observe(self, took: float, *, to_all: bool, retried: bool) -> None:
         """Note the latency of a request, from the first transmission to the outcome."""
         if retried:
-            self._certain = _AFTER_RETRY
+            self._after_retry = _AFTER_RETRY
         self._latest = took
         if self._quickest is None or took < self._quickest:
             self._quickest = took

@@ -49,6 +49,12 @@ def test_a_few_requests_go_to_all_after_a_retransmission(probe: PrimaryProbe) ->
     assert [probe.chooses() for _ in range(6)] == [True] * 4 + [False] * 2
 
 
+def test_a_retransmission_makes_a_busy_client_send_no_more_requests_to_all(probe: PrimaryProbe) -> None:
+    """Otherwise an overloaded cluster gets four more broadcasts for each late request, and stays overloaded."""
+    probe.observe(0.005, to_all=False, retried=True)
+    assert not any(probe.chooses(outstanding=16) for _ in range(6))
+
+
 def test_a_request_that_takes_only_milliseconds_longer_is_not_slow(probe: PrimaryProbe) -> None:
     probe.observe(0.04, to_all=False, retried=False)
     assert probe.fraction == 1 / 16

@@ -30,6 +30,7 @@ from bft_bench.systems import System
 from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
 from bft_crypto.keys import PrivateKey
 
+SERVER_CA_FILE: Final = "server-ca.crt"  # that clients trust
 MEMBERS: Final = 3
 _APART: Final = 100
 _TIMEOUT_S: Final = 30.0  # the SDK's default
@@ -127,7 +128,7 @@ class EtcdSystem(_EtcdApiSystem):
     @contextlib.asynccontextmanager
     async def session_at(self, member: int) -> AsyncIterator["GrpcSession"]:
         """Connect to a member."""
-        files = [self.directory / name for name in (CERTIFICATE_FILE, "client.key", "client.crt", "dialled")]
+        files = [self.directory / name for name in (SERVER_CA_FILE, "client.key", "client.crt", "dialled")]
         ca, key, certificate, ports = [await asyncio.to_thread(file.read_bytes) for file in files]
         credentials = grpc.ssl_channel_credentials(ca, key, certificate)
         async with grpc.aio.secure_channel(f"127.0.0.1:{int(ports.split()[member])}", credentials) as channel:
@@ -154,6 +155,7 @@ class EtcdSystem(_EtcdApiSystem):
             private, certificate = authority.issue_gateway(name, hosts, days=1)
             (self.directory / f"{name}.key").write_bytes(private)
             (self.directory / f"{name}.crt").write_bytes(certificate)
+        (self.directory / SERVER_CA_FILE).write_bytes(authority.gateway_pem)
         (self.directory / "port").write_text(str(base))
         (self.directory / "leader").write_text("0")  # until the first election is over
 

@@ -10,10 +10,9 @@ from typing import Any, Final
 
 from bft.errors import EnvironmentFailure, Timeout
 from bft.ops import launcher
-from bft_bench.etcd import MEMBERS, EtcdSystem, GrpcSession, quota_for
+from bft_bench.etcd import MEMBERS, SERVER_CA_FILE, EtcdSystem, GrpcSession, quota_for
 from bft_bench.helper import ProcessFailed
 from bft_bench.scaled_systems import PATIENCE_S, POLL_S, ScaledSystem
-from bft_crypto.ca import CERTIFICATE_FILE
 
 _SNAPSHOT_COUNT: Final = 200  # by default a member keeps 100,000 entries of its log in memory
 
@@ -82,7 +81,7 @@ class _EtcdMembers:
         }
 
     def _etcdctl(self, member: int) -> list[str]:
-        files = {"cacert": CERTIFICATE_FILE, "cert": "client.crt", "key": "client.key"}
+        files = {"cacert": SERVER_CA_FILE, "cert": "client.crt", "key": "client.key"}
         options = [f"--{option}={self._system.directory / name}" for option, name in files.items()]
         return ["etcdctl", f"--endpoints={self._system.client_url(member)}", *options]
 

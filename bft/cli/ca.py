@@ -83,6 +83,9 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
 def gateway(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Path) -> None:
     """Make a key and a certificate for a gateway that other machines reach, or for a gateway's client.
 
+    With --host the command also writes NAME-ca.crt, which the clients have to trust. Any one such file verifies all
+    gateways of this CA, also after a renewal.
+
     The replicas do not accept such certificates. `bft etcd` and `bft http` let in only the clients that --admit names:
     to revoke a client's certificate, restart the gateway without that file.
     """
@@ -97,9 +100,13 @@ def gateway(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: 
             key, certificate = registry.authority.issue_gateway(name, hosts, days=days)
         except ValueError as error:
             raise click.UsageError(str(error)) from error
+        if hosts:
+            replace(out / f"{name}-ca.crt", registry.authority.gateway_pem, mode=0o644)
     replace(out / f"{name}.key", key, mode=0o600)
     replace(out / f"{name}.crt", certificate, mode=0o644)
-    click.echo(f"{name}: {out / name}.crt, {out / name}.key")
+    click.echo(
+        f"{name}: {out / name}.crt, {out / name}.key" + (f"; clients trust {out / name}-ca.crt" if hosts else "")
+    )
 
 
 @ca.command(cls=AfterDirectory, epilog=examples("bft ca renew mycluster alice admin"))

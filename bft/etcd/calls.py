@@ -3,32 +3,28 @@
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from typing import Final, Self
 
-from bft.client import NotAuthorised
-from bft.errors import ApplicationError, BftError, Overloaded
+from bft.errors import BftError
+from bft.etcd import health
 from bft.etcd.descriptors import Message
-from bft.etcd.errors import NO_LEADER, STOPPED, Refused, Status, refusal_of
+from bft.etcd.errors import STOPPED, Refused, Status, refusal_of
 from bft.etcd.gateway import Send
-from bft.etcd.messages import Empty
 from bft.etcd.routes import BidiStream, Blocking, Route, ServerStream, Unary
+from bft.gateways.limits import Exhausted, Kind, current
 
 # etcd's limit of 1.5 MiB counts the 17 bytes that etcd wraps a request in.
 REQUEST_BYTES_MAX: Final = (3 << 19) - 17
-PROBE_INTERVAL_S: Final = 1.0
-_SILENT_INTERVALS_MAX: Final = 3  # etcd, too, waits for three election timeouts
 _REQUESTS_IN_A_TURN_MAX: Final = 256  # of one stream, in one turn of the event loop
 _NO_REQUEST: Final = Refused(Status.INTERNAL, "the call has no request")
 _log: Final = logging.getLogger(__name__)
-
-Probe = Callable[[Empty], Awaitable[object]]
 
 
 class Calls:
     """All calls of a gateway. A call that is not unary may last for ever; such a call is called a stream here."""
 
-    def __init__(self, probe: Probe) -> None:
+    def __init__(self, probe: health.Probe) -> None:
         """`probe` returns when the cluster has answered."""
         self.handled: Counter[tuple[str, Status]] = Counter()  # by gRPC path and outcome
         self._probe = probe
@@ -49,7 +45,8 @@ class Calls:
             if isinstance(route, Unary):
                 await send(await route.handler(await _only(requests)))
             else:
-                await self._run_stream(route, requests, send, needs_leader=needs_leader)
+                with current.get().child(Kind.STREAM):  # fewer than the calls: waiting locks must not block the unlock
+                    await self._run_stream(route, requests, send, needs_leader=needs_leader)
         except (Exception, asyncio.CancelledError) as error:  # the client needs an answer, unless the client is gone
             if isinstance(error, asyncio.CancelledError) and _is_cancelled():
                 raise
@@ -101,8 +98,8 @@ class Calls:
     async def _watch_cluster(self) -> None:
         """Probe the cluster for all streams that need a leader."""
         while True:
-            await asyncio.sleep(PROBE_INTERVAL_S)
-            if refused := await obstacle(self._probe):
+            await asyncio.sleep(health.PROBE_INTERVAL_S)
+            if refused := await health.obstacle(self._probe):
                 for stream in self._need_leader:
                     self._cut(stream, refused)
 
@@ -124,33 +121,6 @@ class _Paced:
         return await anext(self._requests)
 
 
-async def obstacle(probe: Probe) -> Refused | None:
-    """None if the cluster answers within about three seconds, if only to refuse the call; otherwise why not."""
-
-    async def ask() -> Refused | None:
-        while True:
-            try:
-                await probe(Empty())
-            except (Refused, ApplicationError, Overloaded):
-                return None
-            except NotAuthorised as error:  # of the gateway's own certificate
-                return refusal_of(error)
-            except BftError:
-                await asyncio.sleep(PROBE_INTERVAL_S / 2)
-            else:
-                return None
-
-    asking = asyncio.create_task(ask())
-    try:
-        for _ in range(_SILENT_INTERVALS_MAX):  # in steps, so that a pause of this process counts as one interval
-            await asyncio.wait([asking], timeout=PROBE_INTERVAL_S)
-            if asking.done():
-                return asking.result()
-        return NO_LEADER
-    finally:
-        asking.cancel()
-
-
 async def _only(requests: AsyncIterator[Message]) -> Message:
     try:
         return await anext(requests)
@@ -168,6 +138,8 @@ def _refusal(route: Route, error: BaseException) -> Refused:
         error = error.exceptions[0]
     if isinstance(error, Refused):
         return error.with_traceback(None)  # a constant that is raised again and again would collect all frames
+    if isinstance(error, Exhausted):  # also the answer to a write, which has executed then
+        return Refused(Status.UNAVAILABLE, f"etcdserver: too many requests: {error}")
     if isinstance(error, BftError):
         return refusal_of(error)
     _log.error("%s failed", route.grpc_path, exc_info=error)

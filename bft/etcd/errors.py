@@ -6,6 +6,8 @@ from typing import Final
 from bft.client import NotAuthorised
 from bft.errors import ApplicationError, BftError, Overloaded
 
+_TEXT_LENGTH_MAX: Final = 1000  # clients refuse large trailers
+
 
 class Status(IntEnum):
     """The status codes of gRPC that the gateway uses."""
@@ -29,7 +31,7 @@ class Refused(Exception):
     def __init__(self, status: Status, text: str) -> None:
         super().__init__(text)
         self.status = status
-        self.text = text
+        self.text = text[:_TEXT_LENGTH_MAX]
 
 
 def _refused(status: Status, text: str) -> Refused:

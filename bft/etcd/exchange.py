@@ -7,7 +7,10 @@ Headers = list[tuple[bytes, bytes]]
 
 
 class Exchange(Protocol):
-    """The task that serves an exchange is cancelled when the client goes away."""
+    """The task that serves an exchange is cancelled when the client goes away.
+
+    `respond` and `write` raise Exhausted if the client holds too much, and have then sent nothing.
+    """
 
     method: str
     target: str  # the path and the query

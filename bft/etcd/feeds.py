@@ -21,14 +21,17 @@ from bft.client import Change
 from bft.errors import ApplicationError, BftError, Compacted, Overloaded, Timeout
 from bft.etcd.checks import Keys, keys_of
 from bft.etcd.gateway import Gateway
+from bft.gateways.limits import current
 from bft.range_index import RangeIndex
 
-_WAITING_BYTES_MAX: Final = 4 << 20  # of one subscription; then its changes are dropped, and read again when wanted
+# Of the changes that wait for all subscribers of a feed.  A slow subscriber's changes are dropped and read again.
+_WAITING_BYTES_MAX: Final = 64 << 20
 # Of the changes that a subscriber takes at once; the last change may go past the limit.  Many clients accept at most
 # 4 MiB in a response.  But as in etcd, the changes from before a watch began come together, up to a bound on memory.
 _TAKEN_BYTES_MAX: Final = 3 << 20
 _TAKEN_PAST_BYTES_MAX: Final = 12 << 20
 _EVENT_OVERHEAD_BYTES: Final = 512  # in memory
+_SHARE_BYTES: Final = 192  # that each subscriber's copy of a change takes; the events are shared
 _PAUSE_S: Final = 1.0  # before a watch that the replicas had no room for is begun again
 
 
@@ -70,7 +73,6 @@ class Subscription:
         self._position = since  # the subscriber has taken all changes before this revision
         self._fed_from = feed.position  # the changes before this revision have to be read from the history
         self._waiting: deque[Change] = deque()
-        self._waiting_bytes = 0
         self._news = asyncio.Event()
 
     @property
@@ -87,8 +89,25 @@ class Subscription:
         """Let the feed see the changes up to a revision that the store has reached.  Raises BftError."""
         await self._feed.catch_up(revision)
 
+    async def next_changes(self) -> list[Change]:
+        """Wait for changes, and take them.  Raises as `take`."""
+        while True:
+            await self.wait()
+            with current.get().child():  # for what is read from the history
+                if changes := await self.take():
+                    return changes
+
+    async def wait(self) -> None:
+        """Wait until there may be changes to take.  Raises BftError."""
+        while self.is_up_to_date:
+            if self._feed.failure is not None:
+                # A client that subscribes again finds out whether its own keys are concerned.
+                raise Timeout(f"the watch at the cluster has ended: {self._feed.failure}", ambiguous=False)
+            self._news.clear()
+            await self._news.wait()
+
     async def take(self) -> list[Change]:
-        """Wait for the next changes.  Raises Compacted if the history lacks the changes, and other BftErrors."""
+        """The next changes, if any.  Raises Compacted if the history lacks the changes, and other BftErrors."""
         taken: list[Change] = []
         size = 0
         while size < (_TAKEN_PAST_BYTES_MAX if self._position <= self._began else _TAKEN_BYTES_MAX):
@@ -102,12 +121,8 @@ class Subscription:
             elif self._waiting:
                 changes = [self._waiting.popleft()]
                 self._position = changes[0].revision + 1
-                self._waiting_bytes -= _bytes_of(changes)
-            elif taken:
-                break
             else:
-                await self._wait()
-                continue
+                break
             self.taken = changes[-1].revision if changes else self.taken
             if self.previous and any(_lacks_previous(event) for change in changes for event in change.events):
                 changes = [await self._with_previous(change) for change in changes]
@@ -117,33 +132,25 @@ class Subscription:
 
     def on_change(self, change: Change) -> None:
         """The feed has a change of the subscription's keys."""
-        if change.revision < self._position:
-            return
-        if self._waiting_bytes > _WAITING_BYTES_MAX:
-            self.on_gap(change.revision + 1)
-            return
-        self._waiting.append(change)
-        self._waiting_bytes += _bytes_of([change])
-        self._news.set()
+        if change.revision >= self._position:
+            self._waiting.append(change)
+            self._news.set()
+
+    def is_behind(self, revision: int) -> bool:
+        """Whether a change from before this revision waits."""
+        return bool(self._waiting) and self._waiting[0].revision < revision
 
     def on_gap(self, revision: int) -> None:
         """The feed goes on with `revision`; the changes before have to be read from the history."""
         if self._position >= self._fed_from:  # nothing happened before the first change that waits
             self._position = max(self._position, self._waiting[0].revision if self._waiting else self._feed.position)
-        self._fed_from, self._waiting_bytes = revision, 0
+        self._fed_from = revision
         self._waiting.clear()
         self._news.set()
 
     def on_failure(self) -> None:
         """The feed has ended."""
         self._news.set()
-
-    async def _wait(self) -> None:
-        if self._feed.failure is not None:
-            # A client that subscribes again finds out whether its own keys are concerned.
-            raise Timeout(f"the watch at the cluster has ended: {self._feed.failure}", ambiguous=False)
-        self._news.clear()
-        await self._news.wait()
 
     async def _read_history(self) -> list[Change]:
         until = self._fed_from - 1
@@ -172,6 +179,8 @@ class _Feed:
         self._subscriptions: RangeIndex[Subscription] = RangeIndex()
         self._following: asyncio.Task[None] | None = None
         self._catching_up = asyncio.Lock()
+        self._swept = since  # the position at the last look for slow subscribers
+        self._delivered_bytes = 0  # since then
 
     def add(self, subscription: Subscription) -> None:
         self._subscriptions.add(subscription, *subscription.keys)
@@ -233,6 +242,16 @@ class _Feed:
         for subscription, events in concerned.items():
             subscription.on_change(Change(change.revision, tuple(events)))
         self.position = change.revision + 1
+        if concerned:
+            self._delivered_bytes += _bytes_of([change]) + _SHARE_BYTES * len(concerned)
+            if self._delivered_bytes > _WAITING_BYTES_MAX // 2:
+                self._drop_old_changes()
+
+    def _drop_old_changes(self) -> None:
+        for subscription in self._subscriptions:
+            if subscription.is_behind(self._swept):
+                subscription.on_gap(self.position)
+        self._swept, self._delivered_bytes = self.position, 0
 
     def _skip_to(self, revision: int) -> None:
         if revision > self.position:

@@ -10,6 +10,7 @@ from bft.client import Change, Read, Result
 from bft.etcd.descriptors import Message
 from bft.etcd.errors import TOO_LARGE
 from bft.etcd.messages import ResponseHeader
+from bft.gateways.limits import OWN_BYTES, current
 
 Send = Callable[[Message], Awaitable[None]]  # the server's side of a stream
 RAFT_TERM: Final = 1  # any value above 0 will do for clients
@@ -49,11 +50,14 @@ class Gateway:
             raise TOO_LARGE from None
 
     async def query(self, operation: bytes) -> bytes:
-        """Read linearizably."""
+        """Read linearizably.  A large result counts until the `current` hold ends.  Raises Exhausted."""
         try:
-            return (await self.cluster.query(operation)).value
+            result = (await self.cluster.query(operation)).value
         except ValueError:
             raise TOO_LARGE from None
+        if len(result) > OWN_BYTES:
+            current.get().add(len(result))
+        return result
 
     async def status(self, keys: tuple[bytes, bytes | None] | None = None) -> kv.StoreStatus:
         """The store's status; see `kv.encode_status`."""

@@ -2,35 +2,44 @@
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
+from http import HTTPStatus
 
 from aiohttp import WSMsgType, web
 
 from bft.etcd.json_interface import BODY_BYTES_MAX, JsonInterface
+from bft.gateways.limits import Exhausted, Hold, Kind, current
 
 
 class _Exchange:
     """An exchange over HTTP/1.1."""
 
-    def __init__(self, request: web.Request) -> None:
+    def __init__(self, request: web.Request, hold: Hold) -> None:
         self.method = request.method
         self.target = request.raw_path
         self.headers: Mapping[bytes, bytes] = {name.lower(): value for name, value in request.raw_headers}
         self.response = web.StreamResponse()
         self._request = request
+        self._hold = hold
 
     async def read(self) -> bytes:
         return await self._request.content.readany()
 
     async def respond(self, status: int, content_type: str, body: bytes) -> None:
+        self._hold.add(len(body))
         self.response = web.Response(status=status, headers={"Content-Type": content_type}, body=body)
+        with suppress(ConnectionError):  # here, so that a response that the client does not read counts
+            await self.response.prepare(self._request)
+            await self.response.write_eof()
 
     async def begin(self, content_type: str) -> None:
         self.response.headers["Content-Type"] = content_type
         await self.response.prepare(self._request)
 
     async def write(self, data: bytes) -> None:
+        self._hold.add(len(data))
         with suppress(ConnectionError):  # aiohttp is about to cancel the task
             await self.response.write(data)
+        self._hold.remove(len(data))
 
     async def end(self) -> None:
         """Nothing to do: aiohttp ends the response when the handler returns."""
@@ -40,7 +49,14 @@ def application(interface: JsonInterface) -> web.Application:
     """An application that hands each request to the interface."""
 
     async def handle(request: web.Request) -> web.StreamResponse:
-        exchange = _Exchange(request)
+        try:
+            hold = current.get().child(Kind.CALL)
+        except Exhausted as error:
+            return web.Response(status=HTTPStatus.SERVICE_UNAVAILABLE, text=f"{error}\n")
+        with hold:
+            return await serve(request, _Exchange(request, hold))
+
+    async def serve(request: web.Request, exchange: _Exchange) -> web.StreamResponse:
         if exchange.headers.get(b"upgrade", b"").lower() == b"websocket" and interface.takes_websocket(exchange):
             socket = web.WebSocketResponse(max_msg_size=BODY_BYTES_MAX, compress=False, timeout=1)
             await socket.prepare(request)

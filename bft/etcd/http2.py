@@ -1,6 +1,8 @@
 """Connects libnghttp2, which implements HTTP/2, to asyncio: a task serves each stream."""
 
 import asyncio
+import logging
+import socket
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from typing import Final, cast
@@ -8,25 +10,31 @@ from typing import Final, cast
 import ngh2
 
 from bft.etcd.exchange import Headers
+from bft.gateways import limits
+from bft.gateways.limits import OWN_BYTES, Exhausted, Hold, Kind, current
 
 PREFACE_BEGINS: Final = b"PRI"  # no method of HTTP/1.1 begins so
 STREAM_WINDOW_BYTES: Final = 1 << 20  # that a client may send on a stream before the handler has read them
-_UNSENT_BYTES_MAX: Final = 64 << 10  # of a stream; beyond this, a writer waits
-_WRITE_BYTES_MAX: Final = 256 << 10  # handed to the transport at a time
+_WRITE_BYTES_MAX: Final = 256 << 10  # that go to the transport at a time, and that the kernel keeps unsent
+_UNSENT_RESETS_MAX: Final = 10_000  # a client that goes on calling, and reads no refusal, loses its connection
 _LINGER_S: Final = 1.0  # for the client to close a connection that has ended
 _UNLIMITED: Final = 2**31 - 1
 _SETTINGS: Final = {
-    ngh2.Setting.MAX_CONCURRENT_STREAMS: _UNLIMITED,  # as in etcd; with a limit, waiting locks could block the unlock
+    ngh2.Setting.MAX_CONCURRENT_STREAMS: _UNLIMITED,  # as in etcd; at a limit, an unlock would queue behind its locks
     ngh2.Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
+    ngh2.Setting.NO_RFC7540_PRIORITIES: 1,  # otherwise libnghttp2 ignores `_IN_TURNS`
 }
+# By default the oldest stream with data gets the whole connection, so a large range would starve a lease's renewals.
+_IN_TURNS: Final = ngh2.Priority(incremental=True)
 _CONFIGURATION: Final = ngh2.Configuration(
     auto_window_update=False,
     stream_reset_rate_limit=(_UNLIMITED, _UNLIMITED),  # each call that a client cancels is a reset, and no attack
 )
+_log: Final = logging.getLogger(__name__)
 
 
 class Stream:
-    """An exchange over HTTP/2. A response may end with trailers."""
+    """An exchange over HTTP/2. A response may end with trailers.  A method that takes a body may raise Exhausted."""
 
     __slots__ = (
         "_connection",
@@ -36,12 +44,16 @@ class Stream:
         "_received",
         "_waiter",
         "headers",
+        "hold",
         "is_begun",
         "method",
+        "queued",
         "target",
     )
 
-    def __init__(self, connection: "Connection", request: ngh2.RequestReceived) -> None:
+    def __init__(self, connection: "Connection", request: ngh2.RequestReceived, hold: Hold) -> None:
+        self.hold = hold  # until the stream is closed, which may be long after the handler has returned
+        self.queued = 0  # bytes of the response's body so far
         self.headers: Mapping[bytes, bytes] = dict(request.headers)
         self.method = self.headers[b":method"].decode("latin-1")
         self.target = self.headers.get(b":path", b"").decode("latin-1")
@@ -57,6 +69,7 @@ class Stream:
 
     def on_data(self, data: bytes, *, is_last: bool) -> None:
         if data:
+            self.hold.add(len(data))
             self._received.append(data)
         self._has_all = is_last
         if self._is_served:
@@ -74,6 +87,7 @@ class Stream:
         """The bytes that have arrived and were not read. The client may then send as many again."""
         data = b"".join(self._received)
         self._received.clear()
+        self.hold.remove(len(data))
         self._connection.acknowledge(self._id, len(data))
         return data
 
@@ -91,6 +105,8 @@ class Stream:
 
     def send_data(self, data: bytes, *, is_last: bool = False) -> None:
         if (session := self._connection.sending(self._id)) is not None:
+            self.hold.add(len(data))
+            self.queued += len(data)
             session.send_data(self._id, data, end_stream=is_last)
 
     def send_trailers(self, trailers: Headers) -> None:
@@ -98,8 +114,10 @@ class Stream:
             session.send_trailers(self._id, trailers)
 
     async def respond(self, status: int, content_type: str, body: bytes) -> None:
+        self.hold.add(len(body))  # raises while another response is still possible
+        self.hold.remove(len(body))
         self.send_headers([(b":status", b"%d" % status), (b"content-type", content_type.encode())])
-        self.send_data(body, is_last=True)
+        self.send_data(b"" if self.method == "HEAD" else body, is_last=True)
 
     async def begin(self, content_type: str) -> None:
         self.send_headers([(b":status", b"200"), (b"content-type", content_type.encode())])
@@ -107,6 +125,7 @@ class Stream:
     async def write(self, data: bytes) -> None:
         self.send_data(data)
         await self._connection.drain(self._id)
+        self.hold.remove(len(data))
 
     async def end(self) -> None:
         self.send_data(b"", is_last=True)
@@ -125,6 +144,10 @@ class Connection(asyncio.Protocol):
         self._session = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         self._streams: dict[int, tuple[Stream, asyncio.Task[None]]] = {}
         self._draining: dict[asyncio.Future[None], int] = {}  # the writers that wait, and their streams
+        self._resetting: set[int] = set()  # the streams whose reset is not sent yet
+        self._hold = current.get()
+        self._sent: dict[int, int] = {}  # at the last look: the bytes that each stream with unsent bytes had sent
+        self._timer = self._loop.call_later(limits.IDLE_S, self._reset_unread)
         self._is_flush_due = False
         self._is_paused = False
         self._is_over = False
@@ -158,7 +181,7 @@ class Connection(asyncio.Protocol):
 
     async def drain(self, stream_id: int) -> None:
         """Wait until few of a stream's bytes are unsent."""
-        if not self._is_over and self._session.queued_body_size(stream_id) > _UNSENT_BYTES_MAX:
+        if not self._is_over and self._session.queued_body_size(stream_id) > OWN_BYTES:
             drained = self._loop.create_future()
             self._draining[drained] = stream_id
             try:
@@ -170,6 +193,9 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        sock = transport.get_extra_info("socket")
+        if sock.family != socket.AF_UNIX:  # otherwise an answer waits behind megabytes that have had their turn
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _WRITE_BYTES_MAX)
         self._session.initiate_connection(_SETTINGS)
         self._session.set_local_window_size(_UNLIMITED)  # so that a stream that is not read blocks no other stream
         self._flush()
@@ -201,6 +227,7 @@ class Connection(asyncio.Protocol):
     # --- inside -------------------------------------------------------------------------------------------------------
 
     async def _run(self, stream: Stream) -> None:
+        current.set(stream.hold)
         await self._serve(stream)
         stream.discard_rest()
 
@@ -210,23 +237,82 @@ class Connection(asyncio.Protocol):
             self._close()
             return
         for event in events:
+            if self._is_over:
+                return
             match event:
                 case ngh2.RequestReceived():
-                    stream = Stream(self, event)
-                    task = self._loop.create_task(self._run(stream))
-                    self._streams[event.stream_id] = stream, task
-                    self._tasks.add(task)
-                    task.add_done_callback(self._tasks.discard)
+                    self._begin(event)
                 case ngh2.DataReceived():
-                    self._streams[event.stream_id][0].on_data(event.data, is_last=event.end_stream)
-                case ngh2.StreamClosed() if event.stream_id in self._streams:  # a malformed request had no task
-                    stream, task = self._streams.pop(event.stream_id)
-                    stream.take()  # unread bytes count against the connection's window
-                    task.cancel()
+                    self._on_data(event.stream_id, event.data, is_last=event.end_stream)
+                case ngh2.StreamClosed():
+                    self._on_closed(event)
                 case ngh2.TrailersReceived():
-                    self._streams[event.stream_id][0].on_data(b"", is_last=True)
+                    self._on_data(event.stream_id, b"", is_last=True)
                 case ngh2.PingAcknowledged():
                     self._session.send_goaway()
+
+    def _begin(self, request: ngh2.RequestReceived) -> None:
+        try:
+            stream = Stream(self, request, self._hold.child(Kind.CALL))
+        except Exhausted:
+            self._reset(request.stream_id, ngh2.ErrorCode.REFUSED_STREAM)
+            return
+        with suppress(ngh2.NGH2Error):  # the client has cancelled the call already
+            self._session.set_stream_priority(request.stream_id, _IN_TURNS, ignore_client_signal=True)
+        task = self._loop.create_task(self._run(stream))
+        self._streams[request.stream_id] = stream, task
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _on_data(self, stream_id: int, data: bytes, *, is_last: bool) -> None:
+        try:
+            if stream_id in self._streams:
+                self._streams[stream_id][0].on_data(data, is_last=is_last)
+                return
+        except Exhausted:
+            self._reset(stream_id, ngh2.ErrorCode.ENHANCE_YOUR_CALM)
+        self.acknowledge(stream_id, len(data))
+
+    def _on_closed(self, closed: ngh2.StreamClosed) -> None:
+        if closed.stream_id in self._streams:
+            self._end(closed.stream_id)
+        elif closed.stream_id in self._resetting:
+            self._resetting.remove(closed.stream_id)
+        else:  # libnghttp2 tells no more than the code
+            _log.warning(
+                "a call was reset with HTTP/2's error %d, because its headers are invalid.  etcd's Go client 3.4 sends "
+                "such headers to a unix socket whose name has a slash: give it the bare file name, or use 3.5",
+                closed.error_code,
+            )
+
+    def _end(self, stream_id: int) -> None:
+        stream, task = self._streams.pop(stream_id)
+        stream.take()  # unread bytes count against the connection's window
+        stream.hold.close()
+        task.cancel()
+
+    def _reset(self, stream_id: int, code: ngh2.ErrorCode) -> None:
+        if stream_id in self._streams:
+            self._end(stream_id)
+        self._resetting.add(stream_id)
+        if self._is_paused and len(self._resetting) > _UNSENT_RESETS_MAX:
+            self._transport.abort()
+            self._close()
+            return
+        with suppress(ngh2.NGH2Error):  # as in `_begin`
+            self._session.reset_stream(stream_id, code)
+        self._flush_soon()
+
+    def _reset_unread(self) -> None:
+        """Reset each stream whose client has taken nothing of the response since the last look."""
+        self._timer = self._loop.call_later(limits.IDLE_S, self._reset_unread)
+        before, self._sent = self._sent, {}
+        for stream_id, (stream, _) in list(self._streams.items()):
+            if not self._is_over and (unsent := self._session.queued_body_size(stream_id)):
+                self._sent[stream_id] = stream.queued - unsent
+                if before.get(stream_id) == self._sent[stream_id]:
+                    _log.warning("reset a call of %r, whose client does not read the answer", stream.target[:100])
+                    self._reset(stream_id, ngh2.ErrorCode.ENHANCE_YOUR_CALM)
 
     def _flush_soon(self) -> None:
         if not self._is_flush_due:
@@ -240,7 +326,7 @@ class Connection(asyncio.Protocol):
         while self._may_write() and (data := self._session.data_to_send(_WRITE_BYTES_MAX)):
             self._transport.write(data)
         for drained, stream_id in self._draining.items():
-            if not drained.done() and self._session.queued_body_size(stream_id) <= _UNSENT_BYTES_MAX:
+            if not drained.done() and self._session.queued_body_size(stream_id) <= OWN_BYTES:
                 drained.set_result(None)
         self._handle_events()
 
@@ -249,7 +335,9 @@ class Connection(asyncio.Protocol):
 
     def _close(self) -> None:
         self._is_over = True
-        for _, task in self._streams.values():
+        self._timer.cancel()
+        for stream, task in self._streams.values():
+            stream.hold.close()
             task.cancel()
         self._streams.clear()
         # A socket that is closed at once answers the client's next frame with a reset, which may destroy responses.

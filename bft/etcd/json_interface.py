@@ -7,7 +7,7 @@ import asyncio
 import json
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from http import HTTPStatus
 from typing import Any, Final, Self
 from urllib.parse import parse_qs
@@ -22,9 +22,11 @@ from bft.etcd.exchange import Exchange
 from bft.etcd.monitoring import JSON, TEXT, Monitoring, Page, json_page, json_text
 from bft.etcd.routes import BidiStream, Route, ServerStream
 from bft.gateways.admission import Admission
+from bft.gateways.limits import Exhausted, current
 
 BODY_BYTES_MAX: Final = 4 << 20  # base64 makes a request longer by a third
 _PREFIXES: Final = ("/v3/", "/v3beta/")
+_PAGE_METHODS: Final = ("GET", "HEAD", "OPTIONS")  # HAProxy checks with OPTIONS by default
 _HTTP_STATUS: Final = {
     Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
     Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
@@ -54,8 +56,10 @@ class JsonInterface:
         route, page = self._routes.get(path), self._pages.get(path)
         if refusal := self._admission.refusal(exchange.headers):
             await exchange.respond(HTTPStatus.FORBIDDEN, TEXT, f"{refusal}\n".encode())
-        elif page is not None and exchange.method == "GET":
-            await exchange.respond(*await page(parse_qs(query)))
+        elif page is not None and exchange.method in _PAGE_METHODS:
+            await self._serve_page(exchange, await page(parse_qs(query)))
+        elif exchange.method == "OPTIONS":  # as in etcd
+            await exchange.respond(HTTPStatus.OK, TEXT, b"")
         elif route is None or exchange.method != "POST":
             status = HTTPStatus.NOT_FOUND if route is None and page is None else HTTPStatus.METHOD_NOT_ALLOWED
             await exchange.respond(status, TEXT, f"{status.phrase}\n".encode())
@@ -78,13 +82,16 @@ class JsonInterface:
 
         async def requests() -> AsyncIterator[Message]:
             async for message in messages:
-                for request in _parsed(message, route.request):
-                    yield request
+                with closing(current.get().child()) as hold:
+                    hold.add(len(message))
+                    for request in _parsed(message, route.request):
+                        yield request
             until_closed.reschedule(0)  # a client cannot close only its own half of a WebSocket
 
         async def tell(document: object) -> None:
-            with suppress(ConnectionError):  # the messages end too
-                await write(json_text(document))
+            with current.get().child() as hold, suppress(ConnectionError):  # the messages end too
+                hold.add(len(text := json_text(document)))
+                await write(text)
 
         async def send(response: Message) -> None:
             await tell({"result": _as_json(response)})
@@ -94,6 +101,12 @@ class JsonInterface:
                 refused = await self._calls.run(route, requests(), send, needs_leader=_needs_leader(exchange))
                 if refused is not None:
                     await tell(_stream_error(refused))
+
+    async def _serve_page(self, exchange: Exchange, page: Page) -> None:
+        try:
+            await exchange.respond(*page)
+        except Exhausted as error:
+            await exchange.respond(HTTPStatus.SERVICE_UNAVAILABLE, TEXT, f"{error}\n".encode())
 
     async def _serve_document(self, exchange: Exchange, route: Route) -> None:
         async def send(response: Message) -> None:
@@ -138,6 +151,7 @@ class _Body:
         if self._requests is None:
             body = bytearray()
             while data := await self._exchange.read():
+                current.get().add(len(data))
                 body += data
                 if len(body) > BODY_BYTES_MAX:
                     raise TOO_LARGE
@@ -189,6 +203,7 @@ def _checked(value: Any, field: FieldDescriptor) -> Any:
     if value is not None and field.type == field.TYPE_MESSAGE:
         return _known(value, field.message_type)
     if isinstance(value, str) and field.type == field.TYPE_BYTES:
+        value = value.replace("\r", "").replace("\n", "")  # as in Go; Ruby's and Perl's encoders break lines
         b64decode(value, validate=True)
     return value
 

@@ -21,11 +21,14 @@ from bft.etcd.messages import (
     LeaseTimeToLiveResponse,
     ResponseHeader,
 )
+from bft.gateways.limits import Hold, Kind, current
 
 TTL_MIN_S: Final = 2
 TTL_MAX_S: Final = kv.TTL_NS_MAX // 10**9
 _RENEWALS_MAX: Final = 1024  # of one stream at a time
 _NO_LEASE: Final = "no_lease"  # the service's code for a lease that is over, or never was
+
+_Renewal = tuple[Hold, asyncio.Task[LeaseKeepAliveResponse]]  # counts as a call until it is answered
 
 
 class LeaseService:
@@ -59,16 +62,17 @@ class LeaseService:
 
     async def keep_alive(self, requests: AsyncIterator[LeaseRequest], send: Send) -> None:
         """Renew the leases side by side, and answer in the order of the requests."""
-        renewals: asyncio.Queue[asyncio.Task[LeaseKeepAliveResponse] | None] = asyncio.Queue(_RENEWALS_MAX)
+        renewals: asyncio.Queue[_Renewal | None] = asyncio.Queue(_RENEWALS_MAX)
 
         async def answer() -> None:
             while (renewal := await renewals.get()) is not None:
-                await send(await renewal)
+                with renewal[0]:
+                    await send(await renewal[1])
 
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(answer())
             async for request in requests:
-                await renewals.put(tasks.create_task(self._renew(request.ID)))
+                await renewals.put((current.get().child(Kind.CALL), tasks.create_task(self._renew(request.ID))))
             await renewals.put(None)
 
     async def _renew(self, lease: int) -> LeaseKeepAliveResponse:

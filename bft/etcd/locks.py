@@ -40,6 +40,7 @@ from bft.etcd.messages import (
     UnlockRequest,
 )
 from bft.etcd.ranges import Pair, fill
+from bft.gateways.limits import current
 
 _SESSION_TTL_S: Final = 60  # of the lease for a caller that names none, as in etcd
 # In these two services etcd gives the usual texts another status.
@@ -135,16 +136,23 @@ class LockService:
 
     async def _until_first(self, name: bytes, key: bytes, created: int) -> int:
         while True:
-            queue, revision = await self._queue(name, keys_only=True)
-            places = [(other, entry.create_revision) for other, entry in queue]
-            if (key, created) not in places:
-                raise SESSION_EXPIRED
-            if not (at := places.index((key, created))):
+            with current.get().child():  # the queue is in memory only so long
+                ahead, revision = await self._ahead_of(name, key, created)
+            if ahead is None:
                 return revision
-            before = keys_of(places[at - 1][0], b"")
+            before = keys_of(ahead, b"")
             status = await self._gateway.status(before)
             with suppress(Compacted), self._feeds.subscription(before, status, revision + 1) as news:
-                await news.take()
+                await news.next_changes()
+
+    async def _ahead_of(self, name: bytes, key: bytes, created: int) -> tuple[bytes | None, int]:
+        """The key before `key` in the queue, if any, and the revision."""
+        queue, revision = await self._queue(name, keys_only=True)
+        places = [(other, entry.create_revision) for other, entry in queue]
+        if (key, created) not in places:
+            raise SESSION_EXPIRED
+        at = places.index((key, created))
+        return places[at - 1][0] if at else None, revision
 
     async def _leave(self, joining: "asyncio.Future[kv.Entry]", name: bytes, key: bytes) -> None:
         """Remove the key of a call that was cancelled, unless another call with the same lease may hold the lock.
@@ -164,19 +172,20 @@ class LockService:
         """The first of the queue, if any, now and after each change of the queue; each with the revision."""
         keys = _keys_below(name)
         while True:
-            pairs, revision = await self._queue(name, keys_only=False)
-            queue = dict(pairs)  # stays in the order of creation
-            yield next(iter(pairs), None), revision
-            status = await self._gateway.status(keys)
-            with suppress(Compacted), self._feeds.subscription(keys, status, revision + 1) as news:
-                while True:
-                    for change in await news.take():
-                        for event in change.events:
-                            if event.entry is None:
-                                del queue[event.key]
-                            else:
-                                queue[event.key] = event.entry
-                        yield next(iter(queue.items()), None), change.revision
+            with current.get().child():  # of the queue
+                pairs, revision = await self._queue(name, keys_only=False)
+                queue = dict(pairs)  # stays in the order of creation
+                yield next(iter(pairs), None), revision
+                status = await self._gateway.status(keys)
+                with suppress(Compacted), self._feeds.subscription(keys, status, revision + 1) as news:
+                    while True:
+                        for change in await news.next_changes():
+                            for event in change.events:
+                                if event.entry is None:
+                                    del queue[event.key]
+                                else:
+                                    queue[event.key] = event.entry
+                            yield next(iter(queue.items()), None), change.revision
 
     async def _queue(self, name: bytes, *, keys_only: bool) -> tuple[list[Pair], int]:
         """The keys below the name in the order of their creation, and the revision at which they were read."""

@@ -6,7 +6,7 @@ from zlib import crc32
 
 from bft import kv
 from bft.etcd.descriptors import added
-from bft.etcd.errors import AUTH_OFF, NO_DEFRAGMENTATION, NO_ROOT, ONLY_NOSPACE, SERVICE_NOT_FOUND
+from bft.etcd.errors import AUTH_OFF, NO_DEFRAGMENTATION, NO_ROOT, ONLY_NOSPACE
 from bft.etcd.gateway import RAFT_TERM, Gateway, member_id
 from bft.etcd.messages import (
     AlarmAction,
@@ -14,15 +14,15 @@ from bft.etcd.messages import (
     AlarmRequest,
     AlarmResponse,
     AlarmType,
+    AuthStatusResponse,
     Empty,
     HashKVRequest,
     HashKVResponse,
     HeaderOnly,
-    HealthRequest,
-    HealthResponse,
     MemberListResponse,
     StatusResponse,
 )
+from bft.gateways.limits import current
 
 VERSION: Final = "3.5.24"  # of etcd; kubeadm 1.34 refuses an older version
 
@@ -73,7 +73,11 @@ class MaintenanceService:
     async def hash_kv(self, request: HashKVRequest) -> HashKVResponse:
         """A checksum of the store at a revision, to compare gateways."""
         checksum = 1  # as in etcd, an empty store's checksum is not 0
-        async for page in self._gateway.pages(kv.Range(revision=max(request.revision, 0))):
+        pages = self._gateway.pages(kv.Range(revision=max(request.revision, 0)))
+        while True:
+            with current.get().child():  # only one page is in memory
+                if (page := await anext(pages, None)) is None:
+                    break
             for key, entry in page.items:
                 for part in (key, entry.value, b"%d %d %d" % (entry.mod_revision, entry.version, entry.lease)):
                     checksum = crc32(part, checksum)
@@ -87,13 +91,6 @@ class MaintenanceService:
         answer = await self.hash_kv(HashKVRequest())
         answer.compact_revision = 0
         return answer
-
-    async def health(self, request: HealthRequest) -> HealthResponse:
-        """Report SERVING if the cluster answers."""
-        if request.service:
-            raise SERVICE_NOT_FOUND
-        await self._gateway.status()
-        return HealthResponse(status=1)
 
     async def defragment(self, _: Empty) -> HeaderOnly:
         """Refuse, because only a replica's own administrator may have the replica copy its state."""
@@ -121,6 +118,10 @@ class MaintenanceService:
     async def auth_enable(self, _: Empty) -> HeaderOnly:
         """Refuse to begin with passwords."""
         raise NO_ROOT
+
+    async def auth_status(self, _: Empty) -> AuthStatusResponse:
+        """Authentication is off, and its settings are at their first revision."""
+        return AuthStatusResponse(header=self._gateway.header((await self._gateway.status()).revision), authRevision=1)
 
     async def no_auth(self, _: Empty) -> HeaderOnly:
         """There are no users and no roles, and authentication is off."""

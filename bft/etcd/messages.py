@@ -481,6 +481,14 @@ class HashKVResponse(Message):
     compact_revision: int = number(3)
 
 
+class AuthStatusResponse(Message):
+    """Whether clients have to authenticate."""
+
+    header: ResponseHeader = number(1)
+    enabled: bool = number(2)
+    authRevision: int = number(3)  # noqa: N815
+
+
 class HealthRequest(Message):
     """gRPC's own health check; a request without a name is about all services."""
 

@@ -9,8 +9,9 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from bft.etcd.calls import Calls, obstacle
+from bft.etcd.calls import Calls
 from bft.etcd.errors import NO_LEADER, Status
+from bft.etcd.health import obstacle
 from bft.etcd.maintenance import VERSION, MaintenanceService
 from bft.etcd.messages import AlarmRequest, AlarmType, Empty, StatusResponse
 

@@ -1,7 +1,6 @@
 """A single port for gRPC and for JSON, as in etcd: a connection's first bytes identify the version of HTTP."""
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final, cast
@@ -17,8 +16,11 @@ from bft.etcd.monitoring import Monitoring
 from bft.etcd.routes import BidiStream, Route
 from bft.gateways.admission import Admission
 from bft.gateways.credentials import Credentials
+from bft.gateways.limits import Kind
 from bft.gateways.process import GRACE_S, POSITIONS_S
 
+# An API server of Kubernetes has a connection and a watch for each kind of resource, and 600 requests at a time.
+LIMITS: Final = {Kind.CONNECTION: 4096, Kind.CALL: 32_768, Kind.STREAM: 16_384, Kind.WATCH: 65_536}
 _CLEANUP_S: Final = 1.0  # for handlers that were cancelled at shutdown
 
 
@@ -38,7 +40,7 @@ async def listening(
     port = _Port(GrpcInterface(routes, calls), json, admission)
     await port.http1.setup()
     try:
-        stop_accepting = await admission.listen(lambda: _Accepted(port))
+        stop_accepting = await admission.listen(lambda: _Accepted(port), LIMITS)
         try:
             yield
         finally:
@@ -98,38 +100,36 @@ class _Accepted(asyncio.Protocol):
         self.released = asyncio.get_running_loop().create_future()  # the connection is closed, or is aiohttp's
         self._port = port
         self._first = b""
-        self._http2: http2.Connection | None = None
+        self._inner: asyncio.Protocol | None = None  # of either version
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._port.connections.add(self)
-        # Otherwise the watches of a machine that has vanished would stay for ever.
-        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
     def data_received(self, data: bytes) -> None:
-        if self._http2 is not None:
-            self._http2.data_received(data)
+        if self._inner is not None:
+            self._inner.data_received(data)
         else:
             self._first += data
             if len(self._first) >= len(http2.PREFACE_BEGINS):
                 self._choose_protocol()
 
     def pause_writing(self) -> None:
-        if self._http2 is not None:
-            self._http2.pause_writing()
+        if self._inner is not None:
+            self._inner.pause_writing()
 
     def resume_writing(self) -> None:
-        if self._http2 is not None:
-            self._http2.resume_writing()
+        if self._inner is not None:
+            self._inner.resume_writing()
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self._http2 is not None:
-            self._http2.connection_lost(error)
+        if self._inner is not None:
+            self._inner.connection_lost(error)
         self._release()
 
     def send_goaway(self) -> None:
-        if self._http2 is not None:
-            self._http2.send_goaway()
+        if isinstance(self._inner, http2.Connection):
+            self._inner.send_goaway()
 
     def abort(self) -> None:
         self._transport.abort()
@@ -137,19 +137,17 @@ class _Accepted(asyncio.Protocol):
     def _choose_protocol(self) -> None:
         first, self._first = self._first, b""
         if first.startswith(http2.PREFACE_BEGINS):
-            self._http2 = http2.Connection(self._port.serve, self._port.tasks)
-            self._http2.connection_made(self._transport)
-            self._http2.data_received(first)
-            if self._port.is_draining:
-                self._http2.send_goaway()
+            self._inner = http2.Connection(self._port.serve, self._port.tasks)
         elif self._port.is_draining:
             self._transport.close()
+            return
         else:
-            protocol = cast("web.Server", self._port.http1.server)()
-            self._transport.set_protocol(protocol)
-            protocol.connection_made(self._transport)
-            protocol.data_received(first)
+            self._inner = cast("web.Server", self._port.http1.server)()
             self._release()
+        self._inner.connection_made(self._transport)
+        self._inner.data_received(first)
+        if self._port.is_draining:
+            self.send_goaway()
 
     def _release(self) -> None:
         self._port.connections.discard(self)

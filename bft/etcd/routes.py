@@ -12,6 +12,7 @@ from bft.etcd.descriptors import Message
 from bft.etcd.errors import Refused, Status
 from bft.etcd.feeds import Feeds
 from bft.etcd.gateway import Gateway, Send
+from bft.etcd.health import HealthService
 from bft.etcd.kv import KVService
 from bft.etcd.leases import LeaseService
 from bft.etcd.locks import LockService
@@ -91,6 +92,7 @@ def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
     """All methods of a gateway."""
     kv, leases, feeds = KVService(gateway), LeaseService(gateway), Feeds(gateway)
     watches, locks = WatchService(gateway, feeds), LockService(gateway, feeds, leases)
+    health = HealthService(maintenance.status)
     return [
         Unary("etcdserverpb.KV/Range", "kv/range", m.RangeRequest, kv.range),
         Unary("etcdserverpb.KV/Put", "kv/put", m.PutRequest, kv.put),
@@ -124,9 +126,11 @@ def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
         Unary("etcdserverpb.Auth/Authenticate", "auth/authenticate", m.Empty, maintenance.authenticate),
         Unary("etcdserverpb.Auth/AuthEnable", "auth/enable", m.Empty, maintenance.auth_enable),
         Unary("etcdserverpb.Auth/AuthDisable", "auth/disable", m.Empty, maintenance.no_auth),
+        Unary("etcdserverpb.Auth/AuthStatus", "auth/status", m.Empty, maintenance.auth_status),
         Unary("etcdserverpb.Auth/UserList", "auth/user/list", m.Empty, maintenance.no_auth),
         Unary("etcdserverpb.Auth/RoleList", "auth/role/list", m.Empty, maintenance.no_auth),
-        Unary("grpc.health.v1.Health/Check", "", m.HealthRequest, maintenance.health),
+        Unary("grpc.health.v1.Health/Check", "", m.HealthRequest, health.check),
+        ServerStream("grpc.health.v1.Health/Watch", "", m.HealthRequest, health.watch),
         *_unimplemented(),
     ]
 

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from bft import kv
 from bft.client import Change
@@ -16,10 +16,13 @@ from bft.etcd.feeds import Feeds, Subscription
 from bft.etcd.gateway import Gateway, Send
 from bft.etcd.messages import Event, EventType, FilterType, WatchCreateRequest, WatchRequest, WatchResponse
 from bft.etcd.ranges import fill
+from bft.gateways.limits import Exhausted, Hold, Kind, current
 from bft.service import DENIED
 
 PROGRESS_S: Final = 5.0  # between progress notifications of an idle watch
 FRAME_BYTES_MAX: Final = 2 << 20  # of a frame, if the watch takes fragments
+_REQUESTS_AHEAD_MAX: Final = 256  # of a stream, whose queries are under way together
+_DELIVERIES_MAX: Final = 16  # watches of a stream that hold their next events in memory
 _CATCH_UP_S: Final = 1.0  # for the cluster's answers before a stop; then the feeds' positions will do
 _RETRY_S: Final = 0.01  # until a stream looks again whether all its watches have sent their events
 _FIRST_KEY: Final = b"\0"
@@ -42,6 +45,7 @@ class WatchService:
             async with tasks:
                 tasks.create_task(stream.notify_progress())
                 tasks.create_task(stream.answer_progress_requests())
+                tasks.create_task(stream.answer_requests())
                 async for request in requests:
                     await stream.on_request(request)
         finally:
@@ -68,6 +72,14 @@ class _Watcher:
     is_quiet: bool = True  # no events since the last progress notification
 
 
+class _Asked(NamedTuple):
+    """A request that waits for the answers to the requests before it."""
+
+    request: WatchRequest
+    hold: Hold
+    status: "asyncio.Task[tuple[kv.StoreStatus, str]]"  # of the store, and the reason for refusing a watch
+
+
 class _Stream:
     """The watches of one stream.  A progress notification says that all events up to its revision were sent."""
 
@@ -77,43 +89,69 @@ class _Stream:
         self._send = send
         self._tasks = tasks
         self._sending = asyncio.Lock()  # so that the fragments of a response stay together
-        self._taken: set[int] = set()  # IDs; a watch that the gateway has ended keeps its ID until the client cancels
+        self._taken: dict[int, Hold] = {}  # by ID; a watch that the gateway has ended stays until the client cancels
         self._watchers: dict[int, _Watcher] = {}
         self._numbers = count()
         self._progress_wanted = asyncio.Event()
+        self._hold = current.get()
+        self._requests: asyncio.Queue[_Asked] = asyncio.Queue(_REQUESTS_AHEAD_MAX)
+        self._deliveries = asyncio.Semaphore(_DELIVERIES_MAX)
 
     # --- the client's requests ----------------------------------------------------------------------------------------
 
     async def on_request(self, request: WatchRequest) -> None:
-        match request.WhichOneof("request_union"):
-            case "create_request":
-                await self._create(request.create_request)
-            case "cancel_request":
-                await self._cancel(request.cancel_request.watch_id)
-            case "progress_request":
-                self._progress_wanted.set()
-
-    async def _create(self, request: WatchCreateRequest) -> None:
-        key, end = request.key or _FIRST_KEY, request.range_end
-        if end not in {b"", b"\0"} and end <= key:
-            return await self._refuse("mvcc: watcher range is empty")
-        if request.watch_id and request.watch_id in self._taken:
-            return await self._refuse("mvcc: duplicate watch ID provided on the WatchStream")
+        """Ask the cluster at once, so that many requests share a round trip.  Raises Exhausted."""
         try:
-            status = await self._gateway.status(keys_of(key, end))
-        except ApplicationError as error:
-            if error.code != DENIED:
-                raise
-            return await self._refuse(refusal_of(error).text)
+            hold, refusal = self._hold.child(Kind.WATCH if request.HasField("create_request") else Kind.CALL), ""
+        except Exhausted as error:  # the stream's other watches go on
+            hold, refusal = self._hold.child(Kind.CALL), f"etcdserver: too many requests: {error}"
+        hold.add(request.ByteSize())
+        await self._requests.put(_Asked(request, hold, self._tasks.create_task(self._status_for(request, refusal))))
+
+    async def answer_requests(self) -> None:
+        """Answer in the order of the requests, by which a client tells its new watches apart."""
+        while True:
+            request, hold, asking = await self._requests.get()
+            status, refusal = await asking
+            match request.WhichOneof("request_union"):
+                case "create_request":
+                    await self._create(request.create_request, status, refusal, hold)
+                    continue
+                case "cancel_request":
+                    await self._cancel(request.cancel_request.watch_id, status.revision)
+                case "progress_request":
+                    self._progress_wanted.set()
+            hold.close()
+
+    async def _status_for(self, request: WatchRequest, refusal: str) -> tuple[kv.StoreStatus, str]:
+        if request.HasField("create_request") and not refusal:
+            key, end = request.create_request.key or _FIRST_KEY, request.create_request.range_end
+            refusal = "mvcc: watcher range is empty"
+            if end in {b"", b"\0"} or key < end:
+                try:
+                    return await self._gateway.status(keys_of(key, end)), ""
+                except ApplicationError as error:
+                    if error.code != DENIED:
+                        raise
+                    refusal = refusal_of(error).text
+        return await self._gateway.status(), refusal
+
+    async def _create(self, request: WatchCreateRequest, status: kv.StoreStatus, refusal: str, hold: Hold) -> None:
+        if not refusal and request.watch_id and request.watch_id in self._taken:
+            refusal = "mvcc: duplicate watch ID provided on the WatchStream"
+        if refusal:
+            hold.close()
+            return await self._respond(status.revision, _NO_WATCH, created=True, canceled=True, cancel_reason=refusal)
         number = request.watch_id or next(number for number in self._numbers if number not in self._taken)
-        self._taken.add(number)
+        self._taken[number] = hold
         since = request.start_revision or status.revision + 1
         async with self._sending:  # no progress notification may come between the two responses
             await self._send(self._response(status.revision, number, created=True))
             if since < status.oldest:
                 return await self._send(self._response(0, number, canceled=True, compact_revision=status.oldest))
         stack = ExitStack()
-        subscription = self._feeds.subscription(keys_of(key, end), status, since, previous=request.prev_kv)
+        keys = keys_of(request.key or _FIRST_KEY, request.range_end)
+        subscription = self._feeds.subscription(keys, status, since, previous=request.prev_kv)
         sent = 0 if request.start_revision else status.revision
         watcher = _Watcher(number, request, stack.enter_context(subscription), status.compacted, sent)
         self._watchers[number] = watcher
@@ -121,15 +159,10 @@ class _Stream:
         watcher.task.add_done_callback(lambda _: stack.close())  # also if the task is cancelled before it begins
         return None
 
-    async def _refuse(self, reason: str) -> None:
-        revision = (await self._gateway.status()).revision
-        await self._respond(revision, _NO_WATCH, created=True, canceled=True, cancel_reason=reason)
-
-    async def _cancel(self, number: int) -> None:
+    async def _cancel(self, number: int, revision: int) -> None:
         if number not in self._taken:
             return
-        self._taken.remove(number)
-        revision = (await self._gateway.status()).revision
+        self._taken.pop(number).close()
         async with self._sending:  # in one step, because progress notifications cover the watch until the response
             if (watcher := self._watchers.pop(number, None)) is not None:
                 watcher.task.cancel()
@@ -148,16 +181,22 @@ class _Stream:
         subscription = watcher.subscription
         try:
             while True:
-                changes = await subscription.take()
-                revision = subscription.revision
-                async with self._sending:
-                    for frame in self._frames(watcher, changes, revision):
-                        await self._send(frame)
-                        watcher.is_quiet = False
-                    watcher.sent = changes[-1].revision
+                await subscription.wait()
+                async with self._deliveries:
+                    with self._hold.child():  # for what is read from the history
+                        await self._send_changes(watcher, await subscription.take())
         except Compacted as error:
             await self._respond(0, watcher.number, canceled=True, compact_revision=error.revision)
             self._watchers.pop(watcher.number, None)
+
+    async def _send_changes(self, watcher: _Watcher, changes: list[Change]) -> None:
+        if changes:
+            revision = watcher.subscription.revision
+            async with self._sending:
+                for frame in self._frames(watcher, changes, revision):
+                    await self._send(frame)
+                    watcher.is_quiet = False
+                watcher.sent = changes[-1].revision
 
     def _frames(self, watcher: _Watcher, changes: list[Change], revision: int) -> Iterator[WatchResponse]:
         request, header = watcher.request, self._gateway.header(revision)

@@ -9,17 +9,22 @@ import errno
 import logging
 import os
 import socket
+import ssl
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import Any, Final, cast
 from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
 
 from bft.config import Address
 from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.gateways.connections import Served
 from bft.gateways.credentials import Credentials
+from bft.gateways.limits import Account, Limits
 from bft.net.listener import Listener
 from bft.net.tcp import is_expired, listen
 from bft.rounds.strangers import STRANGER_BYTES, Strangers
@@ -39,9 +44,10 @@ class Admission:
         self._credentials = credentials
         self._is_plain_tcp = True
 
-    async def listen(self, accept: Callable[[], asyncio.Protocol]) -> Callable[[], object]:
+    async def listen(self, accept: Callable[[], asyncio.Protocol], limits: Limits) -> Callable[[], object]:
         """Give each admitted connection to a protocol from `accept`; returns the function that stops accepting.
 
+        Each client has these `limits`.
         Raises EnvironmentFailure if binding fails, and ConfigurationError if systemd's socket needs TLS.
         """
         address, credentials, loop = self._address, self._credentials, asyncio.get_running_loop()
@@ -49,19 +55,20 @@ class Admission:
         kept = _activated_socket()
         is_tcp = not address.startswith(_UNIX) if kept is None else kept.family != socket.AF_UNIX
         self._is_plain_tcp = is_tcp and credentials is None
+        local = partial(Served, accept, Account("a client", limits))
         try:
             if credentials is not None:
                 sock = kept or (listen(Address.parse(address)) if is_tcp else _bind_unix(address.removeprefix(_UNIX)))
-                return _accept_strangers(sock, accept, credentials)
+                return _accept_strangers(sock, accept, credentials, limits)
             if kept is not None:
                 if is_tcp:
                     _require_loopback(kept)
-                server = await loop.create_server(accept, sock=kept, **options)
+                server = await loop.create_server(local, sock=kept, **options)
             elif is_tcp:
                 place = Address.parse(address)
-                server = await loop.create_server(accept, place.host, place.port, **options)
+                server = await loop.create_server(local, place.host, place.port, **options)
             else:
-                server = await loop.create_unix_server(accept, address.removeprefix(_UNIX), **options)
+                server = await loop.create_unix_server(local, address.removeprefix(_UNIX), **options)
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 raise EnvironmentFailure(
@@ -118,15 +125,19 @@ def _bind_unix(path: str) -> socket.socket:
 
 
 def _accept_strangers(
-    listening: socket.socket, accept: Callable[[], asyncio.Protocol], credentials: Credentials
+    listening: socket.socket, accept: Callable[[], asyncio.Protocol], credentials: Credentials, limits: Limits
 ) -> Callable[[], object]:
     """Accept with TLS: asyncio's own server would begin any number of handshakes, and keep one certificate."""
     loop = asyncio.get_running_loop()
+    accounts: WeakValueDictionary[bytes, Account] = WeakValueDictionary()
+
+    def serve(certificate: bytes, name: object) -> asyncio.Protocol:
+        return Served(accept, accounts.setdefault(certificate, Account(f"the client {name!r}", limits)))
 
     async def shake_hands(sock: socket.socket, host: str) -> None:
         try:
             await loop.connect_accepted_socket(
-                lambda: _Stranger(accept, credentials),
+                lambda: _Stranger(serve, credentials),
                 sock,
                 ssl=credentials.context(),
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
@@ -136,6 +147,13 @@ def _accept_strangers(
             if is_expired(error):
                 _log.warning(
                     "refused a client at %r whose certificate has expired: `bft ca gateway` makes another", host
+                )
+            elif isinstance(error, ssl.SSLError):
+                _log.warning(
+                    "TLS with %r failed (%s): a client needs the files of `bft ca gateway`: its own certificate and "
+                    "key, and to trust the gateway's NAME-ca.crt",
+                    host,
+                    error.reason,
                 )
 
     def close() -> None:
@@ -197,23 +215,18 @@ def _activated_socket() -> socket.socket | None:
 class _Stranger(asyncio.Protocol):
     """A connection after the TLS handshake. No byte of a client that is not admitted is looked at."""
 
-    def __init__(self, accept: Callable[[], asyncio.Protocol], credentials: Credentials) -> None:
-        self._accept = accept
+    def __init__(self, serve: Callable[[bytes, object], asyncio.Protocol], credentials: Credentials) -> None:
+        self._serve = serve
         self._credentials = credentials
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        if _is_admitted(transport, self._credentials):
-            protocol = self._accept()
+        tls = transport.get_extra_info("ssl_object")
+        certificate = tls.getpeercert(binary_form=True)
+        name = dict(part[0] for part in tls.getpeercert()["subject"]).get("commonName")
+        if self._credentials.admits(certificate):
+            protocol = self._serve(certificate, name)
             transport.set_protocol(protocol)
             protocol.connection_made(transport)
         else:
+            _log.warning("refused a client with a certificate for %r: to let it in, give --admit with that file", name)
             cast("asyncio.Transport", transport).abort()
-
-
-def _is_admitted(transport: asyncio.BaseTransport, credentials: Credentials) -> bool:
-    tls = transport.get_extra_info("ssl_object")
-    if credentials.admits(tls.getpeercert(binary_form=True)):
-        return True
-    name = dict(part[0] for part in tls.getpeercert()["subject"]).get("commonName")
-    _log.warning("refused a client with a certificate for %r: to let the client in, give --admit with that file", name)
-    return False

@@ -3,13 +3,35 @@
 import asyncio
 import logging
 import signal
+from time import monotonic
 from typing import Final
 
 from bft.client import Client
 from bft.gateways.credentials import Credentials
+from bft.net.tcp import allow_open_files
 
 GRACE_S: Final = 10.0  # for calls in flight at shutdown
 POSITIONS_S: Final = 3.0  # before that, for telling the watchers and subscribers where to resume
+_OPEN_FILES: Final = 65_536
+_LINES_MAX: Final = 20  # of one kind, in a minute
+
+
+class _Rationed(logging.Filter):
+    """Lets a few lines of each kind pass in a minute, so that no client or stranger fills the disk."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._lines: dict[
+            object, tuple[float, int]
+        ] = {}  # by place in the code: when the minute began, and the lines since
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        now, kind = monotonic(), (record.pathname, record.lineno)
+        began, lines = self._lines.get(kind, (now, 0))
+        self._lines[kind] = began, lines = (began, lines + 1) if now < began + 60 else (now, 1)
+        if lines == _LINES_MAX:
+            record.msg = f"{record.msg} (no more such lines for up to a minute)"
+        return lines <= _LINES_MAX
 
 
 def begin(cluster: Client, credentials: Credentials | None) -> asyncio.Event:
@@ -17,7 +39,10 @@ def begin(cluster: Client, credentials: Credentials | None) -> asyncio.Event:
 
     Before this call a signal ends the process at once.
     """
-    logging.basicConfig(format="%(message)s")
+    log = logging.StreamHandler()
+    log.addFilter(_Rationed())
+    logging.basicConfig(format="%(message)s", handlers=[log])
+    allow_open_files(_OPEN_FILES)
     if credentials is not None:
         credentials.authorities = lambda: cluster.cluster.authorities
     stop = asyncio.Event()

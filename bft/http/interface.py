@@ -15,13 +15,15 @@ from aiohttp.http import HttpProcessingError
 from bft.client import Client, Progress, Read, Result
 from bft.errors import BftError, Overloaded
 from bft.gateways.admission import Admission
+from bft.gateways.limits import Exhausted, Kind, current
 from bft.gateways.process import GRACE_S, POSITIONS_S
 from bft.http.failures import Failure, bad_request, failure_of, unavailable, unknown_outcome
 from bft.ops.escaping import field
 from bft.ops.receipts import receipt_of
 from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
 
-REQUESTS_MAX: Final = 512  # in progress, from the headers until the caller has taken the response
+# A call counts from the headers until the caller has taken the response.  The cluster's limits bound its bytes.
+LIMITS: Final = {Kind.CONNECTION: 4096, Kind.CALL: 512}
 BODY_S: Final = 30.0  # for a caller to send the operation
 OPENING_S: Final = 1.0  # a subscription without events waits so long for a refusal, which then has a status
 HEARTBEAT_S: Final = 15.0
@@ -30,6 +32,12 @@ _READY_S: Final = 3.0
 _TOLD_S: Final = 0.05  # until a gateway that stops looks again whether the subscribers know their positions
 _REVISION_MAX: Final = (1 << 64) - 1
 _STOPS: Final = "the gateway stops"
+# A gateway that remembered such keys would forget them in the very crash after which a caller repeats its request.
+_IDEMPOTENCY_KEYS: Final = ("Idempotency-Key", "X-Idempotency-Key")
+_NO_IDEMPOTENCY: Final = (
+    "the gateway cannot honour Idempotency-Key, so a repeated request would execute again: drop the header, put the "
+    "key into the operation, and let the service refuse a key that it has seen"
+)
 _BYTES: Final = "application/octet-stream"
 
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -43,7 +51,6 @@ class HttpInterface:
         self._client = client
         self._proving = proving
         self._admission = admission
-        self._requests = 0
         self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, and its seconds after `stop`
         self._is_stopping = False
         self._told: dict[int, int] = {}  # by request: the last revision that each subscriber was sent
@@ -57,8 +64,9 @@ class HttpInterface:
         made.router.add_post("/call", self._call)
         made.router.add_post("/query", self._query)
         made.router.add_get("/subscribe", self._subscribe, allow_head=False)
-        made.router.add_get("/livez", self._livez)
-        made.router.add_get("/readyz", self._readyz)
+        for path, probe in (("/livez", self._livez), ("/readyz", self._readyz)):
+            made.router.add_get(path, probe)
+            made.router.add_options(path, probe)  # as HAProxy checks by default
         return made
 
     async def tell_positions(self) -> None:
@@ -95,17 +103,16 @@ class HttpInterface:
     async def _serve(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
         if refusal := self._admission.refusal({name.lower(): value for name, value in request.raw_headers}):
             return Failure(HTTPStatus.FORBIDDEN, "web_page", refusal).response()
-        if self._requests >= REQUESTS_MAX:
-            return failure_of(Overloaded(f"the gateway serves {REQUESTS_MAX} requests: try again later")).response()
-        self._requests += 1
         try:
+            hold = current.get().child(Kind.CALL)
+        except Exhausted as error:
+            return failure_of(Overloaded(f"{error}: try again later")).response()
+        with hold:
             response = await _response(request, handler)
             with suppress(ConnectionError):  # here, so that a response that the caller does not read counts
                 await response.prepare(request)
                 await response.write_eof()
             return response
-        finally:
-            self._requests -= 1
 
     async def _livez(self, _: web.Request) -> web.Response:
         """The cluster is not asked, because a restart of the gateway would not bring a lost cluster back."""
@@ -133,6 +140,8 @@ class HttpInterface:
         form = _parameters(request, "receipt").get("receipt")
         if form not in {None, "file", "json"}:
             raise bad_request("write receipt=file or receipt=json")
+        if any(name in request.headers for name in _IDEMPOTENCY_KEYS):
+            raise bad_request(_NO_IDEMPOTENCY)
         async with self._until_stopped(0, unavailable(_STOPS)):
             operation = await _body(request)
         async with self._until_stopped(GRACE_S, unknown_outcome(f"{_STOPS}; the operation may have executed")):

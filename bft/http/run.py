@@ -13,7 +13,7 @@ from bft.client import Client, ClientSettings, connect
 from bft.gateways.admission import Admission
 from bft.gateways.credentials import Credentials
 from bft.gateways.process import GRACE_S, begin
-from bft.http.interface import HttpInterface
+from bft.http.interface import LIMITS, HttpInterface
 
 SERVING: Final = ClientSettings(watches_max=128)  # so that subscriptions leave room for other requests
 # A receipt shows all operations and results of its request, so the operation of another caller must not be in there.
@@ -61,7 +61,7 @@ async def listening(client: Client, proving: Client, admission: Admission) -> As
     )
     await runner.setup()
     try:
-        stop_accepting = await admission.listen(cast("web.Server", runner.server))
+        stop_accepting = await admission.listen(cast("web.Server", runner.server), LIMITS)
         try:
             yield
         finally:

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import resource
 import socket
 import ssl
 import struct
@@ -123,6 +124,14 @@ def _listener(port: int) -> str:
                     words = process.joinpath("cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
                     return f"process {process.name} ({words.strip()})"
     return ""
+
+
+def allow_open_files(count: int) -> None:
+    """Raise the process's limit on open files to `count`, as far as the system allows."""
+    granted, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = count if most == resource.RLIM_INFINITY else min(count, most)
+    if granted != resource.RLIM_INFINITY and granted < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, most))
 
 
 def is_expired(error: Exception) -> bool:

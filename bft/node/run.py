@@ -4,7 +4,6 @@ import asyncio
 import faulthandler
 import gc
 import os
-import resource
 import signal
 import sys
 from collections.abc import Coroutine
@@ -22,6 +21,7 @@ from bft.core.replica import Replica
 from bft.errors import BftError, ExitCode, Outdated, StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import UnknownVersion
+from bft.net.tcp import allow_open_files
 from bft.node import logs as telemetry
 from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.identity import OwnIdentity
@@ -60,7 +60,7 @@ def run(
         return _fail(error, directory)
     telemetry.configure(config.log_level)
     structlog.contextvars.bind_contextvars(replica=config.id)
-    allow_open_files()
+    allow_open_files(_OPEN_FILES)
     keep_large_blocks()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     collect_in_small_steps()
@@ -106,14 +106,6 @@ def _start_anew(data: Path, damage: StateDamage) -> BftError:
 def collect_in_small_steps() -> None:
     """Let the garbage collector look at about 10,000 objects at a time, in some 10 ms."""
     gc.set_threshold(*_COLLECTOR_THRESHOLDS)
-
-
-def allow_open_files() -> None:
-    """Raise the limit on open files high enough for all connections, as far as the system allows."""
-    granted, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _OPEN_FILES if most == resource.RLIM_INFINITY else min(_OPEN_FILES, most)
-    if granted != resource.RLIM_INFINITY and granted < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, most))
 
 
 async def serve(

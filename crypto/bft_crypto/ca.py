@@ -4,12 +4,14 @@ import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from hashlib import sha512
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
@@ -41,6 +43,16 @@ _NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 _BACKDATE = timedelta(hours=1)  # hosts whose clock is slow must be able to use a fresh certificate
 _BOTH_WAYS = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH)
 _CLIENT_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)
+# Its signature is a secret.  All else that a CA signs is DER, which begins with 0x30, or has the tag of `signatures`.
+_GATEWAY_CA_SEED = b"bft-gateway-ca-seed-v1\0"
+_P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+
+_Key = Ed25519PrivateKey | ec.EllipticCurvePrivateKey
+
+
+class _Issuer(NamedTuple):
+    certificate: x509.Certificate
+    key: _Key
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +101,26 @@ class CertificateAuthority:
         """The CA's own certificate as PEM."""
         return self.certificate.public_bytes(Encoding.PEM)
 
+    @property
+    def gateway_pem(self) -> bytes:
+        """The certificate that the clients of this member's gateways trust, as PEM.  Signs."""
+        return self._gateway_issuer().certificate.public_bytes(Encoding.PEM)
+
+    @property
+    def _issuer(self) -> _Issuer:
+        return _Issuer(self.certificate, library_key(self._key))
+
+    def _gateway_issuer(self) -> _Issuer:
+        """A second CA with a P-256 key, for libraries that cannot verify Ed25519.
+
+        The key is derived from a signature of the member's CA, which is the same each time (RFC 8032 §5.1.6).  So no
+        file holds the key, and the passphrase or token of the member's CA guards it too.  FIPS 186-5 §A.2.1
+        """
+        seed = int.from_bytes(sha512(self._key.sign(_GATEWAY_CA_SEED)).digest())
+        key = ec.derive_private_key(seed % (_P256_ORDER - 1) + 1, ec.SECP256R1())
+        name = _name(f"{self.member} {self._key.public.hex()[:8]}", unit="gateway ca")
+        return _Issuer(_root(key, name, self.certificate.not_valid_before_utc), key)
+
     def issue_replica(self, public: PublicKey, hosts: Sequence[str] = ()) -> bytes:
         """PEM certificate of a replica, which may serve and connect; `hosts` are for programs that check host names."""
         return self._issue_holder(Subject.of(self.member, Role.REPLICA, public.hex()[:8]), public, hosts, None)
@@ -101,60 +133,30 @@ class CertificateAuthority:
         names = [x509.UniformResourceIdentifier(subject.uri), *map(host_name, dict.fromkeys(hosts))]
         usages = _BOTH_WAYS if subject.role is Role.REPLICA else _CLIENT_ONLY
         serial = x509.random_serial_number()
-        pem = self._issue(_name(subject.name, unit=subject.role), serial, _library_public(public), names, usages, days)
+        name = _name(subject.name, unit=subject.role)
+        pem = _issue(self._issuer, name, serial, _library_public(public), names, usages, days=days)
         self.keep(pem, serial)
         return pem
 
     def issue_gateway(self, name: str, hosts: Sequence[str], *, days: int) -> tuple[bytes, bytes]:
         """Key and certificate as PEM for a gateway's port: a server's at `hosts`, or without hosts a client's.
 
-        Many gRPC libraries know no Ed25519, so the key is a P-256 key.  Replicas refuse such a certificate, and no copy
-        is kept, because nothing checks such a certificate for revocation.
+        Many libraries know no Ed25519, so the key is a P-256 key, and `gateway_pem` verifies a server's certificate.  A
+        client only passes its own certificate on.  Replicas refuse both kinds, and no copy is kept, because nothing
+        checks them for revocation.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         usages = (ExtendedKeyUsageOID.SERVER_AUTH,) if hosts else _CLIENT_ONLY
         names = [host_name(host) for host in dict.fromkeys(hosts)]
         serial = x509.random_serial_number()
-        pem = self._issue(_name(name, unit="gateway"), serial, key.public_key(), names, usages, days)
+        issuer = self._gateway_issuer() if hosts else self._issuer
+        pem = _issue(issuer, _name(name, unit="gateway"), serial, key.public_key(), names, usages, days=days)
         return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), pem
 
     def keep(self, pem: bytes, serial: int) -> None:
         """Keep a copy of a certificate that this CA issued, durable on return."""
         (self._directory / ISSUED).mkdir(exist_ok=True)
         replace(self._directory / ISSUED / f"{serial:x}.crt", pem, mode=0o644)
-
-    def _issue(
-        self,
-        subject: x509.Name,
-        serial: int,
-        public: Ed25519PublicKey | ec.EllipticCurvePublicKey,
-        names: Sequence[x509.GeneralName],
-        usages: Sequence[x509.ObjectIdentifier],
-        days: int | None,
-    ) -> bytes:
-        if days is not None and days < 1:
-            raise ValueError("a certificate is valid for at least one day")
-        now = datetime.now(UTC)
-        issuer = self.certificate
-        builder = (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(issuer.subject)
-            .public_key(public)
-            .serial_number(serial)
-            .not_valid_before(max(now - _BACKDATE, issuer.not_valid_before_utc))
-            .not_valid_after(_NEVER if days is None else now + timedelta(days=days))
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_key_usage(digital_signature=True), critical=True)
-            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
-            .add_extension(
-                x509.AuthorityKeyIdentifier.from_issuer_public_key(_library_public(self._key.public)), critical=False
-            )
-        )
-        if names:
-            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-        return builder.sign(library_key(self._key), None).public_bytes(Encoding.PEM)
 
     @property
     def revocations(self) -> RevocationList | None:
@@ -228,22 +230,61 @@ def read_revocations(directory: Path, authority: Authority) -> RevocationList | 
     return verify_revocations(path.read_bytes(), authority) if path.exists() else None
 
 
+def _issue(
+    issuer: _Issuer,
+    subject: x509.Name,
+    serial: int,
+    public: Ed25519PublicKey | ec.EllipticCurvePublicKey,
+    names: Sequence[x509.GeneralName],
+    usages: Sequence[x509.ObjectIdentifier],
+    *,
+    days: int | None,
+) -> bytes:
+    if days is not None and days < 1:
+        raise ValueError("a certificate is valid for at least one day")
+    now = datetime.now(UTC)
+    builder = (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer.certificate.subject)
+        .public_key(public)
+        .serial_number(serial)
+        .not_valid_before(max(now - _BACKDATE, issuer.certificate.not_valid_before_utc))
+        .not_valid_after(_NEVER if days is None else now + timedelta(days=days))
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_key_usage(digital_signature=True), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key()), critical=False)
+    )
+    if names:
+        builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
+    return _signed(builder, issuer.key).public_bytes(Encoding.PEM)
+
+
 def _self_signed(key: SigningKey, member: str) -> x509.Certificate:
-    public = _library_public(key.public)
-    name = _name(member, unit="ca")
-    return (
+    return _root(library_key(key), _name(member, unit="ca"), datetime.now(UTC) - _BACKDATE)
+
+
+def _root(key: _Key, name: x509.Name, since: datetime) -> x509.Certificate:
+    public = key.public_key()
+    builder = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime.now(UTC) - _BACKDATE)
+        .not_valid_before(since)
         .not_valid_after(_NEVER)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(key_cert_sign=True, crl_sign=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
-        .sign(library_key(key), None)
     )
+    return _signed(builder, key)
+
+
+def _signed(builder: x509.CertificateBuilder, key: _Key) -> x509.Certificate:
+    return builder.sign(key, None if isinstance(key, Ed25519PrivateKey) else SHA256())
 
 
 def _name(common_name: str, *, unit: str) -> x509.Name:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import bft
-from bft.node.run import allow_open_files
+from bft.net.tcp import allow_open_files
 from tests.attacks import below_frames
 from tests.attacks.hostile import LARGE, Relayer, Tenant
 from tests.attacks.table import ATTACKS, Attack
@@ -76,5 +76,5 @@ async def main(directory: Path, attack: Attack, kind: str) -> None:
 
 
 if __name__ == "__main__":
-    allow_open_files()
+    allow_open_files(65_536)
     asyncio.run(main(Path(sys.argv[1]), ATTACKS[sys.argv[2]], sys.argv[3]))

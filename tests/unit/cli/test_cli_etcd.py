@@ -70,7 +70,7 @@ def test_clients_are_let_in_while_the_member_has_two_cas(tmp_path: Path, monkeyp
     answers = []
 
     async def run(directory, listen, *, credentials, **_) -> None:
-        mine = grpc.ssl_channel_credentials(new.pem, *alice)
+        mine = grpc.ssl_channel_credentials(new.gateway_pem, *alice)
         async with served(credentials=credentials) as address, grpc.aio.secure_channel(address, mine) as channel:
             answers.append(await channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=20))
 

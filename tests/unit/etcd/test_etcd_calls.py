@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from bft.errors import ApplicationError, NoQuorum
-from bft.etcd import calls
+from bft.etcd import calls, health
 from bft.etcd.errors import NO_LEADER, STOPPED, Status
 from bft.etcd.messages import Empty
 from bft.etcd.routes import Blocking, Unary
@@ -13,7 +13,7 @@ from bft.etcd.routes import Blocking, Unary
 
 @pytest.fixture(autouse=True)
 def _quick_probes(monkeypatch):
-    monkeypatch.setattr(calls, "PROBE_INTERVAL_S", 0.002)
+    monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
 
 
 async def for_ever(_):
@@ -57,7 +57,7 @@ async def test_streams_go_on_while_the_cluster_answers_and_share_a_probe_that_en
         await probes.get()
     running.stop()
     assert set(await asyncio.gather(*streams)) == {STOPPED}
-    await asyncio.sleep(10 * calls.PROBE_INTERVAL_S)
+    await asyncio.sleep(10 * health.PROBE_INTERVAL_S)
     assert probes.qsize() <= 1
 
 

@@ -24,7 +24,7 @@ def issue(folder: Path, ca: CertificateAuthority, name: str) -> tuple[Path, Path
 
 async def is_served(address: str, ca: CertificateAuthority, files: tuple[Path, Path]) -> bool:
     """Whether a client that trusts only `ca` gets an answer."""
-    context = ssl.create_default_context(cadata=ca.pem.decode())
+    context = ssl.create_default_context(cadata=ca.gateway_pem.decode())
     context.load_cert_chain(*files)
     with suppress(OSError):
         if address.startswith("unix:"):

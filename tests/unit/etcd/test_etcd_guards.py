@@ -40,7 +40,7 @@ async def test_a_gateway_says_that_its_port_is_in_use():
     with socket.create_server(("127.0.0.1", 0)) as other:
         address = f"127.0.0.1:{other.getsockname()[1]}"
         with pytest.raises(EnvironmentFailure, match=f"{address} is in use"):
-            await admission.Admission(address, None).listen(asyncio.Protocol)
+            await admission.Admission(address, None).listen(asyncio.Protocol, {})
 
 
 async def test_silent_strangers_hold_few_handshakes_and_make_room_for_another_address(tmp_path: Path, monkeypatch):
@@ -48,7 +48,7 @@ async def test_silent_strangers_hold_few_handshakes_and_make_room_for_another_ad
     monkeypatch.setattr(admission, "HANDSHAKE_TIMEOUT_S", 600)
     ca = CertificateAuthority.create(tmp_path, "test")
     alice = ca.issue_gateway("alice", [], days=1)
-    context = ssl.create_default_context(cadata=ca.pem.decode())
+    context = ssl.create_default_context(cadata=ca.gateway_pem.decode())
     context.load_cert_chain(*written(tmp_path, "alice", alice))
     async with served(credentials=credentials_for(tmp_path, ca, alice[1])) as address, asyncio.timeout(20):
         place = Address.parse(address)

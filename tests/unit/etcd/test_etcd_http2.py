@@ -17,7 +17,7 @@ async def test_a_call_without_the_header_te_is_answered():
     """RabbitMQ's client sends no `te: trailers`."""
     async with served() as address, http2_client(address) as client:
         client.post(STATUS, framed(m.Empty()), content_type="application/grpc+proto")
-        assert (await client.next(ngh2.TrailersReceived)).headers == ((b"grpc-status", b"0"),)
+        assert (await client.next(ngh2.TrailersReceived)).headers == ((b"grpc-status", b"0"), (b"grpc-message", b""))
 
 
 async def test_json_is_served_over_http2():

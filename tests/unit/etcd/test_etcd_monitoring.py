@@ -7,7 +7,7 @@ import pytest
 
 from bft import kv
 from bft.errors import ApplicationError
-from bft.etcd import calls
+from bft.etcd import health
 from tests.unit.etcd.cluster import HarnessCluster, gateway_on
 from tests.unit.etcd.served import free_address, serving
 
@@ -40,7 +40,7 @@ async def test_a_gateway_with_a_cluster_is_healthy_and_ready(get):
 
 
 async def test_a_gateway_without_a_cluster_is_alive_but_not_ready(cluster, get, monkeypatch):
-    monkeypatch.setattr(calls, "PROBE_INTERVAL_S", 0.002)
+    monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
     monkeypatch.setattr(cluster, "query", lambda *_: asyncio.Future())
     assert await get("/health") == (503, '{"health":"false","reason":"RAFT NO LEADER"}')
     assert (await get("/readyz"))[0] == 503

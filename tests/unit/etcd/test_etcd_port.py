@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from bft import kv
-from bft.etcd import calls
+from bft.etcd import health
 from bft.etcd import messages as m
 from bft.etcd.errors import Refused, Status
 from bft.etcd.maintenance import MaintenanceService
@@ -97,7 +97,7 @@ async def test_the_text_of_a_refusal_arrives_unchanged():
 
 
 async def test_a_watch_with_hasleader_ends_when_the_cluster_is_lost(monkeypatch):
-    monkeypatch.setattr(calls, "PROBE_INTERVAL_S", 0.002)
+    monkeypatch.setattr(health, "PROBE_INTERVAL_S", 0.002)
     monkeypatch.setattr(MaintenanceService, "status", lambda *_: asyncio.Future())
     async with served() as address, grpc.aio.insecure_channel(address) as channel:
         watch = channel.stream_stream("/etcdserverpb.Watch/Watch")(metadata=[("hasleader", "true")])
@@ -138,7 +138,7 @@ async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_
     async with served(credentials=credentials_for(tmp_path, ca, alice[1], foreign[1])) as address:
 
         async def outcome(key, certificate):
-            mine = grpc.ssl_channel_credentials(ca.pem, key, certificate)
+            mine = grpc.ssl_channel_credentials(ca.gateway_pem, key, certificate)
             async with grpc.aio.secure_channel(address, mine) as channel:
                 try:
                     await channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=20)
@@ -162,7 +162,7 @@ async def test_with_tls_json_is_served_to_admitted_clients_alone(tmp_path: Path,
     async with served(credentials=credentials_for(tmp_path, ca, alice[1])) as address:
 
         async def etcd_version(pems):
-            context = ssl.create_default_context(cadata=ca.pem.decode())
+            context = ssl.create_default_context(cadata=ca.gateway_pem.decode())
             context.maximum_version = version
             context.load_cert_chain(*written(tmp_path, "client", pems))
             async with aiohttp.ClientSession() as http, http.get(f"https://{address}/version", ssl=context) as answer:

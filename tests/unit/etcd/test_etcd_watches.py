@@ -137,6 +137,35 @@ async def test_a_previous_entry_that_is_too_large_for_the_stores_event_is_fetche
     assert [event.prev_kv.value for event in events] == [b"", *values[:2]]
 
 
+async def test_the_watches_of_a_stream_share_a_round_trip_and_are_answered_in_order():
+    cluster = HarnessCluster()
+    async with streams(cluster, 1) as (client,):
+        cluster.delay(*random.Random(0).choices(range(1, 20), k=300))
+        for number in range(1, 101):
+            client.ask(b"a", watch_id=number)
+        client.cancel(7)
+        client.ask(b"a", watch_id=7)
+        client.ask(b"a", watch_id=7)
+        answers = [(frame.watch_id, frame.created, frame.canceled) for frame in await client.rest()]
+    last = [(7, False, True), (7, True, False), (-1, True, True)]
+    assert answers == [(number, True, False) for number in range(1, 101)] + last
+
+
+async def test_few_watches_of_a_stream_that_is_not_read_hold_their_history(monkeypatch):
+    cluster, read = HarnessCluster(), []
+    since, original = cluster.put(b"a"), feeds._read
+    monkeypatch.setattr(feeds, "_read", lambda *given, **more: read.append(given) or original(*given, **more))  # type: ignore[func-returns-value]
+    async with streams(cluster, 1) as (client,):
+        for _ in range(100):
+            client.ask(b"a", start_revision=since)
+        await client.responses.get()
+        client.is_reading.clear()
+        await turns()
+        assert 0 < len(read) <= 16
+        client.is_reading.set()
+        assert len(await client.events(100)) == 100
+
+
 async def test_a_slow_client_holds_up_no_other_and_its_events_wait_in_the_store(monkeypatch):
     monkeypatch.setattr(feeds, "_WAITING_BYTES_MAX", 5000)
     cluster = HarnessCluster(history_seconds=300)
@@ -225,7 +254,7 @@ async def test_many_watches_share_one_watch_at_the_cluster_which_ends_with_the_l
                 assert (await client.responses.get()).canceled
         await turns()
         assert not cluster.watches
-        assert len(asyncio.all_tasks()) <= len(tasks) + 2 * len(clients)  # those of the streams themselves
+        assert len(asyncio.all_tasks()) <= len(tasks) + 3 * len(clients)  # those of the streams themselves
 
 
 async def test_a_gateway_watches_only_the_prefixes_that_it_may_read():

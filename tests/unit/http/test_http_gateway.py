@@ -17,7 +17,9 @@ import pytest
 
 import bft
 from bft.config import Address
+from bft.gateways import limits
 from bft.gateways.admission import Admission
+from bft.gateways.limits import Kind
 from bft.http import interface
 from bft.http.run import listening
 from bft.ops.ports import free_base_port
@@ -258,7 +260,7 @@ async def test_with_tls_only_an_admitted_client_is_served_and_is_not_offered_htt
     alice, bob = (ca.issue_gateway(name, [], days=1) for name in ("alice", "bob"))
 
     async def call(pems) -> bytes:
-        context = ssl.create_default_context(cadata=ca.pem.decode())
+        context = ssl.create_default_context(cadata=ca.gateway_pem.decode())
         context.set_alpn_protocols(["h2", "http/1.1"])
         context.load_cert_chain(*written(tmp_path, "client", pems))
         try:
@@ -275,8 +277,28 @@ async def test_with_tls_only_an_admitted_client_is_served_and_is_not_offered_htt
     assert idle.client.operations == [b"x"]
 
 
+@pytest.mark.parametrize("header", ["Idempotency-Key", "x-idempotency-key"])
+@pytest.mark.parametrize("line", ["POST /call", "POST /query?receipt=file"])
+async def test_a_key_that_promises_a_safe_repetition_is_refused(gateway, line, header):
+    status, error = await gateway.ask(line, b"pay", {header: "1"})
+    assert (status, error["executed"], gateway.client.operations) == (400, "no", [])
+    assert "put the key into the operation" in error["message"]
+
+
+async def test_haproxy_checks_with_options(gateway):
+    assert await gateway.ask("OPTIONS /readyz") == (200, b"ok\n")
+
+
+async def test_a_connection_whose_headers_never_end_is_closed(gateway, monkeypatch):
+    monkeypatch.setattr(limits, "IDLE_S", 0.05)
+    reader, writer = await asyncio.open_connection(gateway.address.host, gateway.address.port)
+    writer.write(b"POST /call HTTP/1.1\r\n")
+    assert await asyncio.wait_for(reader.read(), 20) == b""
+    writer.close()
+
+
 async def test_requests_are_bounded_and_a_caller_that_disconnects_makes_room(gateway, monkeypatch):
-    monkeypatch.setattr(interface, "REQUESTS_MAX", 2)
+    monkeypatch.setitem(interface.LIMITS, Kind.CALL, 2)
     gateway.client.answers.clear()
     callers = [await gateway.send(head) for head in ("POST /call", "GET /subscribe")]
     await until(lambda: gateway.client.busy == 2)

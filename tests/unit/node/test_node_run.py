@@ -8,7 +8,8 @@ import sys
 
 import pytest
 
-from bft.node.run import allow_open_files, collect_in_small_steps
+from bft.net.tcp import allow_open_files
+from bft.node.run import collect_in_small_steps
 
 
 @pytest.mark.parametrize(
@@ -26,7 +27,7 @@ def test_a_replica_takes_as_many_open_files_as_its_connections_can_need(monkeypa
     limits = [(granted, most)]
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
     monkeypatch.setattr(resource, "setrlimit", lambda _, changed: limits.append(changed))
-    allow_open_files()
+    allow_open_files(4096)
     assert limits[-1] == (taken, most)
 
 

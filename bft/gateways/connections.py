@@ -1,0 +1,91 @@
+"""The connections of admitted clients: each counts against its client, and ends when it is idle or is not read."""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import Final, NamedTuple, Protocol, cast, runtime_checkable
+
+from bft.gateways import limits
+from bft.gateways.limits import Account, Exhausted, Kind, current
+
+_GOAWAY_S: Final = 5.0  # for the client of an idle connection to close it
+_log: Final = logging.getLogger(__name__)
+
+
+@runtime_checkable
+class _SendsGoaway(Protocol):
+    def send_goaway(self) -> None: ...
+
+
+class _Look(NamedTuple):
+    """A connection at one moment."""
+
+    calls: int  # so far
+    is_idle: bool
+    unsent: int  # bytes
+    resumed: int
+
+
+class Served(asyncio.Protocol):
+    """Passes everything on to a protocol from `accept`, for which the connection's hold is `current`."""
+
+    def __init__(self, accept: Callable[[], asyncio.Protocol], account: Account) -> None:
+        self._accept = accept
+        self._account = account
+        self._context = copy_context()
+        self._inner = asyncio.Protocol()  # stays if the connection is refused
+        self._timer: asyncio.TimerHandle | None = None
+        self._resumed = 0  # how often the client has read what waited
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        try:
+            self._hold = self._account.hold(Kind.CONNECTION)
+        except Exhausted:
+            self._transport.abort()
+            return
+        # Otherwise the watches of a machine that has vanished would stay for ever.
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        self._context.run(current.set, self._hold)
+        self._inner = self._context.run(self._accept)
+        self._timer = asyncio.get_running_loop().call_later(limits.IDLE_S, self._compare, self._look())
+        self._context.run(self._inner.connection_made, transport)
+
+    def data_received(self, data: bytes) -> None:
+        self._context.run(self._inner.data_received, data)
+
+    def eof_received(self) -> bool | None:
+        return self._inner.eof_received()
+
+    def pause_writing(self) -> None:
+        self._inner.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._resumed += 1
+        self._inner.resume_writing()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._hold.close()
+        self._inner.connection_lost(error)
+
+    def _look(self) -> _Look:
+        unsent = self._transport.get_write_buffer_size()
+        return _Look(self._hold.begun, not (unsent or self._hold.children), unsent, self._resumed)
+
+    def _compare(self, before: _Look, *, is_warned: bool = False) -> None:
+        """End the connection if nothing has happened since the look `before`."""
+        loop, now = asyncio.get_running_loop(), self._look()
+        if now.unsent and (now.unsent, now.resumed) == (before.unsent, before.resumed):
+            _log.warning("closed a connection of %s, which reads nothing", self._account.name)
+            self._transport.abort()
+        elif not now.is_idle or now != before:
+            self._timer = loop.call_later(limits.IDLE_S, self._compare, now)
+        elif isinstance(self._inner, _SendsGoaway) and not is_warned:  # so that no call on its way is lost
+            self._inner.send_goaway()
+            self._timer = loop.call_later(_GOAWAY_S, lambda: self._compare(now, is_warned=True))
+        else:
+            self._transport.abort()  # `close` would wait for a close_notify

@@ -43,7 +43,10 @@ class Calls:
         refused = None
         try:
             if isinstance(route, Unary):
-                await send(await route.handler(await _only(requests)))
+                request = await _only(requests)
+                with current.get().child():  # for the pages of a range, until they are a response
+                    response = await route.handler(request)
+                await send(response)
             else:
                 with current.get().child(Kind.STREAM):  # fewer than the calls: waiting locks must not block the unlock
                     await self._run_stream(route, requests, send, needs_leader=needs_leader)

@@ -9,7 +9,7 @@ Headers = list[tuple[bytes, bytes]]
 class Exchange(Protocol):
     """The task that serves an exchange is cancelled when the client goes away.
 
-    `respond` and `write` raise Exhausted if the client holds too much, and have then sent nothing.
+    `write`, and `respond` with status 200, raise Exhausted before they send, if the client holds too much.
     """
 
     method: str

@@ -9,7 +9,7 @@ store's history.  So the gateway keeps no history, and a slow subscriber holds u
 import asyncio
 from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import aclosing, contextmanager, suppress
+from contextlib import aclosing, closing, contextmanager, suppress
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -31,7 +31,8 @@ _WAITING_BYTES_MAX: Final = 64 << 20
 _TAKEN_BYTES_MAX: Final = 3 << 20
 _TAKEN_PAST_BYTES_MAX: Final = 12 << 20
 _EVENT_OVERHEAD_BYTES: Final = 512  # in memory
-_SHARE_BYTES: Final = 192  # that each subscriber's copy of a change takes; the events are shared
+_SHARE_BYTES: Final = 192  # that each subscriber's copy of a change takes, and 8 for each event; the events are shared
+_ANSWER_BYTES_MAX: Final = 2 << 20  # of a query
 _PAUSE_S: Final = 1.0  # before a watch that the replicas had no room for is begun again
 
 
@@ -93,6 +94,7 @@ class Subscription:
         """Wait for changes, and take them.  Raises as `take`."""
         while True:
             await self.wait()
+            await current.get().account.wait_for_room()
             with current.get().child():  # for what is read from the history
                 if changes := await self.take():
                     return changes
@@ -112,6 +114,8 @@ class Subscription:
         size = 0
         while size < (_TAKEN_PAST_BYTES_MAX if self._position <= self._began else _TAKEN_BYTES_MAX):
             if self._position < self._fed_from:
+                if taken and not current.get().account.has_room:
+                    break
                 try:
                     changes = await self._read_history()
                 except Compacted:
@@ -154,7 +158,9 @@ class Subscription:
 
     async def _read_history(self) -> list[Change]:
         until = self._fed_from - 1
-        changes, self._position = await _read(self._gateway, self.keys, self._position, until, previous=self.previous)
+        with closing(current.get().child(size=_ANSWER_BYTES_MAX)):  # otherwise thousands of streams could ask at once
+            reading = _read(self._gateway, self.keys, self._position, until, previous=self.previous)
+            changes, self._position = await reading
         return changes
 
     async def _with_previous(self, change: Change) -> Change:
@@ -205,12 +211,13 @@ class _Feed:
             while self.position <= revision:
                 keys, previous = scope = self._scope
                 try:
-                    changes, following = await _read(self._gateway, keys, self.position, revision, previous=previous)
+                    with current.get().child():  # what waits for subscribers has a limit of its own
+                        changes, end = await _read(self._gateway, keys, self.position, revision, previous=previous)
                 except Compacted as error:
                     self._skip_to(error.revision)
                     continue
                 if scope == self._scope:
-                    for change in (*changes, Change(following - 1, ())):
+                    for change in (*changes, Change(end - 1, ())):
                         self._deliver(change)
 
     async def _follow(self) -> None:
@@ -243,7 +250,9 @@ class _Feed:
             subscription.on_change(Change(change.revision, tuple(events)))
         self.position = change.revision + 1
         if concerned:
-            self._delivered_bytes += _bytes_of([change]) + _SHARE_BYTES * len(concerned)
+            self._delivered_bytes += _bytes_of([change]) + sum(
+                _SHARE_BYTES + 8 * len(each) for each in concerned.values()
+            )
             if self._delivered_bytes > _WAITING_BYTES_MAX // 2:
                 self._drop_old_changes()
 

@@ -1,13 +1,16 @@
 """Serves HTTP/1.1 and WebSockets with aiohttp."""
 
 from collections.abc import AsyncIterator, Mapping
-from contextlib import suppress
 from http import HTTPStatus
+from typing import Final
 
 from aiohttp import WSMsgType, web
 
-from bft.etcd.json_interface import BODY_BYTES_MAX, JsonInterface
+from bft.etcd.json_interface import JsonInterface
+from bft.gateways.http1 import write_in_slices
 from bft.gateways.limits import Exhausted, Hold, Kind, current
+
+_MESSAGE_BYTES_MAX: Final = 64 << 10  # of a WebSocket, which carries only the short requests of watches and leases
 
 
 class _Exchange:
@@ -25,11 +28,11 @@ class _Exchange:
         return await self._request.content.readany()
 
     async def respond(self, status: int, content_type: str, body: bytes) -> None:
-        self._hold.add(len(body))
-        self.response = web.Response(status=status, headers={"Content-Type": content_type}, body=body)
-        with suppress(ConnectionError):  # here, so that a response that the client does not read counts
-            await self.response.prepare(self._request)
-            await self.response.write_eof()
+        if status == HTTPStatus.OK:  # an error is short, and says why the client's bytes were too many
+            self._hold.add(len(body))
+        self.response = web.StreamResponse(status=status, headers={"Content-Type": content_type})
+        self.response.content_length = len(body)
+        await write_in_slices(self._request, self.response, body)
 
     async def begin(self, content_type: str) -> None:
         self.response.headers["Content-Type"] = content_type
@@ -37,8 +40,7 @@ class _Exchange:
 
     async def write(self, data: bytes) -> None:
         self._hold.add(len(data))
-        with suppress(ConnectionError):  # aiohttp is about to cancel the task
-            await self.response.write(data)
+        await write_in_slices(self._request, self.response, data)
         self._hold.remove(len(data))
 
     async def end(self) -> None:
@@ -58,7 +60,7 @@ def application(interface: JsonInterface) -> web.Application:
 
     async def serve(request: web.Request, exchange: _Exchange) -> web.StreamResponse:
         if exchange.headers.get(b"upgrade", b"").lower() == b"websocket" and interface.takes_websocket(exchange):
-            socket = web.WebSocketResponse(max_msg_size=BODY_BYTES_MAX, compress=False, timeout=1)
+            socket = web.WebSocketResponse(max_msg_size=_MESSAGE_BYTES_MAX, compress=False, timeout=1)
             await socket.prepare(request)
             await interface.serve_websocket(exchange, _messages(socket), socket.send_str)
             return socket

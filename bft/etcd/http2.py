@@ -5,6 +5,7 @@ import logging
 import socket
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
+from http import HTTPStatus
 from typing import Final, cast
 
 import ngh2
@@ -17,6 +18,7 @@ PREFACE_BEGINS: Final = b"PRI"  # no method of HTTP/1.1 begins so
 STREAM_WINDOW_BYTES: Final = 1 << 20  # that a client may send on a stream before the handler has read them
 _WRITE_BYTES_MAX: Final = 256 << 10  # that go to the transport at a time, and that the kernel keeps unsent
 _UNSENT_RESETS_MAX: Final = 10_000  # a client that goes on calling, and reads no refusal, loses its connection
+_HEADER_BYTES: Final = 100  # in memory, besides name and value
 _LINGER_S: Final = 1.0  # for the client to close a connection that has ended
 _UNLIMITED: Final = 2**31 - 1
 _SETTINGS: Final = {
@@ -28,6 +30,8 @@ _SETTINGS: Final = {
 _IN_TURNS: Final = ngh2.Priority(incremental=True)
 _CONFIGURATION: Final = ngh2.Configuration(
     auto_window_update=False,
+    max_inbound_header_list_size=16 << 10,  # as gRPC's own servers
+    max_inbound_header_count=100,
     stream_reset_rate_limit=(_UNLIMITED, _UNLIMITED),  # each call that a client cancels is a reset, and no attack
 )
 _log: Final = logging.getLogger(__name__)
@@ -104,8 +108,11 @@ class Stream:
             session.send_response(self._id, headers, end_stream=is_last)
 
     def send_data(self, data: bytes, *, is_last: bool = False) -> None:
+        self.hold.add(len(data))
+        self._queue(data, is_last=is_last)
+
+    def _queue(self, data: bytes, *, is_last: bool) -> None:
         if (session := self._connection.sending(self._id)) is not None:
-            self.hold.add(len(data))
             self.queued += len(data)
             session.send_data(self._id, data, end_stream=is_last)
 
@@ -114,10 +121,10 @@ class Stream:
             session.send_trailers(self._id, trailers)
 
     async def respond(self, status: int, content_type: str, body: bytes) -> None:
-        self.hold.add(len(body))  # raises while another response is still possible
-        self.hold.remove(len(body))
+        if status == HTTPStatus.OK:  # an error is short, and says why the client's bytes were too many
+            self.hold.add(len(body))
         self.send_headers([(b":status", b"%d" % status), (b"content-type", content_type.encode())])
-        self.send_data(b"" if self.method == "HEAD" else body, is_last=True)
+        self._queue(b"" if self.method == "HEAD" else body, is_last=True)
 
     async def begin(self, content_type: str) -> None:
         self.send_headers([(b":status", b"200"), (b"content-type", content_type.encode())])
@@ -128,7 +135,7 @@ class Stream:
         self.hold.remove(len(data))
 
     async def end(self) -> None:
-        self.send_data(b"", is_last=True)
+        self._queue(b"", is_last=True)
 
 
 class Connection(asyncio.Protocol):
@@ -149,6 +156,7 @@ class Connection(asyncio.Protocol):
         self._sent: dict[int, int] = {}  # at the last look: the bytes that each stream with unsent bytes had sent
         self._timer = self._loop.call_later(limits.IDLE_S, self._reset_unread)
         self._is_flush_due = False
+        self._awaits_ping = False
         self._is_paused = False
         self._is_over = False
 
@@ -161,6 +169,7 @@ class Connection(asyncio.Protocol):
             self._session.send_shutdown_notice()
             self._flush()  # otherwise the ping would overtake the GOAWAY
         if not self._is_over:
+            self._awaits_ping = True
             self._session.ping()
             self._flush_soon()
 
@@ -248,12 +257,14 @@ class Connection(asyncio.Protocol):
                     self._on_closed(event)
                 case ngh2.TrailersReceived():
                     self._on_data(event.stream_id, b"", is_last=True)
-                case ngh2.PingAcknowledged():
+                case ngh2.PingAcknowledged() if self._awaits_ping:  # a client can send these unasked
+                    self._awaits_ping = False
                     self._session.send_goaway()
 
     def _begin(self, request: ngh2.RequestReceived) -> None:
+        size = sum([_HEADER_BYTES + len(name) + len(value) for name, value in request.headers])
         try:
-            stream = Stream(self, request, self._hold.child(Kind.CALL))
+            stream = Stream(self, request, self._hold.child(Kind.CALL, size))
         except Exhausted:
             self._reset(request.stream_id, ngh2.ErrorCode.REFUSED_STREAM)
             return

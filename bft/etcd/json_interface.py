@@ -82,15 +82,14 @@ class JsonInterface:
 
         async def requests() -> AsyncIterator[Message]:
             async for message in messages:
-                with closing(current.get().child()) as hold:
-                    hold.add(len(message))
+                with closing(current.get().child(size=len(message))):
                     for request in _parsed(message, route.request):
                         yield request
             until_closed.reschedule(0)  # a client cannot close only its own half of a WebSocket
 
         async def tell(document: object) -> None:
-            with current.get().child() as hold, suppress(ConnectionError):  # the messages end too
-                hold.add(len(text := json_text(document)))
+            text = json_text(document)
+            with closing(current.get().child(size=len(text))), suppress(ConnectionError):  # the messages end too
                 await write(text)
 
         async def send(response: Message) -> None:
@@ -100,7 +99,8 @@ class JsonInterface:
             async with until_closed:
                 refused = await self._calls.run(route, requests(), send, needs_leader=_needs_leader(exchange))
                 if refused is not None:
-                    await tell(_stream_error(refused))
+                    with suppress(Exhausted):
+                        await tell(_stream_error(refused))
 
     async def _serve_page(self, exchange: Exchange, page: Page) -> None:
         try:
@@ -132,7 +132,8 @@ class JsonInterface:
             await exchange.respond(*(Page(HTTPStatus.OK, JSON, b"") if refused is None else _error_page(refused)))
             return
         if refused is not None:
-            await exchange.write(_line(_stream_error(refused)))
+            with suppress(Exhausted):
+                await exchange.write(_line(_stream_error(refused)))
         await exchange.end()
 
 
@@ -175,12 +176,13 @@ def _parsed(body: bytes, kind: type[Message]) -> Iterator[Message]:
         while position < len(text):
             document, position = json.JSONDecoder().raw_decode(text, position)
             request: Message = ParseDict(_known(document, kind.DESCRIPTOR), kind())  # type: ignore[attr-defined]
+            del document  # may be many times as large as its text, and a stream stays here for long
             if request.ByteSize() > REQUEST_BYTES_MAX:
                 raise TOO_LARGE
             yield request
             while text[position : position + 1].isspace():
                 position += 1
-    except (ParseError, ValueError) as error:
+    except (ParseError, ValueError, OverflowError) as error:
         raise Refused(Status.INVALID_ARGUMENT, str(error)) from None
     except RecursionError:
         raise Refused(Status.INVALID_ARGUMENT, "too deeply nested") from None
@@ -202,6 +204,8 @@ def _checked(value: Any, field: FieldDescriptor) -> Any:
         return [_checked(item, field) for item in value]
     if value is not None and field.type == field.TYPE_MESSAGE:
         return _known(value, field.message_type)
+    if isinstance(value, str) and field.type == field.TYPE_ENUM and not value.isascii():
+        raise ParseError(f"{field.name} has no such value")
     if isinstance(value, str) and field.type == field.TYPE_BYTES:
         value = value.replace("\r", "").replace("\n", "")  # as in Go; Ruby's and Perl's encoders break lines
         b64decode(value, validate=True)

@@ -7,6 +7,7 @@ or leads.  etcd's clients and the SDK make locks of the same keys, so all of the
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
+from contextvars import Context
 from typing import Final, cast
 
 from bft import kv
@@ -40,7 +41,7 @@ from bft.etcd.messages import (
     UnlockRequest,
 )
 from bft.etcd.ranges import Pair, fill
-from bft.gateways.limits import current
+from bft.gateways.limits import Exhausted, current
 
 _SESSION_TTL_S: Final = 60  # of the lease for a caller that names none, as in etcd
 # In these two services etcd gives the usual texts another status.
@@ -119,8 +120,8 @@ class LockService:
         try:
             created = (await asyncio.shield(joining)).create_revision
             return LeaderKey(name=name, key=key, rev=created, lease=lease), await self._until_first(name, key, created)
-        except asyncio.CancelledError:  # the caller is gone, and must not hold up the queue for the rest of the lease
-            task = asyncio.create_task(self._leave(joining, name, key))
+        except (asyncio.CancelledError, Exhausted):  # the call must not hold up the queue for the rest of the lease
+            task = asyncio.create_task(self._leave(joining, name, key), context=Context())  # outside the call's hold
             self._leaving.add(task)
             task.add_done_callback(self._leaving.discard)
             raise

@@ -16,6 +16,7 @@ from bft.etcd.monitoring import Monitoring
 from bft.etcd.routes import BidiStream, Route
 from bft.gateways.admission import Admission
 from bft.gateways.credentials import Credentials
+from bft.gateways.http1 import SERVER_OPTIONS
 from bft.gateways.limits import Kind
 from bft.gateways.process import GRACE_S, POSITIONS_S
 
@@ -63,9 +64,7 @@ class _Port:
     """The open connections. aiohttp keeps those of HTTP/1.1."""
 
     def __init__(self, grpc: GrpcInterface, json: JsonInterface, admission: Admission) -> None:
-        self.http1 = web.AppRunner(
-            http1.application(json), access_log=None, handler_cancellation=True, shutdown_timeout=GRACE_S
-        )
+        self.http1 = web.AppRunner(http1.application(json), shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
         self.connections: set[_Accepted] = set()
         self.tasks: set[asyncio.Task[None]] = set()  # of the streams of HTTP/2
         self.is_draining = False

@@ -1,6 +1,7 @@
 """etcd's service Watch: any number of watches, on any number of streams.  Each watch is a subscription to a feed."""
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -23,6 +24,7 @@ PROGRESS_S: Final = 5.0  # between progress notifications of an idle watch
 FRAME_BYTES_MAX: Final = 2 << 20  # of a frame, if the watch takes fragments
 _REQUESTS_AHEAD_MAX: Final = 256  # of a stream, whose queries are under way together
 _DELIVERIES_MAX: Final = 16  # watches of a stream that hold their next events in memory
+_ENDED_MAX: Final = 256  # watches of a stream that the gateway has ended, and that keep their IDs
 _CATCH_UP_S: Final = 1.0  # for the cluster's answers before a stop; then the feeds' positions will do
 _RETRY_S: Final = 0.01  # until a stream looks again whether all its watches have sent their events
 _FIRST_KEY: Final = b"\0"
@@ -90,6 +92,7 @@ class _Stream:
         self._tasks = tasks
         self._sending = asyncio.Lock()  # so that the fragments of a response stay together
         self._taken: dict[int, Hold] = {}  # by ID; a watch that the gateway has ended stays until the client cancels
+        self._ended: deque[tuple[int, Hold]] = deque()
         self._watchers: dict[int, _Watcher] = {}
         self._numbers = count()
         self._progress_wanted = asyncio.Event()
@@ -148,6 +151,7 @@ class _Stream:
         async with self._sending:  # no progress notification may come between the two responses
             await self._send(self._response(status.revision, number, created=True))
             if since < status.oldest:
+                self._end(number)
                 return await self._send(self._response(0, number, canceled=True, compact_revision=status.oldest))
         stack = ExitStack()
         keys = keys_of(request.key or _FIRST_KEY, request.range_end)
@@ -168,6 +172,17 @@ class _Stream:
                 watcher.task.cancel()
             await self._send(self._response(revision, number, canceled=True))
 
+    def _end(self, number: int) -> None:
+        """The history lacks a watch's events.  Not every client cancels such a watch, so it counts no more."""
+        self._watchers.pop(number, None)
+        if (hold := self._taken.get(number)) is not None:
+            hold.close()
+            self._ended.append((number, hold))
+        if len(self._ended) > _ENDED_MAX:
+            number, hold = self._ended.popleft()
+            if self._taken.get(number) is hold:
+                del self._taken[number]
+
     async def _respond(self, revision: int, number: int, **fields: Any) -> None:
         async with self._sending:
             await self._send(self._response(revision, number, **fields))
@@ -183,11 +198,12 @@ class _Stream:
             while True:
                 await subscription.wait()
                 async with self._deliveries:
+                    await self._hold.account.wait_for_room()
                     with self._hold.child():  # for what is read from the history
                         await self._send_changes(watcher, await subscription.take())
         except Compacted as error:
             await self._respond(0, watcher.number, canceled=True, compact_revision=error.revision)
-            self._watchers.pop(watcher.number, None)
+            self._end(watcher.number)
 
     async def _send_changes(self, watcher: _Watcher, changes: list[Change]) -> None:
         if changes:

@@ -12,6 +12,7 @@ from aiohttp.http import HttpProcessingError
 from bft.client import Client, ClientSettings, connect
 from bft.gateways.admission import Admission
 from bft.gateways.credentials import Credentials
+from bft.gateways.http1 import SERVER_OPTIONS
 from bft.gateways.process import GRACE_S, begin
 from bft.http.interface import LIMITS, HttpInterface
 
@@ -51,14 +52,7 @@ async def run(
 async def listening(client: Client, proving: Client, admission: Admission) -> AsyncIterator[None]:
     """Serve HTTP until the block ends; `proving` has the settings `PROVING`.  Raises as `Admission.listen` does."""
     interface = HttpInterface(client, proving, admission)
-    runner = web.AppRunner(
-        interface.application(),
-        logger=_log,
-        access_log=None,
-        auto_decompress=False,
-        handler_cancellation=True,
-        shutdown_timeout=GRACE_S,
-    )
+    runner = web.AppRunner(interface.application(), logger=_log, shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
     await runner.setup()
     try:
         stop_accepting = await admission.listen(cast("web.Server", runner.server), LIMITS)

@@ -27,7 +27,7 @@ from bft_crypto.certificates import (
 )
 from bft_crypto.files import locked, replace, write_new
 from bft_crypto.key_files import Protection, SigningKey, create_key, library_key, open_key
-from bft_crypto.keys import PublicKey
+from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.names import is_member_name
 from bft_crypto.revocation import REVOCATIONS_BYTES_MAX, RevocationList, verify_revocations
 
@@ -114,9 +114,12 @@ class CertificateAuthority:
         """A second CA with a P-256 key, for libraries that cannot verify Ed25519.
 
         The key is derived from a signature of the member's CA, which is the same each time (RFC 8032 §5.1.6).  So no
-        file holds the key, and the passphrase or token of the member's CA guards it too.  FIPS 186-5 §A.2.1
+        file holds the key, and to get it one has to sign with the member's CA.  FIPS 186-5 §A.2.1
         """
-        seed = int.from_bytes(sha512(self._key.sign(_GATEWAY_CA_SEED)).digest())
+        signature = self._key.sign(_GATEWAY_CA_SEED)
+        if self._key.sign(_GATEWAY_CA_SEED) != signature:
+            raise InvalidKey("the token signs at random, unlike RFC 8032: certify the gateway with a CA of your own")
+        seed = int.from_bytes(sha512(signature).digest())
         key = ec.derive_private_key(seed % (_P256_ORDER - 1) + 1, ec.SECP256R1())
         name = _name(f"{self.member} {self._key.public.hex()[:8]}", unit="gateway ca")
         return _Issuer(_root(key, name, self.certificate.not_valid_before_utc), key)

@@ -132,3 +132,9 @@ async def test_a_stream_is_cancelled_when_its_client_goes_away():
         async with http.post(f"http://{address}/v3/c") as lines:
             assert await lines.content.readline() == b'{"result":{}}\n'
         await asyncio.wait_for(cancelled.wait(), 20)
+
+
+@pytest.mark.parametrize("value", ["1e400", '"\\ud800"'])
+async def test_an_enum_value_that_protobuf_cannot_even_look_up_is_a_bad_request(http, value):
+    async with http.post("/v3/kv/range", data=f'{{"key": "YQ==", "sort_order": {value}}}') as answer:
+        assert answer.status == 400

@@ -11,6 +11,7 @@ because a power loss leaves a sector old or new, which LMDB needs too.
 import os
 import tempfile
 import time
+import weakref
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -98,6 +99,7 @@ class BlockFile:
                 for name in (INDEX_FILE, BLOCKS_FILE):  # says why, if LMDB could not
                     os.close(os.open(self.path / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
                 self._blocks = opened.enter_context((self.path / BLOCKS_FILE).open("r+b", buffering=0))
+                weakref.finalize(self, self._blocks.close)  # as LMDB does: a start that fails calls no `close`
                 self._env: Any = opened.enter_context(self._mapped(max(_MAP_BYTES, 2 * index.stat().st_size)))
                 if index.stat().st_size < self._index_bytes:  # a page behind the end is a SIGBUS, and zeros are damage
                     os.truncate(index, self._index_bytes)

@@ -31,6 +31,7 @@ def channel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[grpc.Channel]:
 
 DIFFERENT = {  # docs/coding/etcd.md
     "large_key": "our keys have at most 4000 bytes",
+    "server_auth_status": "the answers are those of etcd 3.4, which lacks this call of 3.5",
     "server_defragment": "only an administrator has a replica defragment",
 }
 

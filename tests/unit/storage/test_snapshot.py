@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -76,10 +77,13 @@ def content(store: SnapshotStore) -> tuple[int, dict[bytes, bytes]]:
 
 
 def flip_last_byte_of(path: Path, text: bytes) -> None:
-    """At the first occurrence in the blocks, which compression leaves as it is."""
+    """At every occurrence that compression has left as it is, because gaps still have the bytes of deleted blocks."""
     with (path / "state" / "blocks").open("r+b") as file:
-        file.seek(file.read().index(text) + len(text) - 1)
-        file.write(bytes([text[-1] ^ 1]))
+        ends = [found.end() for found in re.finditer(re.escape(text), file.read())]
+        assert ends
+        for end in ends:
+            file.seek(end - 1)
+            file.write(bytes([text[-1] ^ 1]))
 
 
 def before_each_commit(monkeypatch: pytest.MonkeyPatch, disk: Callable[[], object]) -> None:

@@ -79,7 +79,7 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     "--host", "hosts", multiple=True, help="A gateway's address or host name. Omit for a client's certificate."
 )
 @click.option("--days", type=click.IntRange(1, 825), default=90, show_default=True, help="Days of validity.")
-@click.option("--out", type=PATH, default=Path(), help="Directory for NAME.crt and NAME.key. Default: the current.")
+@click.option("--out", type=PATH, default=Path(), help="Directory for the files. Default: the current.")
 def gateway(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Path) -> None:
     """Make a key and a certificate for a gateway that other machines reach, or for a gateway's client.
 

@@ -13,9 +13,8 @@ from enum import Enum
 from typing import Final, Self
 
 IDLE_S: Final = 120.0  # after once to twice this time, a connection without calls and an unread answer are ended
-BYTES_MAX: Final = (
-    512 << 20
-)  # of requests and answers, besides those of the largest hold: a client may read a whole store
+# Of requests and answers, besides those of the largest hold, so that a client can read a whole store.
+BYTES_MAX: Final = 512 << 20
 OWN_BYTES: Final = 8192  # that a hold always gets, so that renewals and unlocks pass while large answers wait
 _ROOM_SHARE: Final = 3  # streams send more while less than this part of `BYTES_MAX` is held
 _LARGE_BYTES: Final = 4 << 20  # a smaller hold is never taken for the largest

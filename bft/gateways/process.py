@@ -21,9 +21,8 @@ class _Rationed(logging.Filter):
 
     def __init__(self) -> None:
         super().__init__()
-        self._lines: dict[
-            object, tuple[float, int]
-        ] = {}  # by place in the code: when the minute began, and the lines since
+        # By place in the code: when the minute began, and the lines since.
+        self._lines: dict[object, tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
         now, kind = monotonic(), (record.pathname, record.lineno)

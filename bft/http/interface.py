@@ -15,6 +15,7 @@ from aiohttp.http import HttpProcessingError
 from bft.client import Client, Progress, Read, Result
 from bft.errors import BftError, Overloaded
 from bft.gateways.admission import Admission
+from bft.gateways.http1 import write_in_slices
 from bft.gateways.limits import Exhausted, Kind, current
 from bft.gateways.process import GRACE_S, POSITIONS_S
 from bft.http.failures import Failure, bad_request, failure_of, unavailable, unknown_outcome
@@ -109,10 +110,13 @@ class HttpInterface:
             return failure_of(Overloaded(f"{error}: try again later")).response()
         with hold:
             response = await _response(request, handler)
-            with suppress(ConnectionError):  # here, so that a response that the caller does not read counts
-                await response.prepare(request)
-                await response.write_eof()
-            return response
+            if not isinstance(response, web.Response):  # a subscription, which has been sent
+                return response
+            body = cast("bytes", response.body)
+            sent = web.StreamResponse(status=response.status, headers=response.headers)
+            sent.content_length = len(body)
+            await write_in_slices(request, sent, body)  # here, so that a response that the caller does not read counts
+            return sent
 
     async def _livez(self, _: web.Request) -> web.Response:
         """The cluster is not asked, because a restart of the gateway would not bring a lost cluster back."""

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import gzip
+import os
 import ssl
 import tracemalloc
 from collections import Counter
@@ -18,6 +19,7 @@ from bft.etcd import health
 from bft.etcd import messages as m
 from bft.etcd.routes import Unary
 from bft_crypto.ca import CertificateAuthority
+from bft_crypto.keys import InvalidKey, PrivateKey
 from tests.integration.fake_replicas import until
 from tests.unit.etcd.cluster import HarnessCluster, gateway_on
 from tests.unit.etcd.served import framed, free_address, http2_client, served, serving
@@ -82,6 +84,14 @@ def test_the_gateways_of_two_cas_with_one_name_have_different_keys(tmp_path):
     one, other = map(x509.load_pem_x509_certificate, pems)
     assert one.public_key() != other.public_key()
     assert one.subject != other.subject
+
+
+def test_a_key_that_signs_at_random_certifies_no_gateway(tmp_path, monkeypatch):
+    """Otherwise NAME-ca.crt would not verify NAME.crt."""
+    ca = CertificateAuthority.create(tmp_path, "test")
+    monkeypatch.setattr(PrivateKey, "sign", lambda *_: os.urandom(64))
+    with pytest.raises(InvalidKey, match="signs at random"):
+        ca.issue_gateway("gateway", ["127.0.0.1"], days=1)
 
 
 async def test_the_gateway_says_why_a_client_that_trusts_another_ca_left(tmp_path, caplog):

@@ -297,6 +297,24 @@ async def test_a_connection_whose_headers_never_end_is_closed(gateway, monkeypat
     writer.close()
 
 
+async def test_with_tls_a_response_that_is_not_read_still_counts_as_a_call(idle, tmp_path, monkeypatch):
+    """A TLS transport takes one write of any size without a pause."""
+    monkeypatch.setitem(interface.LIMITS, Kind.CALL, 1)
+    ca = CertificateAuthority.create(tmp_path, "test")
+    alice = ca.issue_gateway("alice", [], days=1)
+    context = ssl.create_default_context(cadata=ca.gateway_pem.decode())
+    context.load_cert_chain(*written(tmp_path, "client", alice))
+
+    async def large(_: bytes) -> bft.Read:
+        return bft.Read(bytes(30_000_000), 4, "linearizable")
+
+    monkeypatch.setattr(idle.client, "query", large)
+    async with idle.serving(credentials_for(tmp_path, ca, alice[1], http2=False)):
+        lines = [await (await idle.send("POST /query", ssl=context))[0].readline() for _ in range(2)]
+        idle.connections.close()
+    assert [int(line.split()[1]) for line in lines] == [200, 503]
+
+
 async def test_requests_are_bounded_and_a_caller_that_disconnects_makes_room(gateway, monkeypatch):
     monkeypatch.setitem(interface.LIMITS, Kind.CALL, 2)
     gateway.client.answers.clear()

@@ -57,8 +57,8 @@ def query(
 ) -> None:
     """Have the cluster's service answer a read, given and printed as with `bft call`.
 
-    The answer includes every call that has returned. The read is ordered, and goes to the service's `apply`, if the
-    replicas do not agree in time, if the service has no `query`, and for --receipt.
+    The answer includes every call that has returned. The service's `query` answers, so nothing is written. The read is
+    ordered if the replicas do not agree in time, and for --receipt.
     """
     operation = _operation(text, hexadecimal, path)
     with operation_result(where, lambda client: client.query(operation), is_read=True) as read:

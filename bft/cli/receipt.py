@@ -70,6 +70,8 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     )
     click.echo(f"  client           {_plain(verified.name)}, with key {verified.client.hex()}")
     click.echo(f"  asked            {asked}")
+    if verified.is_query:
+        click.echo("  as               a query, which changed nothing")
     click.echo(f"  and was told     {said}")
     click.echo(f"  at               {_moment(verified.time_ns)} by the cluster's clock")
     click.echo(f"  sequence number  {verified.seq}")
@@ -145,6 +147,7 @@ def document(verified: "Verified") -> dict[str, Any]:
         "number": verified.number,
         "position": verified.position,
         "operation_base64": base64.b64encode(verified.operation).decode(),
+        "is_query": verified.is_query,
         "result_base64": base64.b64encode(result.value).decode() if isinstance(result, Ok) else None,
         "error": None if isinstance(result, Ok) else {"code": result.code, "message": result.message},
         "seq": verified.seq,

@@ -86,21 +86,29 @@ class Bundler:
         self.put_back(calls, executed=self._operations_max)
 
     def take(self) -> list[PendingCall]:
-        """The next bundle: as many awaited calls as fit, or none.  A call larger than a bundle goes alone."""
+        """The next bundle: the oldest awaited call and as many more as fit, or none.  A very large call goes alone.
+
+        Calls that cannot share the oldest call's request are passed over and keep their places.  Otherwise writes that
+        alternate with ordered reads would need a request each.
+        """
         if self._has_singles:
             self._queue = deque(sorted(self._queue, key=lambda call: len(call.operation)))
             self._has_singles = any(call.goes_alone for call in self._queue)
         bundle: list[PendingCall] = []
         size = REQUEST_OVERHEAD_BYTES
         queue = self._queue
-        while queue and len(bundle) < self._next_operations_max:
+        passed: list[PendingCall] = []
+        while queue and len(bundle) < self._next_operations_max and len(passed) < self._operations_max:
             call = queue[0]
-            if not call.waiter.done():
+            if bundle and not _go_together(bundle[0], call):
+                passed.append(call)
+            elif not call.waiter.done():
                 size += len(call.operation) + OPERATION_OVERHEAD_BYTES
-                if bundle and (size > self._bytes_max or not _go_together(bundle[0], call)):
+                if bundle and size > self._bytes_max:
                     break
                 bundle.append(call)
             queue.popleft()
+        queue.extendleft(reversed(passed))
         if bundle:
             self._next_operations_max = min(2 * self._next_operations_max, self._operations_max)
         if not queue:

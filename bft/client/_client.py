@@ -28,9 +28,7 @@ from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.protocol.messages import RequestKind
 from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
 from bft.service.results import Ok, decode_result
-from bft.service.state_machine import NO_QUERIES
 
-_LEAST_S: Final = 0.001
 _REVISION_MAX: Final = (1 << 64) - 1
 
 
@@ -176,8 +174,8 @@ class Client(KeyValueClient):
 
         A ``"linearizable"`` read is a fast read: all replicas answer, and it is ordered only if they do not agree in
         time.  An ``"ordered"`` read is ordered like any other operation, which a receipt needs.  Both show every call
-        that has returned.  The result's ``consistency`` says how the read was served.  The service must accept the
-        operation both in ``apply`` and in ``query``.  Reads that wait together go out in one message.
+        that has returned.  The result's ``consistency`` says how the read was served.  The service's ``query``
+        answers, so a read never writes.  Reads that wait together go out in one message.
 
         >>> from bft import kv
         >>> revision = await client.put(b"greeting", b"hello")
@@ -207,7 +205,7 @@ class Client(KeyValueClient):
                 self._inflight.release()
             if agreed is not None and (value := _answered(agreed.result)) is not None:
                 return Read(value, agreed.seq, "linearizable")
-        result = await self.call(operation, timeout=max(deadline - loop.time(), _LEAST_S))
+        result = await self._call(loop, operation, deadline, RequestKind.QUERY)
         return Read(result.value, result.seq, "ordered", result)
 
     async def prove_stored(
@@ -422,7 +420,7 @@ class Client(KeyValueClient):
 
 
 def _answered(result: bytes) -> bytes | None:
-    """The service's answer; None if the service answers only ordered operations.
+    """The service's answer; None if the result is malformed.
 
     Raises ApplicationError if the service refused the read.
     """
@@ -432,8 +430,6 @@ def _answered(result: bytes) -> bytes | None:
         return None
     if isinstance(decoded, Ok):
         return decoded.value
-    if decoded.code == NO_QUERIES:
-        return None
     raise ApplicationError(decoded.code, decoded.message)
 
 

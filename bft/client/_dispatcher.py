@@ -184,7 +184,7 @@ class Dispatcher:
             # The replicas may have evicted the idle session.  A no-op request finds out, so that no call fails with
             # "may have executed".
             if len(self._bundler) and not self._exchanges:
-                self._send_first(self._begin(window, RequestKind.REVOKE, (b"",), []), now)
+                self._send_first(self._begin(window, *NO_OP, []), now)
             return
         begun = []
         while len(self._exchanges) < self._bundles_max and window.is_open and (calls := self._bundler.take()):

@@ -5,7 +5,7 @@ from bft.client.protocol.collector import AcceptedOutcome
 from bft.core.quorum import Quorums
 from bft.proofs.epochs import Epochs
 from bft.proofs.receipt import Receipt, SignedPath, make_receipt
-from bft.protocol.messages import Authenticated, ReplicaId, Reply, Request, RequestKind
+from bft.protocol.messages import SERVICE_KINDS, Authenticated, ReplicaId, Reply, Request, RequestKind
 
 
 class Vouchers:
@@ -33,7 +33,7 @@ class Vouchers:
 
     def receipt(self, position: int) -> Receipt:
         """The receipt of one operation of the bundle.  Raises NoReceipt."""
-        if self._request.message.kind not in (RequestKind.APPLICATION, RequestKind.AUDIT):
+        if self._request.message.kind not in (*SERVICE_KINDS, RequestKind.AUDIT):
             raise NoReceipt("only operations of the service and the audit trail have receipts")
         vouched = tuple(self._vouched.values())
         receipt = make_receipt(self._epochs, self._request, self._outcome, position=position, vouched=vouched)

@@ -19,13 +19,13 @@ from bft.core.message_log import MessageLog
 from bft.core.ports import ExecutedBatch
 from bft.protocol.messages import (
     EARLY_OPERATIONS_MAX,
+    SERVICE_KINDS,
     Authenticated,
     Batch,
     EarlyReply,
     Outcome,
     PreparedCertificate,
     Request,
-    RequestKind,
 )
 
 _BATCH_BYTES_MAX = 64 << 10
@@ -79,7 +79,7 @@ class EarlyReplies:
         slot = self._log.get(self._execution.last_executed + 1)
         batch = None if slot is None else _if_small(slot.batch or slot.prepared_batch)
         requests = () if batch is None else batch.requests
-        return [request for request in requests if request.message.kind is RequestKind.APPLICATION]
+        return [request for request in requests if request.message.kind in SERVICE_KINDS]
 
 
 def _if_small(held: HeldBatch | None) -> Batch | None:

@@ -17,6 +17,7 @@ from bft.governance.ports import Admission, CertifiedClient
 from bft.protocol.messages import (
     EARLY_RESULT_BYTES_MAX,
     NO_OP,
+    SERVICE_KINDS,
     Authenticated,
     Batch,
     Digest,
@@ -124,7 +125,7 @@ class BatchExecutor:
         for request in batch.requests:
             m = request.message
             session = self.sessions.find(m)
-            if session is None or m.kind is not RequestKind.APPLICATION or budget <= 0:
+            if session is None or m.kind not in SERVICE_KINDS or budget <= 0:
                 break
             session = sessions.setdefault(session.id, replace(session, outcomes={}))
             if session.judge(m, limits.session_window) is not Disposition.FRESH:
@@ -138,6 +139,7 @@ class BatchExecutor:
                 time_ns=time_ns,
                 budget=min(limits.result_bytes_max, SMALL),
                 work_max=SMALL,
+                is_query=m.kind is RequestKind.QUERY,
             )
             size = sum(map(len, results))
             if len(results) < len(m.operations) or size > EARLY_RESULT_BYTES_MAX or not state.is_exact:
@@ -160,7 +162,7 @@ class BatchExecutor:
             return None
         state = self.state.scratch()
         before = state.tally
-        if m.kind is RequestKind.APPLICATION:
+        if m.kind in SERVICE_KINDS:
             results, _ = state.apply_all(
                 m.operations,
                 client=m.client,
@@ -168,6 +170,7 @@ class BatchExecutor:
                 seq=self.last_executed + 1,
                 time_ns=self.time_ns + 1,
                 budget=self._parameters.result_bytes_max,
+                is_query=m.kind is RequestKind.QUERY,
             )
             size = sum(map(len, results))
         else:
@@ -264,7 +267,7 @@ class BatchExecutor:
             return self._no_op_outcome(request, Disposition.UNKNOWN_SESSION), 0
         if (disposition := session.judge(message, self._parameters.session_window)) is not Disposition.FRESH:
             return self._no_op_outcome(request, disposition), 0
-        if message.kind != RequestKind.APPLICATION:
+        if message.kind not in SERVICE_KINDS:
             return self._apply_admin_command(request, session, position=position), 1
         before = None if self._disk_costs is None else self.state.tally
         results, self._work = self.state.apply_all(
@@ -275,6 +278,7 @@ class BatchExecutor:
             time_ns=self.time_ns,
             budget=min(self._parameters.result_bytes_max, SMALL) if only_small else self._parameters.result_bytes_max,
             work_max=SMALL if only_small else None,
+            is_query=message.kind is RequestKind.QUERY,
         )
         if not results:
             self._work = SMALL + cost.declared(request)
@@ -390,7 +394,7 @@ def _is_exempt(request: Request, session: Session | None) -> bool:
     """Whether a low disk must not hinder the request.  The limits on sessions and results bound what a client adds."""
     if request.kind is RequestKind.REGISTER or (request.kind, request.operations) == NO_OP:
         return True
-    return request.kind is not RequestKind.APPLICATION and session is not None and session.certified.is_administrator
+    return request.kind not in SERVICE_KINDS and session is not None and session.certified.is_administrator
 
 
 def _disk_cost(tenant: Tenant, logged_bytes: int, before: _Tally, after: _Tally, cached: tuple[int, int]) -> DiskCost:

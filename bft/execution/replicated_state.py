@@ -114,7 +114,7 @@ class ReplicatedState:
         self.known_versions = Versions(NEWEST, service.version)  # by this code
         self.versions = self.known_versions  # in force; as configured until a state is adopted
         self._pending_versions: Versions | None = None  # in force after this batch
-        self._read_view: Final = ReadView(self._store.application)
+        self._read_view = ReadView(self._store.application)
         self._operations = 0
         self._lost_revisions = range(0)
         self._space_at_refusal: int | None = None  # bytes that were left when the store last refused a write
@@ -146,12 +146,14 @@ class ReplicatedState:
         time_ns: int,
         budget: int,
         work_max: int | None = None,
+        is_query: bool = False,
     ) -> tuple[list[bytes], int]:
         """Execute operations of one request in order, until the results or the work exhaust `budget`.
 
         Returns the encoded results (error results where the service refused or failed) and the work.  Each operation
         has a little work free, so that only expensive operations count.  An operation whose work or result exceeds
         `work_max` is undone and has no result, and ends the request; without `work_max` there is at least one result.
+        With `is_query` the operations go to the service's `query`: they change nothing and use up no revision.
 
         Raises nothing that an operation can cause.  MemoryError and RecursionError come from the host's condition:
         other replicas may have continued, so this replica has to stop in order not to diverge.
@@ -163,7 +165,7 @@ class ReplicatedState:
         grants = self.policy.of(client_name)
         results: list[bytes] = []
         work = 0
-        together = len(operations) > 1  # one operation gains nothing by it
+        together = len(operations) > 1 and not is_query  # one operation gains nothing by it
         store.work_max = work_max or OPERATION_WORK_MAX
         while budget > 0 and len(results) < len(operations):
             context = self._context(client, client_name, grants)
@@ -181,7 +183,7 @@ class ReplicatedState:
             operation = operations[len(results)]
             store.begin()
             self._events.begin(context)
-            result, is_kept = self._apply_one(context, operation)
+            result, is_kept = (self._query_one if is_query else self._apply_one)(context, operation)
             is_too_much = work_max is not None and max(store.work, len(result)) > work_max
             if is_kept and not is_too_much:
                 store.commit()
@@ -193,7 +195,7 @@ class ReplicatedState:
             if result is _NO_SPACE:
                 self._note_refusal()
             counted = max(0, store.work - _free_work(operation))
-            self._operations += 1
+            self._operations += not is_query
             results.append(result)
             work += counted
             budget -= max(len(result), counted)
@@ -204,6 +206,7 @@ class ReplicatedState:
         """A copy for a dry run: good for `apply_all` alone, whose changes reach neither this state nor the disk."""
         scratch: Self = copy(self)
         scratch._store = self._store.scratch()
+        scratch._read_view = ReadView(scratch._store.application)
         scratch.records = SystemRecords(scratch._store.system)
         scratch._events = EventLog(self._service, scratch._store.events)
         scratch.on_bug = lambda _: None  # the execution reports the bug
@@ -324,6 +327,14 @@ class ReplicatedState:
             return encode_error("quota_exceeded", text), False
         return result, True
 
+    def _query_one(self, context: Context, operation: bytes) -> tuple[bytes, bool]:
+        """As `_apply_one`, for an ordered query.  The work counts as an operation's does, so alike at all replicas."""
+        try:
+            return _checked(self._service.query(self._read_only(context.client, context.client_name), operation)), False
+        except BaseException as error:
+            self._raise_unless_deterministic(error)
+            return self._error_result(error), False
+
     def _exceeds_limit(self) -> bool:
         """Whether the current operation makes the store larger, and larger than the limit."""
         store = self._store.application
@@ -350,7 +361,7 @@ class ReplicatedState:
     def _raise_unless_deterministic(self, error: BaseException) -> None:
         """For a call that decides the state: return only if every replica meets `error` in the same call.
 
-        A read changes nothing, so a read that runs out of memory or stack need not stop the replica.
+        A fast read decides nothing, so one that runs out of memory or stack need not stop the replica.
         """
         self._raise_unless_service_failed(error)
         if isinstance(error, MemoryError | RecursionError):
@@ -418,6 +429,9 @@ class ReplicatedState:
 
     def _read_context(self, client: bytes, client_name: str) -> ReadContext:
         self._store.begin_query()
+        return self._read_only(client, client_name)
+
+    def _read_only(self, client: bytes, client_name: str) -> ReadContext:
         return ReadContext(
             store=self._read_view,
             time_ns=self._last_time_ns,

@@ -87,6 +87,8 @@ class AdminCommands:
 
     def _answer(self, request: Request, by: CertifiedClient, at: BatchTime) -> bytes:
         kind, operation = request.kind, request.operations[0]
+        if kind is RequestKind.NO_OP:
+            return b""
         if kind is RequestKind.REVOKE:
             return self._revoke(operation, by, at)
         if kind is RequestKind.REVISION:

@@ -135,12 +135,20 @@ class HttpInterface:
     # --- operations
 
     async def _call(self, request: web.Request) -> web.Response:
-        return await self._execute(request, self._client.call)
+        return await self._execute(request, self._client.call, self._proving.call)
 
     async def _query(self, request: web.Request) -> web.Response:
-        return await self._execute(request, self._client.query)
+        async def ordered(operation: bytes) -> Result:
+            return cast("Result", (await self._proving.query(operation, consistency="ordered")).result)
 
-    async def _execute(self, request: web.Request, send: Callable[[bytes], Awaitable[Result | Read]]) -> web.Response:
+        return await self._execute(request, self._client.query, ordered)
+
+    async def _execute(
+        self,
+        request: web.Request,
+        send: Callable[[bytes], Awaitable[Result | Read]],
+        prove: Callable[[bytes], Awaitable[Result]],
+    ) -> web.Response:
         form = _parameters(request, "receipt").get("receipt")
         if form not in {None, "file", "json"}:
             raise bad_request("write receipt=file or receipt=json")
@@ -149,8 +157,8 @@ class HttpInterface:
         async with self._until_stopped(0, unavailable(_STOPS)):
             operation = await _body(request)
         async with self._until_stopped(GRACE_S, unknown_outcome(f"{_STOPS}; the operation may have executed")):
-            try:  # only an ordered operation has a receipt, so a query with a receipt is a call
-                result = await (send if form is None else self._proving.call)(operation)
+            try:
+                result = await (send if form is None else prove)(operation)
             except ValueError as error:
                 raise Failure(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", str(error)) from error
         headers = {"Bft-Seq": str(result.seq)}

@@ -145,7 +145,7 @@ class KeyValue(StateMachine):
         table.expire_in_turn()
         table.close()
 
-    # --- reads that are not ordered -----------------------------------------------------------------------------------
+    # --- queries ------------------------------------------------------------------------------------------------------
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         return pack(self._read(Table(ctx, self._retention), op.decode(operation)))

@@ -29,6 +29,7 @@ from bft.proofs.envelope import (
 )
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import (
+    SERVICE_KINDS,
     Authenticated,
     BatchResult,
     ClientKey,
@@ -84,6 +85,7 @@ class Verified:
     number: int  #: of the request in the session
     position: int  #: of the operation in the request
     operation: bytes
+    is_query: bool  #: the service's `query` answered, so the operation changed nothing
     result: Ok | Error
     seq: Seq  #: of the batch that executed the request
     time_ns: int  #: of that batch, by the primary's wall clock, ns since 1970
@@ -93,8 +95,9 @@ class Verified:
 
     def __str__(self) -> str:
         said = self.result.value if isinstance(self.result, Ok) else f"error {self.result.code}"
+        what = "query" if self.is_query else "operation"
         return (
-            f"client {self.name!r} ({self.client.hex()}) of {self.cluster}: operation {self.operation!r} had result "
+            f"client {self.name!r} ({self.client.hex()}) of {self.cluster}: {what} {self.operation!r} had result "
             f"{said!r} at sequence number {self.seq}, signed by replicas {', '.join(map(str, self.signers))}"
         )
 
@@ -144,13 +147,11 @@ class Receipt(ProofFile):
 
     # --- proof
 
-    def verify(
-        self, cluster: ClusterConfig | Epochs | str | Path, *, kind: RequestKind = RequestKind.APPLICATION
-    ) -> Verified:
+    def verify(self, cluster: ClusterConfig | Epochs | str | Path, *, kind: RequestKind | None = None) -> Verified:
         """Verify the receipt with the public keys in ``cluster`` (a cluster.toml, or the directory).
 
-        ``kind``: of the request; by default the request has operations of the service.  Raises VerificationFailed with
-        the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        ``kind``: of the request; by default the request has calls or queries of the service.  Raises VerificationFailed
+        with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
         """
         config, epochs = keys_of("a receipt", self.provenance, cluster)
         limits = Limits.of(config.parameters)
@@ -172,6 +173,7 @@ class Receipt(ProofFile):
             request.number,
             self.position,
             request.operations[self.position],
+            request.kind is RequestKind.QUERY,
             result,
             self.seq,
             self.time_ns,
@@ -180,7 +182,7 @@ class Receipt(ProofFile):
             epochs.retired(config, signers),
         )
 
-    def _verify_request(self, config: ClusterConfig, limits: Limits, kind: RequestKind) -> Request:
+    def _verify_request(self, config: ClusterConfig, limits: Limits, kind: RequestKind | None) -> Request:
         """The request, signed by the client and with the receipt's operation."""
         request = statement_in(MessageType.REQUEST, self.request, limits, Request)
         try:
@@ -190,8 +192,10 @@ class Receipt(ProofFile):
         signed = (self.request, self.signature)
         if not any(verify(request.client, domain, MessageType.REQUEST, *signed) for domain in config.domains):
             raise VerificationFailed(f"the request is not signed by client {request.client.hex()}")
-        if request.kind is not kind:
-            raise VerificationFailed(f"the request is of kind {request.kind.name}, not {kind.name}")
+        kinds = SERVICE_KINDS if kind is None else (kind,)
+        if request.kind not in kinds:
+            wanted = " or ".join([each.name for each in kinds])
+            raise VerificationFailed(f"the request is of kind {request.kind.name}, not {wanted}")
         if self.position >= len(request.operations):
             raise VerificationFailed(f"the request has no operation {self.position}")
         if len(self.results) > len(request.operations):

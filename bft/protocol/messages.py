@@ -69,16 +69,19 @@ class RequestKind(IntEnum):
     # Opens a session: operations = (X.509 certificate in DER,); session = 0; number = a fresh nonce, by convention the
     # client's clock in ns.  When the session table is full, only a recent registration evicts a session.
     REGISTER = 1
-    # The other requests (bft/governance) are sent in a session, and only the first operation is executed.
+    # The other requests are sent in a session.  Except in a QUERY, only the first operation is executed.
     REVOKE = 2  # a CA's list of revoked certificates in DER
     REVISION = 3  # asks for the revision of the next operation or event, with which a subscription begins
     POLICY = 4  # asks for the policy
+    QUERY = 5  # an ordered read: each operation goes to the service's ``query``
+    NO_OP = 6  # only uses its number up
     PROPOSAL = 8  # a member's proposal, approval or query; see pending_commands.py
     AUDIT = 9  # the number of a line of the audit trail, 8 bytes: asks for the following lines
 
 
-# The kind and the operations of a request that only uses its number up, in place of a request that was refused.
-NO_OP = RequestKind.REVOKE, (b"",)
+SERVICE_KINDS = RequestKind.APPLICATION, RequestKind.QUERY  # the service executes the operations
+# The kind and the operations of the no-op that a client sends, for example in place of a request that was refused.
+NO_OP = RequestKind.NO_OP, (b"",)
 
 
 @final

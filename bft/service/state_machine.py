@@ -15,7 +15,6 @@ from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
 from bft_crypto.names import tenant_of
 
-NO_QUERIES: Final = "no_queries"
 OPERATION_WORK_MAX: Final = 32 << 20  #: the most work of one operation or query; see `ReadStore`
 STORE_BYTES_MAX: Final = 2 << 30  # of a service's data, unless cluster.toml or an administrator says otherwise
 
@@ -216,11 +215,12 @@ class StateMachine(ABC):
         """
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
-        """Answer a read that is not ordered; nothing can be written.
+        """Answer a read; nothing can be written.
 
-        A client whose replicas do not agree in time has the read ordered, so `apply` has to answer the operation too.
+        A read is ordered for a receipt, or when the replicas do not agree in time.  It then runs between the operations
+        of a batch, before `end_batch`, and an exception counts as in `apply`.
         """
-        raise ApplicationError(NO_QUERIES, "this service answers no queries")
+        raise ApplicationError("no_queries", "this service answers no queries")
 
     def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll:
         """Answer a watch, which is known to have no news before revision `since`; 0 for a new watch.

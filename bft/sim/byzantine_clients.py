@@ -17,7 +17,7 @@ from typing import Protocol
 from bft import kv
 from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
 from bft.governance.policy import PolicyChange
-from bft.protocol.messages import Authenticated, ClientKey, ReplicaId, Request, RequestKind, SessionId
+from bft.protocol.messages import SERVICE_KINDS, Authenticated, ClientKey, ReplicaId, Request, RequestKind, SessionId
 from bft.sim.behaviours.base import MS
 from bft.sim.members import HOSTILE, HOSTILE_PREFIX, KEYS, TRESPASS, Members
 from bft.sim.symbolic import symbolic_change
@@ -186,6 +186,12 @@ def _garbage_certificate(context: ClientContext) -> Strike:
     return context.to_all(context.signer.sign(request)) + context.to_all(context.signer.sign(commands))
 
 
+def _writing_query(context: ClientContext) -> Strike:
+    """Writes to the keys of correct clients, sent as ordered queries."""
+    key, value = b"key-%d" % context.random.randrange(KEYS), b"written by a query " + context.random.randbytes(8)
+    return _in_session(context, RequestKind.QUERY, kv.encode_put(key, value))
+
+
 def _seize(context: ClientContext) -> Strike:
     """The hostile member, with its own CA and administrator's key, tries to exceed its rights or to take over."""
     attack = context.random.choice((_trespass, _pass_as_another, _revoke_others, _copy_approvals, _propose, _new_names))
@@ -209,7 +215,7 @@ def _trespass(context: ClientContext) -> Strike:
         kv.encode_range(HOSTILE_PREFIX, b"key-~" + TRESPASS + tag),
         kv.encode_put(HOSTILE_PREFIX, tag),
     )
-    return _in_session(context, RequestKind.APPLICATION, context.random.choice(operations))
+    return _in_session(context, SERVICE_KINDS[context.number % 2], context.random.choice(operations))
 
 
 def _pass_as_another(context: ClientContext) -> Strike:
@@ -274,6 +280,7 @@ _REGISTRY: dict[str, tuple[Callable[..., Strike], int]] = {
     "other_session": (_other_session, 100),
     "replay": (_replay, 100),
     "garbage_certificate": (_garbage_certificate, 100),
+    "writing_query": (_writing_query, 100),
     "seize": (_seize, 200),
 }
 

@@ -165,7 +165,9 @@ class SimulatedClient:
             self._issued += 1
             count = self._random.randint(1, self._options.operations)
             actions = tuple(self._action(f"{self.index}/{self._issued}/{i}".encode()) for i in range(count))
-            self._submit_in_session(window, RequestKind.APPLICATION, tuple(map(encoded, actions)), actions)
+            only_reads = all(isinstance(action, RangeAction) for action in actions)
+            kind = RequestKind.QUERY if only_reads else RequestKind.APPLICATION
+            self._submit_in_session(window, kind, tuple(map(encoded, actions)), actions)
         self._scheduler.after(int(self._options.think_ns * self._scheduler.exponential()), self._next)
 
     def _move(self) -> None:

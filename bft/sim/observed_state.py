@@ -76,6 +76,7 @@ class ObservedState(ReplicatedState):
         time_ns: int,
         budget: int,
         work_max: int | None = None,
+        is_query: bool = False,
     ) -> tuple[list[bytes], int]:
         if isinstance(first := operations[0], Padded):
             if work_max is not None and first.work > work_max:
@@ -92,6 +93,7 @@ class ObservedState(ReplicatedState):
             time_ns=time_ns,
             budget=budget,
             work_max=work_max,
+            is_query=is_query,
         )
         self.work += work
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]

@@ -137,6 +137,8 @@ class History:
         self._agree(CommandKind.UPGRADE, b"1.2")
         self._agree(CommandKind.MEMBERS, self.change.encode(), by=("south", "north"))
         self._call("north/admin", bytes(8), kind=RequestKind.AUDIT)
+        self._call("north/ada", kv.encode_get(b"greeting"), kind=RequestKind.QUERY)
+        self._call("north/ada", b"", kind=RequestKind.NO_OP)
         while self.executor.last_executed % self.config.parameters.checkpoint_interval:
             self._execute()
         seq, root = self.executor.last_executed, self.executor.checkpoint()

@@ -2054,6 +2054,20 @@ MUTANTS = (
         "if len(batches) > 1 and size > limits.parameters.transfer_bytes_max:",
         "if False:",
     ),
+    # --- ordered queries
+    Mutant(
+        "an ordered query goes to apply",
+        "bft/execution/replicated_state.py",
+        "(self._query_one if is_query else self._apply_one)",
+        "self._apply_one",
+    ),
+    Mutant("ordered queries go to apply_many", "bft/execution/replicated_state.py", " and not is_query", ""),
+    Mutant(
+        "a query's dry run misses the writes before it",
+        "bft/execution/replicated_state.py",
+        "        scratch._read_view = ReadView(scratch._store.application)\n",
+        "",
+    ),
     # --- disk space
     Mutant("disk: the no-op is judged", _EXECUTOR, " or (request.kind, request.operations) == NO_OP", ""),
     Mutant(

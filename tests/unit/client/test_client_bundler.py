@@ -3,6 +3,7 @@
 import math
 
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, Bundler, PendingCall
+from bft.protocol.messages import RequestKind
 from tests.unit.client.world import Waiter
 
 
@@ -17,6 +18,13 @@ def bundler_of(*sizes: int, operations_max: int = 100, payload: int = 1000) -> t
 def test_a_bundle_holds_the_oldest_calls_up_to_the_number_allowed():
     bundler, calls = bundler_of(1, 1, 1, operations_max=2)
     assert (bundler.take(), bundler.take(), bundler.take()) == (calls[:2], calls[2:], [])
+
+
+def test_writes_that_alternate_with_ordered_reads_take_two_bundles():
+    bundler, calls = bundler_of(*[1] * 6)
+    for call in calls[1::2]:
+        call.kind = RequestKind.QUERY
+    assert (bundler.take(), bundler.take(), bundler.take()) == (calls[::2], calls[1::2], [])
 
 
 def test_a_bundle_holds_calls_up_to_the_bytes_allowed():

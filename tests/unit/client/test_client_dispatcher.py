@@ -87,7 +87,7 @@ def test_after_an_idle_time_the_client_first_asks_for_its_session_so_that_no_cal
     (waiter,) = world.submit(b"a")
     (late,) = world.submit(b"b")
     (question,) = world.take()
-    assert (question.message.kind, question.message.operations) == (RequestKind.REVOKE, (b"",))
+    assert (question.message.kind, question.message.operations) == (RequestKind.NO_OP, (b"",))
     world.answer(question, status=ReplyStatus.UNKNOWN_SESSION, replicas=(0, 1))
     world.register(session=8)
     (request,) = world.take()
@@ -609,7 +609,7 @@ def test_a_request_that_the_cluster_does_not_know_yet_fails_and_the_session_goes
     world = World.registered()
     waiter, request, instead = withdrawn(world)
     assert instead.message.number == request.message.number
-    assert (instead.message.kind, instead.message.operations) == (RequestKind.REVOKE, (b"",))
+    assert (instead.message.kind, instead.message.operations) == (RequestKind.NO_OP, (b"",))
     world.answer(instead, results=(encode_error("no_revocations", ""),), replicas=(0, 1))
     assert isinstance(waiter.error, UpgradeRefused)
     assert world.dispatcher.in_flight == 0

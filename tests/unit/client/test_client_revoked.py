@@ -39,4 +39,4 @@ def test_a_list_of_revoked_certificates_travels_in_a_request_of_its_own():
         world.dispatcher.submit(PendingCall(operation, world.now + 10, Waiter(), kind))
     world.dispatcher.flush(world.now)
     sent = [(request.message.kind, request.message.operations) for request in world.take()]
-    assert sent == [(kinds[0], (b"a",)), (kinds[1], (b"list",)), (kinds[2], (b"b",))]
+    assert sent == [(kinds[0], (b"a", b"b")), (kinds[1], (b"list",))]

@@ -56,7 +56,9 @@ class FakeClient:
             raise self.error
         return bft.Result(operation, 5)
 
-    async def query(self, operation: bytes) -> bft.Read:
+    async def query(self, operation: bytes, consistency: str = "") -> bft.Read:
+        if consistency:
+            return bft.Read(b"", 5, "ordered", await self.call(operation))
         return bft.Read(b"read " + operation, 4, "linearizable")
 
     async def next_revision(self, *, timeout: float | None) -> int:

@@ -50,6 +50,13 @@ def test_a_receipt_tells_client_operation_result_place_and_signers():
         assert part in str(proven)
 
 
+def test_a_receipt_tells_a_query_from_a_call():
+    asked = Request(KEY.public.raw, 7, 1, 0, RequestKind.QUERY, (b"total",))
+    proven = receipt_of(KeySigner(KEY, CLUSTER.domain).sign(asked)).verify(CLUSTER)
+    assert (proven.is_query, receipt_of().verify(CLUSTER).is_query) == (True, False)
+    assert "query b'total'" in str(proven)
+
+
 def test_a_receipt_of_a_refused_operation_tells_the_error():
     receipt = receipt_of(results=(encode_error("bad_key", "too long"),))
     assert receipt.verify(CLUSTER).result == Error("bad_key", "too long")

@@ -238,6 +238,8 @@ def _receipts(w: Consortium) -> Named:
     yield "a refused put", w.true(refused, "refused, and nothing changed: denied: not your key")
     bundle = w.receipt(0, w.request(kv.encode_get(b"k"), PUT), results=(encode_ok(b"\xc0"), STORED))
     yield "the second operation", w.true(replace(bundle, position=1), asked)
+    query = w.receipt(0, w.request(kv.encode_get(b"k"), kind=m.RequestKind.QUERY), results=(encode_ok(b"\xc0"),))
+    yield "a query", w.true(query, "this query, which changed nothing")
     yield "all replicas vouch", w.true(w.receipt(signers=range(4)), "east (replica 2) and west (replica 3)")
     hostile = w.receipt(0, w.request(kv.encode_put(HOSTILE.encode(), b"")), name=HOSTILE)
     yield "hostile text", w.true(hostile, '<img src=x onerror="document.title=1">\\u{202e}\\u{a}')
@@ -278,6 +280,7 @@ def _forged_receipts(w: Consortium) -> Named:
     yield "more results than operations", w.forged(w.receipt(results=(STORED, STORED)), "more results")
     yield "a result that is none", w.forged(w.receipt(results=(b"\x02",)), "no service gives")
     yield "a registration", w.forged(w.receipt(0, w.request(PUT, kind=m.RequestKind.REGISTER)), "of kind")
+    yield "a no-op", w.forged(w.receipt(0, w.request(PUT, kind=m.RequestKind.NO_OP)), "of kind")
     yield "a request from a later epoch", w.forged(w.receipt(0, w.request(PUT, epoch=1)), "not signed by client")
 
 

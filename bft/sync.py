@@ -23,11 +23,11 @@ from bft.client import (
     ClientClosed,
     ClientSettings,
     ClientStatus,
-    Consistency,
     Entry,
     Lease,
     Lock,
     Progress,
+    ReceiptClient,
     ServiceEvent,
 )
 from bft.client import connect as connect_async
@@ -36,7 +36,7 @@ from bft.kv import RANGE_LIMIT_MAX
 T = TypeVar("T")
 P = ParamSpec("P")
 
-__all__ = ["SyncClient", "connect"]
+__all__ = ["SyncClient", "SyncReceiptClient", "connect"]
 
 
 def connect(
@@ -62,6 +62,37 @@ def _blocking(
         return result
 
     return call
+
+
+def _blocking_with_receipt(
+    method: Callable[Concatenate[ReceiptClient, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate["SyncReceiptClient", P], T]:
+    """As `_blocking`, for a method of `Client.with_receipt`."""
+
+    @wraps(method)
+    def call(self: "SyncReceiptClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        result: T = self._run(method(self._client, *args, **kwargs))
+        return result
+
+    return call
+
+
+class SyncReceiptClient:
+    """The type of `SyncClient.with_receipt`: the calls and reads of `bft.ReceiptClient`, which wait for the result."""
+
+    def __init__(self, client: ReceiptClient, run: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
+        self._client = client
+        self._run = run
+
+    call = _blocking_with_receipt(ReceiptClient.call)
+    query = _blocking_with_receipt(ReceiptClient.query)
+    put = _blocking_with_receipt(ReceiptClient.put)
+    get = _blocking_with_receipt(ReceiptClient.get)
+    delete = _blocking_with_receipt(ReceiptClient.delete)
+    delete_range = _blocking_with_receipt(ReceiptClient.delete_range)
+    range = _blocking_with_receipt(ReceiptClient.range)
+    cas = _blocking_with_receipt(ReceiptClient.cas)
+    txn = _blocking_with_receipt(ReceiptClient.txn)
 
 
 class SyncClient:
@@ -122,6 +153,11 @@ class SyncClient:
     store_status = _blocking(Client.store_status)
     holder = _blocking(Client.holder)
 
+    @property
+    def with_receipt(self) -> SyncReceiptClient:
+        """As `bft.Client.with_receipt`."""
+        return SyncReceiptClient(self._client.with_receipt, self._run)
+
     def status(self) -> ClientStatus:
         return self._run(self._status())
 
@@ -143,13 +179,13 @@ class SyncClient:
         prefix: bytes | None = None,
         limit: int = RANGE_LIMIT_MAX,
         revision: int = 0,
-        consistency: Consistency = "linearizable",
+        ordered: bool = False,
         timeout: float | None = None,
     ) -> Iterator[tuple[bytes, Entry]]:
         """As `bft.Client.scan`; a step may wait for the next page."""
         return self._iterate(
             self._client.scan(
-                start, end, prefix=prefix, limit=limit, revision=revision, consistency=consistency, timeout=timeout
+                start, end, prefix=prefix, limit=limit, revision=revision, ordered=ordered, timeout=timeout
             )
         )
 

@@ -119,7 +119,7 @@ class SdkSession:
 
     def __init__(self, client: Client, *, ordered_reads: bool) -> None:
         self.put = client.put
-        self._get = partial(client.get, consistency="ordered") if ordered_reads else client.get
+        self._get = partial(client.get, ordered=True) if ordered_reads else client.get
         self._client = client
 
     @property
@@ -134,7 +134,7 @@ class SdkSession:
     async def has_lost_history(self, key: bytes) -> bool:
         """Whether the history of a key no longer reaches back to the first revision.  Makes one read."""
         try:
-            await self._client.range(key, key + b"\0", revision=1, consistency="ordered")
+            await self._client.range(key, key + b"\0", revision=1, ordered=True)
         except Compacted:
             return True
         return False

@@ -13,9 +13,8 @@ from bft.errors import BftError
 from bft.ops.escaping import field, plain
 
 if TYPE_CHECKING:
-    from bft.client import Entry
+    from bft.client import Entry, KeyValueClient
     from bft.ops.approvals import Administrator
-    from bft.ops.receipts import RecordingClient
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -120,7 +119,7 @@ def proposal_options(command: F) -> F:
 
 @contextmanager
 def operation_result(
-    where: dict[str, Any], call_with: "Callable[[RecordingClient], Awaitable[T]]", *, is_read: bool = False
+    where: dict[str, Any], call_with: "Callable[[KeyValueClient], Awaitable[T]]", *, is_read: bool = False
 ) -> Iterator[T]:
     """Connect, run the operation and close; yields the result.
 
@@ -134,12 +133,11 @@ def operation_result(
 
 
 def _run_operation(
-    where: dict[str, Any], call_with: "Callable[[RecordingClient], Awaitable[T]]", *, session: bool
+    where: dict[str, Any], call_with: "Callable[[KeyValueClient], Awaitable[T]]", *, session: bool
 ) -> tuple[T, BftError | OSError | None]:
     import asyncio
 
-    from bft.client import ClientSettings, NoReceipt, connect
-    from bft.ops.receipts import RecordingClient
+    from bft.client import NoReceipt, connect
 
     receipt: Path | None = where["receipt"]
     if receipt is not None:  # before the operation is executed
@@ -147,19 +145,20 @@ def _run_operation(
 
     async def ask() -> tuple[T, BftError | OSError | None]:
         path, identity, timeout = where["cluster"], where["identity"], where["timeout"]
-        settings = ClientSettings(receipts=receipt is not None)
-        async with connect(path, identity=identity, timeout=timeout, settings=settings, session=session) as client:
-            recording = RecordingClient(client, needs_receipt=receipt is not None)
+        async with connect(path, identity=identity, timeout=timeout, session=session) as client:
             try:
-                answer = await call_with(recording)
+                if receipt is None:
+                    return await call_with(client), None
+                answer, proof = await client.with_receipt.last(call_with)
             except ValueError as error:  # the SDK refuses the operation, for example as too large
                 raise click.UsageError(str(error)) from error
-            if receipt is not None:
-                try:
-                    await recording.save_receipt(receipt)
-                except (NoReceipt, OSError) as error:
-                    return answer, error
-            return answer, None
+            except NoReceipt as error:
+                return error.result, error
+        try:
+            proof.save(receipt)
+        except OSError as error:
+            return answer, error
+        return answer, None
 
     return asyncio.run(ask())
 

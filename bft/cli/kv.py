@@ -24,9 +24,19 @@ from bft.ops.escaping import field
 if TYPE_CHECKING:
     import asyncio
 
-    from bft.client import Change, Compare, Consistency, Entry, Event, Lock, RangeResult, Txn, TxnOperation
+    from bft.client import (
+        Change,
+        Compare,
+        Consistency,
+        Entry,
+        Event,
+        KeyValueClient,
+        Lock,
+        RangeResult,
+        Txn,
+        TxnOperation,
+    )
     from bft.kv import RevokeResult
-    from bft.ops.receipts import RecordingClient
 
 
 class _LeaseNumber(click.types.IntParamType):
@@ -103,11 +113,10 @@ def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: 
 @_AT_REVISION
 @click.option(
     "--consistency",
-    type=click.Choice(["linearizable", "ordered", "stale"]),
+    type=click.Choice(["linearizable", "stale"]),
     default="linearizable",
     show_default=True,
-    help="linearizable: the latest value, by a fast read. ordered: the same, in order with the writes. "
-    "stale: from one replica's checkpoint, verified.",
+    help="linearizable: the latest value. stale: from one replica's checkpoint, verified.",
 )
 @click.option("--max-age", type=Real(0), metavar="SECONDS", help="How old a stale read may be.")
 @click.option(
@@ -137,20 +146,20 @@ def get(
     if consistency == "stale" and where["receipt"] is not None:
         raise click.UsageError("a stale read has no --receipt: use --proof")
     if consistency == "stale" and revision is not None:
-        raise click.UsageError("--revision goes with --consistency ordered or linearizable")
+        raise click.UsageError("--revision goes with --consistency linearizable")
     if proof is not None:
         check_output_path(proof)
 
-    async def ask(client: "RecordingClient") -> "tuple[Entry | None, str]":
+    async def ask(client: "KeyValueClient") -> "tuple[Entry | None, str]":
         if consistency == "stale":
             found = await client.prove(as_bytes(key), max_age=max_age)
             if proof is not None:
                 found.proof.save(proof)
             return found.entry, f"as of checkpoint {found.seq}, {found.age_s:.1f} s ago"
         if revision is None:
-            entry = await client.get(as_bytes(key), consistency=consistency)
+            entry = await client.get(as_bytes(key))
         else:
-            page = await client.range(as_bytes(key), as_bytes(key) + b"\0", revision=revision, consistency=consistency)
+            page = await client.range(as_bytes(key), as_bytes(key) + b"\0", revision=revision)
             entry = dict(page.items).get(as_bytes(key))
         return entry, ""
 
@@ -224,7 +233,7 @@ def range_(
     last = None if end is None else as_bytes(end)
     stem = None if prefix is None else as_bytes(prefix)
 
-    async def ask(client: "RecordingClient") -> "RangeResult":
+    async def ask(client: "KeyValueClient") -> "RangeResult":
         most, at = 0 if count else limit, revision or 0
         return await client.range(
             as_bytes(start), last, prefix=stem, limit=most, revision=at, count=count, keys_only=keys_only
@@ -360,7 +369,7 @@ def status(*, as_json: bool, **where: Any) -> None:
 
 
 def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
-    async def ask(client: "RecordingClient") -> int:
+    async def ask(client: "KeyValueClient") -> int:
         removed = await client.delete_range(prefix=prefix)
         deleted = removed.deleted
         while removed.next is not None:
@@ -438,10 +447,10 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
     """
     from bft import kv
 
-    async def once(client: "RecordingClient") -> "RevokeResult":
+    async def once(client: "KeyValueClient") -> "RevokeResult":
         return kv.decode_lease_revoke((await client.call(kv.encode_lease_revoke(number))).value)
 
-    async def ask(client: "RecordingClient") -> tuple[int, int]:
+    async def ask(client: "KeyValueClient") -> tuple[int, int]:
         removed = await once(client)
         deleted = removed.deleted
         while removed.more:
@@ -469,7 +478,7 @@ def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
     from bft import kv
 
     # Ordered, because only a batch moves the agreed clock: on an idle cluster a fast read would promise too much time.
-    with operation_result(where, lambda client: client.call(kv.encode_lease_status(number))) as result:
+    with operation_result(where, lambda client: client.query(kv.encode_lease_status(number), ordered=True)) as result:
         found = kv.decode_lease_status(result.value)
         if as_json:
             keys = [field("key", key) for key in found.keys]

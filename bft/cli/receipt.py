@@ -1,4 +1,4 @@
-"""`bft receipt`: checks files that `bft kv ... --receipt FILE` or the SDK's `result.receipt` saved."""
+"""`bft receipt`: checks receipts that `bft kv ... --receipt FILE` or the SDK's `client.with_receipt` gave."""
 
 import base64
 from datetime import UTC, datetime

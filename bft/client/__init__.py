@@ -12,6 +12,7 @@ from bft.client._errors import (
     NoProof,
     NoReceipt,
     NotAuthorised,
+    ProvenRefusal,
     ResultLost,
     UpgradeRefused,
 )
@@ -19,6 +20,7 @@ from bft.client._feeds import Change, Progress
 from bft.client._kv import KeyValueClient, ProvenEntry
 from bft.client._lease import Lease
 from bft.client._lock import Lock
+from bft.client._receipts import ReceiptClient, WithReceipt
 from bft.client._result import Consistency, Read, Result
 from bft.client._retry import RetryPolicy
 from bft.client._settings import ClientSettings
@@ -100,6 +102,7 @@ __all__ = [
     "Progress",
     "ProofCheck",
     "ProvenEntry",
+    "ProvenRefusal",
     "ProvenState",
     "Provenance",
     "Put",
@@ -107,6 +110,7 @@ __all__ = [
     "RangeResult",
     "Read",
     "Receipt",
+    "ReceiptClient",
     "ReplicaStatus",
     "Result",
     "ResultLost",
@@ -123,5 +127,6 @@ __all__ = [
     "UpgradeRefused",
     "VerificationFailed",
     "Verified",
+    "WithReceipt",
     "connect",
 ]

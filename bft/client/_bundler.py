@@ -8,6 +8,7 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from bft.client._result import Result
+from bft.client._vouchers import Vouchers
 from bft.protocol.messages import RequestKind
 
 # MessagePack's share of an operation, and of the rest of a request's payload.
@@ -34,11 +35,13 @@ class PendingCall(Struct, eq=False):
     deadline: float  # seconds of the event loop's clock
     waiter: Waiter
     kind: RequestKind = RequestKind.APPLICATION  # a request holds operations of one kind
+    vouchers: Vouchers | None = None  # takes the replies, if the caller wants a receipt
     goes_alone: bool = False  # the replicas refused a bundle with the call, perhaps for another call's sake
 
 
 def _go_together(first: PendingCall, call: PendingCall) -> bool:
-    return call.kind is first.kind and not (first.goes_alone or call.goes_alone)
+    """A call with a receipt goes alone, because the receipt shows the whole request."""
+    return call.kind is first.kind and not (first.goes_alone or call.goes_alone or first.vouchers or call.vouchers)
 
 
 class Bundler:

@@ -15,11 +15,13 @@ from bft.client._inflight_limit import InflightLimit
 from bft.client._kv import KeyValueClient, within_prefix
 from bft.client._lease import Lease, held_lease
 from bft.client._lock import Lock, held_lock, holder
-from bft.client._result import Consistency, Read, Result
+from bft.client._receipts import ReceiptClient
+from bft.client._result import Read, Result
 from bft.client._settings import ClientSettings
 from bft.client._stale_reads import ProofCheck, Stored
 from bft.client._status import ClientStatus
 from bft.client._tracing import has_provider, traced, tracer
+from bft.client._vouchers import Vouchers
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.config import ClusterConfig
 from bft.errors import ApplicationError
@@ -29,6 +31,7 @@ from bft.protocol.messages import RequestKind
 from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
 from bft.service.results import Ok, decode_result
 
+_SPANS: Final = {RequestKind.APPLICATION: "bft.call", RequestKind.QUERY: "bft.query"}
 _REVISION_MAX: Final = (1 << 64) - 1
 
 
@@ -130,10 +133,27 @@ class Client(KeyValueClient):
         Raises ApplicationError when the service refused the operation; Timeout, SessionLost or ClientClosed when the
         result is not known (see `ambiguous`); Overloaded when the call was not sent; ResultLost or NotAuthorised.
         """
+        return await self._order(RequestKind.APPLICATION, operation, timeout)
+
+    @property
+    def with_receipt(self) -> ReceiptClient:
+        """The calls and reads that return a receipt with the result, as a proof for third parties.
+
+        >>> revision, receipt = await client.with_receipt.put(b"greeting", b"hello")
+        >>> entry, receipt = await client.with_receipt.get(b"greeting")
+        >>> entry.value, receipt.verify(client.cluster).is_query
+        (b'hello', True)
+        """
+        return ReceiptClient(self._order)
+
+    async def _order(
+        self, kind: RequestKind, operation: bytes, timeout: float | None, vouchers: Vouchers | None = None
+    ) -> Result:
+        """As `call`, for any kind of request.  The replies go to `vouchers`, for a receipt."""
         loop, deadline = self._checked(operation, timeout)
-        call = partial(self._call, loop, operation, deadline, RequestKind.APPLICATION)
-        if self._tracer is not None and self._has_spans:
-            return await traced(self._tracer, "bft.call", call, cluster=self._cluster.cluster, operation=operation)
+        call = partial(self._call, loop, operation, deadline, kind, vouchers)
+        if self._tracer is not None and self._has_spans and (name := _SPANS.get(kind)):
+            return await traced(self._tracer, name, call, cluster=self._cluster.cluster, operation=operation)
         return await call()
 
     def _checked(self, operation: bytes, timeout: float | None) -> tuple[asyncio.AbstractEventLoop, float]:
@@ -157,25 +177,17 @@ class Client(KeyValueClient):
         self._connection.check_open()
         return loop
 
-    async def _administer(self, kind: RequestKind, operation: bytes, timeout: float | None) -> Result:
-        """As `call`, for a request that is not for the service, such as those of `bft.client.admin`."""
-        loop, deadline = self._checked(operation, timeout)
-        return await self._call(loop, operation, deadline, kind)
-
     @property
     def cluster(self) -> ClusterConfig:
         """The latest configuration that the client knows: the cluster's epoch and replicas may change."""
         return self._connection.cluster
 
-    async def query(
-        self, operation: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
-    ) -> Read:
-        """Execute a read of the service.
+    async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | None = None) -> Read:
+        """Have the service's ``query`` answer a read, which shows every call that has returned and writes nothing.
 
-        A ``"linearizable"`` read is a fast read: all replicas answer, and it is ordered only if they do not agree in
-        time.  An ``"ordered"`` read is ordered like any other operation, which a receipt needs.  Both show every call
-        that has returned.  The result's ``consistency`` says how the read was served.  The service's ``query``
-        answers, so a read never writes.  Reads that wait together go out in one message.
+        This is a fast read: all replicas answer, and the read is ordered only if they do not agree in time.  Reads that
+        wait together go out in one message.  With ``ordered`` the read is ordered at once, and so sees the present time
+        on the agreed clock, which stands still on an idle cluster.
 
         >>> from bft import kv
         >>> revision = await client.put(b"greeting", b"hello")
@@ -185,28 +197,23 @@ class Client(KeyValueClient):
 
         Raises the errors of `call`.
         """
-        if consistency not in ("linearizable", "ordered"):
-            raise ValueError(f"consistency of a query is 'linearizable' or 'ordered', not {consistency!r}")
         loop, deadline = self._checked(operation, timeout)
         self._flush_soon(loop)
         if self._tracer is not None and self._has_spans:
-            read = partial(self._read, loop, operation, deadline, consistency)
+            read = partial(self._read, loop, operation, deadline, ordered=ordered)
             return await traced(self._tracer, "bft.query", read, cluster=self._cluster.cluster, operation=operation)
-        return await self._read(loop, operation, deadline, consistency)
+        return await self._read(loop, operation, deadline, ordered=ordered)
 
-    async def _read(
-        self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, consistency: Consistency
-    ) -> Read:
-        if consistency == "linearizable":
+    async def _read(self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, *, ordered: bool) -> Read:
+        if not ordered:
             await self._inflight.acquire(deadline)
             try:  # half of the time is left for ordering the read
                 agreed = await self._connection.fast_reads.read(operation, until=(loop.time() + deadline) / 2)
             finally:
                 self._inflight.release()
             if agreed is not None and (value := _answered(agreed.result)) is not None:
-                return Read(value, agreed.seq, "linearizable")
-        result = await self._call(loop, operation, deadline, RequestKind.QUERY)
-        return Read(result.value, result.seq, "ordered", result)
+                return Read(value, agreed.seq)
+        return Read(*await self._call(loop, operation, deadline, RequestKind.QUERY), was_ordered=True)
 
     async def prove_stored(
         self, key: bytes, *, max_age: float | None = None, check: ProofCheck | None = None, timeout: float | None = None
@@ -235,21 +242,21 @@ class Client(KeyValueClient):
             self._inflight.release()
 
     async def _call(
-        self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, kind: RequestKind
+        self,
+        loop: asyncio.AbstractEventLoop,
+        operation: bytes,
+        deadline: float,
+        kind: RequestKind,
+        vouchers: Vouchers | None = None,
     ) -> Result:
         await self._inflight.acquire(deadline)
         try:
-            return await self._submit(loop, operation, deadline, kind)
+            waiter: asyncio.Future[Result] = loop.create_future()
+            self._connection.dispatcher.submit(PendingCall(operation, deadline, waiter, kind, vouchers))
+            self._flush_soon(loop)
+            return await waiter
         finally:
             self._inflight.release()
-
-    def _submit(
-        self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, kind: RequestKind
-    ) -> asyncio.Future[Result]:
-        waiter: asyncio.Future[Result] = loop.create_future()
-        self._connection.dispatcher.submit(PendingCall(operation, deadline, waiter, kind))
-        self._flush_soon(loop)
-        return waiter
 
     async def watch(
         self,
@@ -339,7 +346,7 @@ class Client(KeyValueClient):
 
         Raises the errors of `call`.
         """
-        return int.from_bytes((await self._administer(RequestKind.REVISION, b"", timeout)).value)
+        return int.from_bytes((await self._order(RequestKind.REVISION, b"", timeout)).value)
 
     def lease(self, ttl: float = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.

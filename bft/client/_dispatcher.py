@@ -77,7 +77,6 @@ class Dispatcher:
         # The bound on delay: with the most jitter, backups hear of a small request within a quarter of the timeout.
         self._small_first_s = parameters.request_timeout_ns / SECOND / 4 / (1 + settings.retry.jitter)
         self._bundles_max = settings.bundles_max
-        self._wants_receipts = settings.receipts
         self._client = client
         self._certificate = certificate
         self._signer = signer
@@ -98,7 +97,7 @@ class Dispatcher:
         self._registration: Exchange | None = None
         self._exchanges: dict[int, Exchange] = {}  # of the current session, by number: at most `bundles_max`
         self._due = math.inf  # no exchange is due earlier; replies do not move the time, so it may be early
-        # By session and number, for answered requests while a caller still holds a result: late replies are added.
+        # By session and number, for answered requests while a caller waits for the receipt: late replies are added.
         self._vouchers: WeakValueDictionary[tuple[int, int], Vouchers] = WeakValueDictionary()
         # Makes the error for every call from now on: a new instance each time, because an error keeps its traceback.
         self._failure: Callable[[bool], BftError] | None = None
@@ -270,9 +269,9 @@ class Dispatcher:
             self.flush(now)
 
     def on_early_reply(self, sender: ReplicaId, reply: EarlyReply, now: float) -> None:
-        """Take an early reply, unless results need receipts, which take signed replies."""
+        """Take an early reply, unless the caller wants a receipt, which takes signed replies."""
         exchange = self._find(reply.outcome.session, reply.outcome.number)
-        if exchange is None or exchange is self._registration or self._wants_receipts:
+        if exchange is None or exchange is self._registration or exchange.vouchers is not None:
             return
         if (accepted := exchange.collector.add_early(sender, reply)) is not None:
             self._on_outcome(exchange, accepted, now)
@@ -401,11 +400,10 @@ class Dispatcher:
         outcome = accepted.outcome
         if outcome.status is ReplyStatus.EXECUTED and exchange.in_place_of is None:
             self._finish(exchange, now)
-            vouchers = None
-            if self._wants_receipts:
-                request = exchange.collector.signed[outcome.request_digest]
-                vouchers = self._vouchers[outcome.session, outcome.number] = Vouchers(self._epochs, request, accepted)
-            _answer(exchange.calls, outcome, vouchers)
+            if (vouchers := exchange.vouchers) is not None:
+                vouchers.begin(self._epochs, exchange.collector.signed[outcome.request_digest], accepted)
+                self._vouchers[outcome.session, outcome.number] = vouchers
+            _answer(exchange.calls, outcome)
             executed = len(outcome.results)
             # The remaining operations were too much work for one request, and go out again.
             self._bundler.put_back(exchange.calls[executed:], executed=executed)
@@ -532,8 +530,8 @@ def _fail(waiter: Waiter, error: BftError) -> None:
         waiter.set_exception(error)
 
 
-def _answer(calls: list[PendingCall], outcome: Outcome, vouchers: Vouchers | None) -> None:
-    for position, (call, encoded) in enumerate(zip(calls, outcome.results, strict=False)):
+def _answer(calls: list[PendingCall], outcome: Outcome) -> None:
+    for call, encoded in zip(calls, outcome.results, strict=False):
         if call.waiter.done():
             continue
         try:
@@ -542,6 +540,6 @@ def _answer(calls: list[PendingCall], outcome: Outcome, vouchers: Vouchers | Non
             call.waiter.set_exception(ApplicationError("bad_result", "the service's answer is not an encoded result"))
             continue
         if isinstance(decoded, Ok):
-            call.waiter.set_result(Result(decoded.value, outcome.seq, vouchers, position))
+            call.waiter.set_result(Result(decoded.value, outcome.seq))
         else:
             call.waiter.set_exception(ApplicationError(decoded.code, decoded.message))

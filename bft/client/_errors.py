@@ -1,9 +1,10 @@
 """Errors that only clients raise; all other errors are in `bft.errors`."""
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Any, Final
 
-from bft.errors import BftError, ExitCode, VerificationFailed
+from bft.errors import ApplicationError, BftError, ExitCode, VerificationFailed
+from bft.proofs.receipt import Receipt
 
 DISK_FULL: Final = "disk_full"  # the code of an ApplicationError for a call that the replicas' disks have no space for
 
@@ -44,11 +45,23 @@ class LockHeld(BftError):
 
 
 class NoReceipt(VerificationFailed):
-    """The result is right, but too few of the replies received so far prove the result to a third party."""
+    """The operation executed and `result` is right, but the replies do not prove the result to a third party."""
+
+    def __init__(self, text: str, result: Any) -> None:
+        super().__init__(text)
+        self.result = result
+
+
+class ProvenRefusal(ApplicationError):
+    """The service refused a call of `Client.with_receipt`, and `receipt` proves the refusal."""
+
+    def __init__(self, code: str, message: str, receipt: Receipt) -> None:
+        super().__init__(code, message)
+        self.receipt = receipt
 
 
 class NoProof(VerificationFailed):
-    """No replica proves the stored value, or every proof is older than the caller allows. Use an ordered read."""
+    """No replica proves the stored value, or every proof is older than the caller allows. Use a linearizable read."""
 
 
 class ClientClosed(BftError):

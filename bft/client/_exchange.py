@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from bft.client._bundler import PendingCall
 from bft.client._retry import Backoff
+from bft.client._vouchers import Vouchers
 from bft.client.protocol.collector import ReplyCollector
 from bft.protocol.messages import Authenticated, ReplicaId, Request
 
@@ -37,6 +38,11 @@ class Exchange:
     def __post_init__(self) -> None:
         self.number = self.request.message.number
         self.earliest_deadline = min((call.deadline for call in self.calls), default=math.inf)
+
+    @property
+    def vouchers(self) -> Vouchers | None:
+        """Of the request's only call, if the caller wants a receipt."""
+        return self.calls[0].vouchers if self.calls else None
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:
         """Take the same request, signed for another epoch; each new replica gets the request once connected."""

@@ -48,7 +48,7 @@ class KeyValueClient(ABC):
     """The operations of a cluster with ``service = "bft.kv:KeyValue"``.
 
     All operations are linearizable: a read shows every call that has returned, unless you ask `get` for a stale read.
-    A read is a fast read, which is not ordered; see `query` for ``consistency``.  Every operation raises the errors of
+    A read is a fast read, unless you have it ``ordered``; see `query`.  Every operation raises the errors of
     `call`.  Keys have 1 to 4000 bytes, values up to 1.5 MiB.
     """
 
@@ -59,9 +59,7 @@ class KeyValueClient(ABC):
         """Submit one operation of the service."""
 
     @abstractmethod
-    async def query(
-        self, operation: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
-    ) -> Read:
+    async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | None = None) -> Read:
         """Execute a read of the service, ordered or not."""
 
     @abstractmethod
@@ -104,22 +102,31 @@ class KeyValueClient(ABC):
         return read(kv.decode_put, await self.call(kv.encode_put(key, value, ttl, lease), timeout=timeout))
 
     async def get(
-        self, key: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
+        self,
+        key: bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        ordered: bool = False,
+        timeout: float | None = None,
     ) -> Entry | None:
         """The entry of ``key``, or None.
 
-        ``consistency`` is as for `query`, or ``"stale"``: then one replica answers, with a proof from a checkpoint that
-        may be old.  `prove` tells how old.
+        With ``consistency="stale"`` one replica answers, with a proof from a checkpoint that may be old.  `prove` tells
+        how old.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> entry = await client.get(b"greeting")
         >>> entry.value, entry.mod_revision == revision
         (b'hello', True)
         """
-        if consistency == "stale":
+        if consistency == "stale" and not ordered:
             return (await self.prove(key, timeout=timeout)).entry
+        if consistency != "linearizable":
+            raise ValueError(
+                f"consistency is 'linearizable' or, unless the read is ordered, 'stale': not {consistency!r}"
+            )
         operation = kv.encode_get(key)
-        return read(kv.decode_get, await self.query(operation, consistency=consistency, timeout=timeout))
+        return read(kv.decode_get, await self.query(operation, ordered=ordered, timeout=timeout))
 
     async def delete(self, key: bytes, *, timeout: float | None = None) -> DeleteResult:
         """Remove ``key``; return whether the key existed, and the store's revision.
@@ -162,7 +169,7 @@ class KeyValueClient(ABC):
         revision: int = 0,
         count: bool = False,
         keys_only: bool = False,
-        consistency: Consistency = "linearizable",
+        ordered: bool = False,
         timeout: float | None = None,
     ) -> RangeResult:
         """Entries with start <= key < end (None: to the last key) in key order, at most ``limit`` (0..1000).
@@ -171,8 +178,6 @@ class KeyValueClient(ABC):
         page's ``start``; `scan` reads all pages.  With ``revision``, the entries as they were at that revision: raises
         Compacted if the history does not reach back so far.  With ``count``, the result's ``count`` is the number of
         keys in the whole range.  With ``keys_only``, the entries have empty values.
-
-        ``consistency`` is as for `query`.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -188,7 +193,7 @@ class KeyValueClient(ABC):
 
         async def ask(operation: bytes) -> RangeResult:
             try:
-                return read(kv.decode_range, await self.query(operation, consistency=consistency, timeout=timeout))
+                return read(kv.decode_range, await self.query(operation, ordered=ordered, timeout=timeout))
             except ApplicationError as error:
                 if error.code == "compacted":  # the text ends with the oldest revision
                     raise Compacted(int(str(error).rpartition(" ")[2])) from None
@@ -208,7 +213,7 @@ class KeyValueClient(ABC):
         prefix: bytes | None = None,
         limit: int = kv.RANGE_LIMIT_MAX,
         revision: int = 0,
-        consistency: Consistency = "linearizable",
+        ordered: bool = False,
         timeout: float | None = None,
     ) -> AsyncGenerator[tuple[bytes, Entry], None]:
         """All entries of a range, read in pages of at most ``limit`` entries.
@@ -225,7 +230,7 @@ class KeyValueClient(ABC):
         following: bytes | None = start
         while following is not None:
             page = await self.range(
-                following, end, prefix=prefix, limit=limit, revision=revision, consistency=consistency, timeout=timeout
+                following, end, prefix=prefix, limit=limit, revision=revision, ordered=ordered, timeout=timeout
             )
             for item in page.items:
                 yield item
@@ -256,14 +261,14 @@ class KeyValueClient(ABC):
         then: Sequence[TxnOperation] = (),
         otherwise: Sequence[TxnOperation] = (),
         *,
-        consistency: Consistency = "linearizable",
+        ordered: bool = False,
         timeout: float | None = None,
     ) -> TxnResult:
         """Execute ``then`` if all conditions in ``compare`` hold, and ``otherwise`` if not, in one step.
 
         ``results`` has one result for each operation of the branch that was taken.  At most 128 conditions, and 256
         operations in each branch.  An operation may be a nested `Txn`, and a condition may be about a range of keys.
-        A transaction that writes in no branch is a read, with ``consistency`` as for `query`.
+        A transaction that writes in no branch is a read.
 
         >>> from bft.client import Compare, Delete, Get, Put
         >>> revision = await client.put(b"from", b"10")
@@ -276,7 +281,7 @@ class KeyValueClient(ABC):
         (True, True)
         """
         operation = kv.encode_txn(compare, then, otherwise)
-        ask = self.call if _writes((*then, *otherwise)) else partial(self.query, consistency=consistency)
+        ask = self.call if _writes((*then, *otherwise)) else partial(self.query, ordered=ordered)
         return read(lambda value: kv.decode_txn(value, then, otherwise), await ask(operation, timeout=timeout))
 
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
@@ -291,16 +296,14 @@ class KeyValueClient(ABC):
         """
         read(kv.decode_compact, await self.call(kv.encode_compact(revision), timeout=timeout))
 
-    async def store_status(
-        self, *, consistency: Consistency = "linearizable", timeout: float | None = None
-    ) -> StoreStatus:
+    async def store_status(self, *, ordered: bool = False, timeout: float | None = None) -> StoreStatus:
         """The store's revision, size and alarms, and the oldest revision that `watch` can still begin with.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.store_status()).revision == revision
         True
         """
-        return read(kv.decode_status, await self.query(kv.encode_status(), consistency=consistency, timeout=timeout))
+        return read(kv.decode_status, await self.query(kv.encode_status(), ordered=ordered, timeout=timeout))
 
 
 def _writes(operations: Sequence[TxnOperation]) -> bool:

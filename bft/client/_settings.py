@@ -16,7 +16,6 @@ class ClientSettings:
     bundle_operations_max: int = 256  #: operations that share one signed request
     bundle_bytes_max: int = 256 << 10  #: bytes of the operations that share one signed request
     retry: RetryPolicy = field(default_factory=RetryPolicy)
-    receipts: bool = False  #: results carry receipts, for which each call waits one message delay longer
     tracing: bool = True  #: spans of the calls and reads, if OpenTelemetry's API is installed
     watches_max: int = WATCHES  #: watches open at the same time
 

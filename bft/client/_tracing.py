@@ -45,5 +45,5 @@ async def traced(tracer: "Tracer", name: str, call: Callable[[], Awaitable[T]], 
             raise
         span.set_attribute("bft.seq", result.seq)
         if isinstance(result, Read):
-            span.set_attribute("bft.consistency", result.consistency)
+            span.set_attribute("bft.was_ordered", result.was_ordered)
         return result

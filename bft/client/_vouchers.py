@@ -1,46 +1,51 @@
-"""Material for receipts: the replies to a request, kept as long as a caller holds a result of the request."""
+"""Material for a receipt: the replies to a request, kept as long as a caller waits for the receipt."""
 
-from bft.client._errors import NoReceipt
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
 from bft.client.protocol.collector import AcceptedOutcome
-from bft.core.quorum import Quorums
 from bft.proofs.epochs import Epochs
 from bft.proofs.receipt import Receipt, SignedPath, make_receipt
-from bft.protocol.messages import SERVICE_KINDS, Authenticated, ReplicaId, Reply, Request, RequestKind
+from bft.protocol.messages import Authenticated, Outcome, ReplicaId, Reply, Request
+
+LATE_REPLIES_S: Final = 2.0  # time for more replies, if some had bad signatures
 
 
 class Vouchers:
-    """The replies that agree on a request's outcome, at most one of each replica, shared by the request's results.
+    """The replies that agree on the outcome of a request with one operation: the first of each replica."""
 
-    Signatures are verified only when a caller asks for a receipt.  One thread may add while other threads ask.
-    """
+    __slots__ = ("__weakref__", "_added", "_make", "_outcome", "_vouched")
 
-    __slots__ = ("__weakref__", "_epochs", "_outcome", "_request", "_vouched")
+    def __init__(self) -> None:
+        self._outcome: Outcome | None = None
+        self._make: Callable[..., Receipt | None] | None = None
+        self._vouched: dict[ReplicaId, SignedPath] = {}  # without the outcome, because each reply holds a copy
+        self._added = asyncio.Event()
 
-    def __init__(self, epochs: Epochs, request: Authenticated[Request], accepted: AcceptedOutcome) -> None:
-        self._epochs = epochs
-        self._request = request
+    def begin(self, epochs: Epochs, request: Authenticated[Request], accepted: AcceptedOutcome) -> None:
+        """The request has executed."""
         self._outcome = accepted.outcome
-        # Without the outcome, because each reply holds a copy.
-        self._vouched: dict[ReplicaId, SignedPath] = {
-            reply.result.message.replica: (reply.result, reply.index, reply.count, reply.path)
-            for reply in accepted.replies
-        }
+        self._make = partial(make_receipt, epochs, request, accepted.outcome, position=0)
+        for reply in accepted.replies:
+            self.add(reply.result.message.replica, reply)
 
     def add(self, sender: ReplicaId, reply: Reply) -> None:
-        """Add a late reply from ``sender``'s connection, in case another reply is badly signed."""
-        if reply.result.message.replica == sender and reply.outcome == self._outcome:
+        """Add a reply from ``sender``'s connection; a late one makes up for a reply that is badly signed."""
+        if sender not in self._vouched and reply.result.message.replica == sender and reply.outcome == self._outcome:
             self._vouched[sender] = (reply.result, reply.index, reply.count, reply.path)
+            self._added.set()
 
-    def receipt(self, position: int) -> Receipt:
-        """The receipt of one operation of the bundle.  Raises NoReceipt."""
-        if self._request.message.kind not in (*SERVICE_KINDS, RequestKind.AUDIT):
-            raise NoReceipt("only operations of the service and the audit trail have receipts")
-        vouched = tuple(self._vouched.values())
-        receipt = make_receipt(self._epochs, self._request, self._outcome, position=position, vouched=vouched)
-        if receipt is None:
-            weak = Quorums.of(self._epochs.current.parameters.n).weak
-            raise NoReceipt(
-                f"fewer than {weak} of the {len(vouched)} replies that agree on the result are well signed; "
-                "the result is right: ask for the receipt again when more replicas have answered"
-            )
-        return receipt
+    async def receipt(self) -> Receipt | None:
+        """The receipt; None if the request did not execute, or if too few well signed replies come in time."""
+        if self._make is None:
+            return None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LATE_REPLIES_S):
+                while (receipt := self._make(vouched=self._vouched.values())) is None:
+                    self._added.clear()
+                    await self._added.wait()
+                return receipt
+        return None

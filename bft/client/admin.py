@@ -11,6 +11,7 @@ from typing import Final
 from bft.client._admin_connection import AccessDenied, BadResponse, connected, inspect
 from bft.client._client import Client
 from bft.client._discovery import discover
+from bft.client._receipts import Prover, WithReceipt
 from bft.client._result import Result
 from bft.client._state_reader import StateReader
 from bft.errors import ApplicationError
@@ -56,12 +57,20 @@ class Admin:
         return Policy.decode((await self._request(RequestKind.POLICY, b"")).value)
 
     async def audit(self, after: int = 0) -> Result:
-        """The audit trail after line `after`, for `bft.proofs.audit`; the result's receipt proves the lines.
+        """The audit trail after line `after`, for `bft.proofs.audit`.
 
         >>> from bft.proofs.audit import AuditAnswer
         >>> answer = AuditAnswer.decode((await admin.audit()).value)
         """
         return await self._request(RequestKind.AUDIT, after.to_bytes(8))
+
+    async def audit_with_receipt(self, after: int = 0) -> WithReceipt[Result]:
+        """As `audit`, with a receipt that proves the lines.  Raises NoReceipt too.
+
+        >>> result, receipt = await admin.audit_with_receipt()
+        """
+        prover = Prover(self._client._order)  # noqa: SLF001 (private to this package)
+        return await prover.proven(prover.send(RequestKind.AUDIT, after.to_bytes(8), None))
 
     async def proposals(self) -> tuple[int, list[PendingCommand]]:
         """The agreed time in ns, and all proposals, oldest first.
@@ -156,4 +165,4 @@ class Admin:
         return (await self._request(RequestKind.PROPOSAL, encode_decision(*words))).value
 
     async def _request(self, kind: RequestKind, operation: bytes) -> Result:
-        return await self._client._administer(kind, operation, None)  # noqa: SLF001 (private to this package)
+        return await self._client._order(kind, operation, None)  # noqa: SLF001 (private to this package)

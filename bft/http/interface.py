@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from bft.client import Client, Progress, Read, Result
+from bft.client import Client, Progress, Read, Result, WithReceipt
 from bft.errors import BftError, Overloaded
 from bft.gateways.admission import Admission
 from bft.gateways.http1 import write_in_slices
@@ -20,7 +20,6 @@ from bft.gateways.limits import Exhausted, Kind, current
 from bft.gateways.process import GRACE_S, POSITIONS_S
 from bft.http.failures import Failure, bad_request, failure_of, unavailable, unknown_outcome
 from bft.ops.escaping import field
-from bft.ops.receipts import receipt_of
 from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
 
 # A call counts from the headers until the caller has taken the response.  The cluster's limits bound its bytes.
@@ -47,10 +46,8 @@ _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 class HttpInterface:
     """Serves the paths of docs/coding/http.md. A handler is cancelled when the handler's caller disconnects."""
 
-    def __init__(self, client: Client, proving: Client, admission: Admission) -> None:
-        """The results of the client `proving` have receipts."""
+    def __init__(self, client: Client, admission: Admission) -> None:
         self._client = client
-        self._proving = proving
         self._admission = admission
         self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, and its seconds after `stop`
         self._is_stopping = False
@@ -135,19 +132,16 @@ class HttpInterface:
     # --- operations
 
     async def _call(self, request: web.Request) -> web.Response:
-        return await self._execute(request, self._client.call, self._proving.call)
+        return await self._execute(request, self._client.call, self._client.with_receipt.call)
 
     async def _query(self, request: web.Request) -> web.Response:
-        async def ordered(operation: bytes) -> Result:
-            return cast("Result", (await self._proving.query(operation, consistency="ordered")).result)
-
-        return await self._execute(request, self._client.query, ordered)
+        return await self._execute(request, self._client.query, self._client.with_receipt.query)
 
     async def _execute(
         self,
         request: web.Request,
         send: Callable[[bytes], Awaitable[Result | Read]],
-        prove: Callable[[bytes], Awaitable[Result]],
+        prove: Callable[[bytes], Awaitable[WithReceipt[Result] | WithReceipt[Read]]],
     ) -> web.Response:
         form = _parameters(request, "receipt").get("receipt")
         if form not in {None, "file", "json"}:
@@ -158,13 +152,13 @@ class HttpInterface:
             operation = await _body(request)
         async with self._until_stopped(GRACE_S, unknown_outcome(f"{_STOPS}; the operation may have executed")):
             try:
-                result = await (send if form is None else prove)(operation)
+                result, proof = (await send(operation), None) if form is None else await prove(operation)
             except ValueError as error:
                 raise Failure(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", str(error)) from error
         headers = {"Bft-Seq": str(result.seq)}
-        if form is None:
+        if proof is None:
             return web.Response(body=result.value, content_type=_BYTES, headers=headers)
-        receipt = (await receipt_of(cast("Result", result))).encode()
+        receipt = proof.encode()
         if form == "file":
             return web.Response(body=receipt, content_type=_BYTES, headers=headers)
         encoded = {"result_base64": b64encode(result.value).decode(), "receipt_base64": b64encode(receipt).decode()}

@@ -17,8 +17,6 @@ from bft.gateways.process import GRACE_S, begin
 from bft.http.interface import LIMITS, HttpInterface
 
 SERVING: Final = ClientSettings(watches_max=128)  # so that subscriptions leave room for other requests
-# A receipt shows all operations and results of its request, so the operation of another caller must not be in there.
-PROVING: Final = ClientSettings(receipts=True, bundle_operations_max=1)
 
 _log: Final = logging.getLogger(__name__)
 # A request that is not HTTP is the caller's fault, and the caller gets the reason.
@@ -38,20 +36,17 @@ async def run(
 
     Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
     """
-    async with (
-        connect(directory, identity=identity, timeout=timeout, settings=SERVING) as client,
-        connect(directory, identity=identity, timeout=timeout, settings=PROVING) as proving,
-    ):
+    async with connect(directory, identity=identity, timeout=timeout, settings=SERVING) as client:
         stop = begin(client, credentials)
-        async with listening(client, proving, Admission(address, credentials)):
+        async with listening(client, Admission(address, credentials)):
             ready()
             await stop.wait()
 
 
 @asynccontextmanager
-async def listening(client: Client, proving: Client, admission: Admission) -> AsyncIterator[None]:
-    """Serve HTTP until the block ends; `proving` has the settings `PROVING`.  Raises as `Admission.listen` does."""
-    interface = HttpInterface(client, proving, admission)
+async def listening(client: Client, admission: Admission) -> AsyncIterator[None]:
+    """Serve HTTP until the block ends.  Raises as `Admission.listen` does."""
+    interface = HttpInterface(client, admission)
     runner = web.AppRunner(interface.application(), logger=_log, shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
     await runner.setup()
     try:

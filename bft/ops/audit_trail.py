@@ -4,11 +4,10 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from bft.client import ClientSettings, connect
+from bft.client import connect
 from bft.client.admin import Admin
 from bft.errors import EnvironmentFailure
 from bft.ops.descriptions import moment
-from bft.ops.receipts import save_receipt
 from bft.proofs.audit import AuditAnswer, AuditLine, Gap, follows, last_line, verified
 from bft.proofs.epochs import load_epochs
 from bft.proofs.receipt import Receipt
@@ -29,10 +28,12 @@ def fetch_trail(
     async def ask() -> tuple[list[AuditLine | Gap], AuditAnswer]:
         found: list[AuditLine | Gap] = []
         after = 0 if saved is None else saved.number
-        settings = ClientSettings(receipts=True)
-        async with connect(cluster, identity=identity, timeout=timeout_s, settings=settings) as client:
+        async with connect(cluster, identity=identity, timeout=timeout_s) as client:
             while True:
-                result = await Admin(client).audit(after)
+                admin = Admin(client)
+                result, receipt = (
+                    await admin.audit_with_receipt(after) if directory else (await admin.audit(after), None)
+                )
                 answer = AuditAnswer.decode(result.value)
                 first = next(iter(answer.lines), None)
                 if saved is not None and not found and (answer.last < after or _differs(first, saved)):
@@ -46,8 +47,8 @@ def fetch_trail(
                     found.append(Gap(after + 1, first.number - 1))
                 found += answer.lines
                 after = answer.lines[-1].number
-                if directory is not None:
-                    await save_receipt(result, directory / f"{first.number:09}{_SUFFIX}")
+                if directory and receipt:
+                    await asyncio.to_thread(receipt.save, directory / f"{first.number:09}{_SUFFIX}")
 
     found, answer = asyncio.run(ask())
     if directory is None:

@@ -179,12 +179,12 @@ async def resolve(home: bft.Client, away: bft.Client, tx: bytes) -> bytes:
 
 
 async def _decide_and_finish(home: bft.Client, away: bft.Client, tx: bytes, wish: bytes, *, crash: bool) -> bytes:
-    decided = await home.call(b"decide %s %s" % (tx, wish))
+    # The receipt proves the decision to the other cluster.
+    decided, receipt = await home.with_receipt.call(b"decide %s %s" % (tx, wish))
     if crash:
         raise Crashed
-    receipt = decided.receipt.encode()
     for participant in (home, away):
-        await participant.call(b"finish %s %s" % (tx, receipt))
+        await participant.call(b"finish %s %s" % (tx, receipt.encode()))
     return decided.value
 
 
@@ -266,9 +266,8 @@ class Story:
 
 async def main(home: str, away: str, *, identity: str = "default") -> None:
     """Tell the story on the two clusters."""
-    settings = bft.ClientSettings(receipts=True)  # a receipt proves the decision to the other cluster
     async with (
-        bft.connect(home, identity=identity, settings=settings) as one,
+        bft.connect(home, identity=identity) as one,
         bft.connect(away, identity=identity) as other,
     ):
         story = Story(one, other)

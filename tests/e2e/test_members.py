@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-import bft
 from bft.client import connect
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
@@ -32,8 +31,8 @@ async def test_four_replicas_become_more_and_four_again_and_no_call_fails(
     running: Cluster, tmp_path: Path, most: int
 ) -> None:
     """A client with only the first cluster.toml finds the current replicas, and old and new receipts verify."""
-    async with connect(running.directory, timeout=60.0, settings=bft.ClientSettings(receipts=True)) as client:
-        first = await client.call(bft.kv.encode_put(b"first", b"1"))
+    async with connect(running.directory, timeout=60.0) as client:
+        first = await client.with_receipt.put(b"first", b"1")
         async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=500)
             for count in (str(most), "4"):
@@ -41,7 +40,7 @@ async def test_four_replicas_become_more_and_four_again_and_no_call_fails(
                 await work.grows(by=500)
                 assert len(client.cluster.replicas) == int(count)
         held = await read_back(client)
-        last = await client.call(bft.kv.encode_put(b"last", b"1"))
+        last = await client.with_receipt.put(b"last", b"1")
     assert {key: held.get(key) for key in work.done} == work.done
     await asyncio.to_thread(wait_until, lambda: running.status()["tolerates"] == 1)
 

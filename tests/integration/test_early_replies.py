@@ -42,7 +42,7 @@ async def test_a_read_after_an_early_reply_sees_the_write_that_no_replica_has_ex
         gateway = KVService(Gateway(client, name="test", address="http://127.0.0.1:2379"))
         reads = asyncio.gather(
             client.get(b"key", consistency="linearizable"),
-            client.get(b"key", consistency="ordered"),
+            client.get(b"key", ordered=True),
             gateway.range(RangeRequest(key=b"key")),
         )
         # The queries left before the ordered read, so a replica that answered them too soon has done so by now.

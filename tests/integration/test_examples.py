@@ -45,8 +45,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
             directory.mkdir()
             configs.append(make_cluster(directory, n, name=name, service="two_phase_commit:Ledger", durability="os"))
             await stack.enter_async_context(running_cluster(directory, n))
-            settings = bft.ClientSettings(receipts=True)
-            clients.append(await stack.enter_async_context(bft.connect(directory, identity="test", settings=settings)))
+            clients.append(await stack.enter_async_context(bft.connect(directory, identity="test")))
         world = World(clients[0], clients[1], configs[0])
         for client, account in zip(clients, (b"a", b"b"), strict=True):
             await tpc.found(client, world.config)
@@ -97,9 +96,9 @@ async def test_nobody_commits_without_a_receipt_of_the_home_cluster(world: World
     """Not on a bare word, a receipt of another transaction, nor on the away cluster's own "decision"."""
     with pytest.raises(tpc.Crashed):
         await tpc.transfer(world.home, world.away, PAY, crash_after="prepare")
-    other = (await world.home.call(b"decide t2 commit")).receipt.encode()
-    usurped = (await world.away.call(b"decide t1 commit")).receipt.encode()
-    changed = bytearray((await world.home.call(b"decide t1 abort")).receipt.encode())
+    other = (await world.home.with_receipt.call(b"decide t2 commit")).receipt.encode()
+    usurped = (await world.away.with_receipt.call(b"decide t1 commit")).receipt.encode()
+    changed = bytearray((await world.home.with_receipt.call(b"decide t1 abort")).receipt.encode())
     changed[len(changed) // 2] ^= 1
     for forged in (b"commit", other, usurped, bytes(changed)):
         assert await world.refused(world.away, b"finish t1 " + forged) == "no_proof"

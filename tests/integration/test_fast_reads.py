@@ -57,7 +57,7 @@ class MakesUp(ReplicatedState):
 async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path, monkeypatch):
     monkeypatch.setattr("bft.client._fast_reads.TIMEOUT_S", 60)
     make_cluster(tmp_path, durability="memory")
-    connecting = bft.connect(tmp_path, identity="test", timeout=60, settings=bft.ClientSettings(receipts=True))
+    connecting = bft.connect(tmp_path, identity="test", timeout=60)
     async with running_cluster(tmp_path) as nodes, connecting as client:
         await client.put(b"a", b"1")
         await until_all_executed(nodes)
@@ -66,12 +66,10 @@ async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path, monkeyp
         read = await client.query(kv.encode_get(b"a"))
         entry = kv.decode_get(read.value)
         assert entry is not None
-        assert (entry.value, read.consistency, read.seq, read.result) == (b"1", "linearizable", executed, None)
+        assert (entry.value, read.was_ordered, read.seq) == (b"1", False, executed)
         assert nodes[0].core.last_executed == executed
-        ordered = await client.query(kv.encode_get(b"a"), consistency="ordered")
-        assert (ordered.value, ordered.consistency) == (read.value, "ordered")
-        assert ordered.result is not None
-        assert ordered.result.receipt.seq == ordered.seq == executed + 1
+        ordered = await client.query(kv.encode_get(b"a"), ordered=True)
+        assert ordered == bft.Read(read.value, executed + 1, was_ordered=True)
         status = client.status()
         assert (status.fast_reads, status.fast_read_fallbacks) == (1, 0)
 
@@ -145,7 +143,7 @@ async def test_a_read_on_which_no_two_replicas_agree_is_ordered_instead(tmp_path
         read = await client.query(kv.encode_get(b"a"))
         entry = kv.decode_get(read.value)
         assert entry is not None
-        assert (entry.value, read.consistency) == (b"1", "ordered")
+        assert (entry.value, read.was_ordered) == (b"1", True)
         assert client.status().fast_read_fallbacks >= 1
 
 
@@ -160,7 +158,7 @@ class FastCaller:
         if operation[1] not in (kv.Opcode.GET, kv.Opcode.RANGE):
             return await self._client.call(operation, timeout=timeout)
         read = await self._client.query(operation, timeout=timeout)
-        self.fast += read.consistency == "linearizable"
+        self.fast += not read.was_ordered
         return bft.Result(read.value, read.seq)
 
 

@@ -7,7 +7,7 @@ import aiohttp
 
 import bft
 from bft.gateways.admission import Admission
-from bft.http.run import PROVING, listening
+from bft.http.run import listening
 from bft.proofs.receipt import Receipt
 from tests.integration.harness import make_cluster, running_cluster
 from tests.integration.test_sdk_nodes import client_of
@@ -18,8 +18,7 @@ async def test_a_receipt_proves_the_callers_operation_and_shows_no_operation_of_
     async with (
         running_cluster(tmp_path),
         client_of(tmp_path) as client,
-        bft.connect(tmp_path, identity="test", timeout=60, settings=PROVING) as proving,
-        listening(client, proving, Admission(f"unix:{tmp_path}/s", None)),
+        listening(client, Admission(f"unix:{tmp_path}/s", None)),
         aiohttp.ClientSession("http://gateway", connector=aiohttp.UnixConnector(f"{tmp_path}/s")) as http,
     ):
 
@@ -29,5 +28,8 @@ async def test_a_receipt_proves_the_callers_operation_and_shows_no_operation_of_
 
         operations = [b"emit secret=%d" % number for number in range(12)]
         files = await asyncio.gather(*map(receipt, operations, ["file", "json"] * 6))
+        async with http.post("/query?receipt=file", data=b"emit this") as response:
+            read = Receipt.decode(await response.read()).verify(tmp_path)
+    assert (read.is_query, read.result) == (True, bft.Ok(b"read emit this"))
     assert [Receipt.decode(file).verify(tmp_path).operation for file in files] == operations
     assert [file.count(b"secret") for file in files] == [1] * len(files)

@@ -9,14 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from bft.client import ClientSettings, connect
+from bft.client import connect
 from bft.config import ReplicaConfig, load_cluster
 from bft.config.cards import Card, CardReplica
 from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.core.events import Instant
 from bft.governance.pending_commands import CommandKind
-from bft.kv import encode_put
 from bft.messagepack import pack
 from bft.node import Node
 from bft.node.node import NextEpoch
@@ -120,7 +119,7 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
     make_cluster(tmp_path, checkpoint_interval=4, window=8)
     old = [Node(replica_config(tmp_path, replica)) for replica in range(3)]
     endings = [asyncio.ensure_future(ending(node)) for node in old]
-    async with connect(tmp_path, identity="test", settings=ClientSettings(receipts=True)) as client:
+    async with connect(tmp_path, identity="test") as client:
         # Replica 3 stops early.  Of four replicas one may lag, and no node would serve it here between the epochs.
         async with running(replica_config(tmp_path, 3)):
             await until(lambda: all(node.core.asked_before(9) for node in old))
@@ -137,7 +136,7 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
                 assert over.handoff is not None
                 nodes.append(await stack.enter_async_context(running(config, epochs=over.epochs, handoff=over.handoff)))
             assert not any(node.core.recovery_state for node in nodes)
-            result = await client.call(encode_put(b"after", b"2"))
+            result = await client.with_receipt.put(b"after", b"2")
             await until_all_executed(nodes)
             executed = nodes[0].core.last_executed
     proven = result.receipt.verify(load_cluster(tmp_path))  # which knows only the first epoch

@@ -6,6 +6,7 @@ import os
 import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import assert_type
 
 import pytest
 from msgspec.structs import replace
@@ -18,8 +19,7 @@ from bft.errors import ExitCode
 from bft.protocol.messages import Reply
 from bft.service.results import Ok
 from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
-
-RECEIPTS = bft.ClientSettings(receipts=True)
+from tests.integration.test_sdk_nodes import cluster_on_a_thread
 
 
 async def cli(*arguments: str | Path) -> int:
@@ -31,16 +31,6 @@ def public_half(directory: Path, to: Path) -> Path:
     to.mkdir()
     (to / "cluster.toml").write_bytes((directory / "cluster.toml").read_bytes())
     return to
-
-
-async def receipt_of(result: bft.Result) -> bft.Receipt:
-    """The receipt, once enough replicas have answered."""
-    async with asyncio.timeout(20):
-        while True:
-            try:
-                return result.receipt
-            except bft.NoReceipt:
-                await asyncio.sleep(0.01)
 
 
 def signs_badly(effects: list[fx.Effect], _: object) -> list[fx.Effect]:
@@ -60,17 +50,25 @@ async def test_every_result_of_many_callers_is_proven_offline(tmp_path):
     public = public_half(tmp_path, tmp_path / "public")
     async with (
         running_cluster(tmp_path),
-        bft.connect(tmp_path, identity="test", timeout=60, settings=RECEIPTS) as client,
+        bft.connect(tmp_path, identity="test", timeout=60) as client,
     ):
         operations = [kv.encode_put(b"%d" % i, b"v") for i in range(200)]
-        results = await asyncio.gather(*(client.call(operation) for operation in operations))
-    receipts = [result.receipt for result in results]
-    for operation, result, receipt in zip(operations, results, receipts, strict=True):
+        results = await asyncio.gather(*(client.with_receipt.call(operation) for operation in operations))
+    for operation, (result, receipt) in zip(operations, results, strict=True):
         receipt.save(tmp_path / "receipt")
         proven = bft.Receipt.load(tmp_path / "receipt").verify(public)
         assert (proven.operation, proven.result, proven.seq) == (operation, Ok(result.value), result.seq)
         assert len(proven.signers) == 2
-    assert len({receipt.request for receipt in receipts}) < len(receipts)  # bundles
+        assert len(receipt.results) == 1  # and so shows no operation of another caller
+
+
+def test_the_blocking_client_gives_receipts_too(tmp_path: Path) -> None:
+    make_cluster(tmp_path, durability="memory")
+    with cluster_on_a_thread(tmp_path), bft.sync.connect(tmp_path, identity="test") as client:
+        written = assert_type(client.with_receipt.put(b"k", b"v"), bft.WithReceipt[int])
+        page, receipt = client.with_receipt.range(prefix=b"k")
+    assert page.revision == written.result
+    assert [each.verify(tmp_path).is_query for each in (written.receipt, receipt)] == [False, True]
 
 
 async def test_a_replica_that_signs_badly_does_not_keep_others_from_proving(tmp_path):
@@ -79,10 +77,9 @@ async def test_a_replica_that_signs_badly_does_not_keep_others_from_proving(tmp_
     async with AsyncExitStack() as stack:
         for replica in range(4):
             await stack.enter_async_context(running(replica_config(tmp_path, replica), filters[replica]))
-        async with bft.connect(tmp_path, identity="test", timeout=60, settings=RECEIPTS) as client:
+        async with bft.connect(tmp_path, identity="test", timeout=60) as client:
             for number in range(20):
-                result = await client.call(kv.encode_put(b"k", b"%d" % number))
-                receipt = await receipt_of(result)
+                _, receipt = await client.with_receipt.put(b"k", b"%d" % number)
                 assert 0 not in receipt.verify(tmp_path).signers
 
 
@@ -128,6 +125,7 @@ async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
             assert shown.startswith("valid: replicas ")
             assert f"asked            {asked}\n" in shown
             assert told in shown
+            assert ("a query, which changed nothing" in shown) == (command[0] == "get")
         assert (
             await cli("kv", "put", "x", "1", *where[:4], "--receipt", tmp_path / "none" / "r") == ExitCode.ENVIRONMENT
         )
@@ -140,7 +138,7 @@ async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
 @pytest.mark.parametrize("commands", [("put", "k", "v"), ("get", "k")])
 async def test_the_command_line_says_when_what_it_did_cannot_be_proven(tmp_path, capfd, monkeypatch, commands):
     make_cluster(tmp_path, durability="memory")
-    monkeypatch.setattr("bft.ops.receipts.LATE_REPLIES_S", 0.1)
+    monkeypatch.setattr("bft.client._vouchers.LATE_REPLIES_S", 0.1)
     async with AsyncExitStack() as stack:
         for replica in range(4):  # more than f: this cluster is lost, and the client does not see it
             await stack.enter_async_context(running(replica_config(tmp_path, replica), signs_badly))

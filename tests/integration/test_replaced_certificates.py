@@ -111,7 +111,7 @@ async def test_a_wrong_file_is_reported_once_and_harms_not_even_new_connections(
         await until(lambda: any(record.name == "bft.client" for record in caplog.records))
         await asyncio.sleep(5 * POLL_S)
         close_clients(node)
-        await client.get(b"key", consistency="ordered")
+        await client.get(b"key", ordered=True)
         assert client.status().session == session
     assert [record.levelno for record in caplog.records if record.name == "bft.client"] == [logging.WARNING]
 

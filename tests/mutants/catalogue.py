@@ -1617,9 +1617,9 @@ MUTANTS = (
         "if not 0 <= sender < self._n:",
     ),
     Mutant(
-        "early replies: taken by a client that wants receipts",
+        "early replies: taken for a call that wants a receipt",
         "bft/client/_dispatcher.py",
-        " or self._wants_receipts:",
+        " or exchange.vouchers is not None:",
         ":",
     ),
     Mutant(

@@ -3,12 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from bft.client._errors import NoReceipt
+from bft.client._bundler import PendingCall
+from bft.client._vouchers import Vouchers
 from bft.client.protocol.collector import ReplyCollector
 from bft.core.quorum import Quorums
 from bft.protocol.messages import EarlyReply
 from bft.service.results import encode_ok
-from tests.unit.client.world import SESSION, World, outcome_of, reply_of, signed_request
+from tests.unit.client.world import SESSION, Waiter, World, outcome_of, reply_of, signed_request
 
 REQUEST = signed_request(b"op")
 TRUE = outcome_of(REQUEST)
@@ -69,18 +70,17 @@ def answer_early(world: World, *, view: int = 0) -> None:
         world.dispatcher.on_early_reply(replica, EarlyReply(view, outcome_of(request)), world.now)
 
 
-def test_a_call_ends_with_early_replies_and_has_no_receipt():
+def test_a_call_ends_with_early_replies():
     world = World.registered()
     (waiter,) = world.submit(b"a")
     answer_early(world)
     assert waiter.answer.value == b"result of a"
-    with pytest.raises(NoReceipt, match="receipts=True"):
-        _ = waiter.answer.receipt
 
 
-def test_a_client_that_wants_receipts_waits_for_replies():
-    world = World.registered(receipts=True)
-    (waiter,) = world.submit(b"a")
+def test_a_call_that_wants_a_receipt_waits_for_replies():
+    world, waiter = World.registered(), Waiter()
+    world.dispatcher.submit(PendingCall(b"a", world.now + 10, waiter, vouchers=Vouchers()))
+    world.dispatcher.flush(world.now)
     answer_early(world)
     assert not waiter.done()
 

@@ -31,9 +31,9 @@ class Sdk(KeyValueClient):
         result = self.store.call(operation)
         if isinstance(result, Error):
             raise ApplicationError(result.code, result.message)
-        return Read(result.value, self.store.seq, "ordered", None)
+        return Read(result.value, self.store.seq)
 
-    async def query(self, operation, *, consistency="linearizable", timeout=None):
+    async def query(self, operation, *, ordered=False, timeout=None):
         return await self.call(operation)
 
     async def prove_stored(self, key, *, max_age=None, check=None, timeout=None):

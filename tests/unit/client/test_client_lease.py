@@ -38,7 +38,7 @@ class Cluster(KeyValueClient):
         if not isinstance(answer, Ok):
             raise ApplicationError(answer.code, answer.message)
         self.renewals += operation[:2] == b"\x92\x0a"
-        return Result(answer.value, 1, None)
+        return Result(answer.value, 1)
 
     async def query(self, operation, **_): ...
 

@@ -8,7 +8,6 @@ from pkgutil import walk_packages
 
 import bft
 from bft.errors import BftError
-from tests.unit.client.world import World
 
 EXAMPLES = {str: "text", int: 3, float: 2.5, bool: True}
 
@@ -44,12 +43,3 @@ def test_every_error_that_a_user_meets_survives_the_way_to_another_process() -> 
         for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
             came = pickle.loads(pickle.dumps(error, protocol))  # noqa: S301 (our own)
             assert (type(came), str(came), came.args, vars(came)) == (kind, str(error), error.args, vars(error))
-
-
-def test_a_result_survives_it_too_with_its_replies() -> None:
-    world = World.registered(receipts=True)
-    (waiter,) = world.submit(b"a")
-    world.answer(world.take()[0], replicas=(0, 1))
-    came = pickle.loads(pickle.dumps(waiter.answer))  # noqa: S301 (our own)
-    assert came[:2] == waiter.answer[:2]
-    assert came.vouchers is not None

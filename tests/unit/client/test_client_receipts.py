@@ -1,104 +1,120 @@
-"""`result.receipt`: made of the replies that a client saw, of late ones too, for as long as somebody holds a result."""
+"""`client.with_receipt`: a receipt is made of the replies that a client saw, of late ones too."""
 
+import asyncio
 import gc
+import pickle
+from typing import assert_type
 
 import pytest
 
+import bft
+from bft import kv
 from bft.client._bundler import PendingCall
-from bft.client._errors import NoReceipt
-from bft.client._result import Result
+from bft.client._vouchers import Vouchers
 from bft.errors import ExitCode
+from bft.messagepack import pack
 from bft.protocol.messages import Authenticated, Request, RequestKind
-from bft.service.results import Ok
+from bft.service.results import encode_error, encode_ok
 from tests.unit.client.world import Waiter, World, outcome_of
 from tests.unit.proofs.receipts import CLUSTER, badly_signed, signed_reply
 
 
-def asked(*operations: bytes) -> tuple[World, list[Waiter], Authenticated[Request]]:
-    world = World.registered(receipts=True)
-    waiters = world.submit(*operations)
-    (request,) = world.take()
-    return world, waiters, request
+class Scene:
+    """A client's `with_receipt` before replicas that answer as a test says."""
+
+    def __init__(self) -> None:
+        self.world = World.registered()
+        self.with_receipt = bft.ReceiptClient(self._order)
+
+    async def _order(
+        self, kind: RequestKind, operation: bytes, timeout: float | None, vouchers: Vouchers
+    ) -> bft.Result:
+        waiter: asyncio.Future[bft.Result] = asyncio.get_running_loop().create_future()
+        self.world.dispatcher.submit(PendingCall(operation, self.world.now + 10, waiter, kind, vouchers))
+        self.world.dispatcher.flush(self.world.now)
+        return await waiter
+
+    async def request(self) -> Authenticated[Request]:
+        await asyncio.sleep(0)
+        (request,) = self.world.take()
+        return request
+
+    def reply(self, request: Authenticated[Request], *replicas: int, bad: bool = False, **outcome) -> None:
+        for replica in replicas:
+            answer = signed_reply(outcome_of(request, **outcome), replica)
+            self.world.dispatcher.on_replies(replica, (badly_signed(answer) if bad else answer,), self.world.now)
 
 
-def reply(world: World, request: Authenticated[Request], replica: int, *, bad: bool = False) -> None:
-    answer = signed_reply(outcome_of(request), replica)
-    world.dispatcher.on_replies(replica, (badly_signed(answer) if bad else answer,), world.now)
+@pytest.fixture
+def scene(monkeypatch) -> Scene:
+    monkeypatch.setattr("bft.client._vouchers.LATE_REPLIES_S", 0.05)
+    return Scene()
 
 
-def test_each_result_of_a_bundle_has_its_own_receipt():
-    world, waiters, request = asked(b"a", b"b")
-    for replica in (3, 1):
-        reply(world, request, replica)
-    for waiter, operation in zip(waiters, (b"a", b"b"), strict=True):
-        proven = waiter.answer.receipt.verify(CLUSTER)
-        assert (proven.operation, proven.result) == (operation, Ok(waiter.answer.value))
-        assert proven.signers == (1, 3)
-
-
-def test_a_badly_signed_reply_counts_for_the_result_but_not_for_the_receipt():
-    world, (waiter,), request = asked(b"a")
-    reply(world, request, 0)
-    reply(world, request, 1, bad=True)
-    with pytest.raises(NoReceipt, match="fewer than 2 of the 2 replies that agree on the result are well signed") as no:
-        _ = waiter.answer.receipt
-    assert no.value.exit_code == ExitCode.VERIFICATION
-
-
-@pytest.mark.parametrize("late", [2, 1], ids=["another replica", "the same replica, now well"])
-def test_late_replies_make_up_for_a_badly_signed_one(late):
-    world, (waiter,), request = asked(b"a")
-    reply(world, request, 0)
-    reply(world, request, 1, bad=True)
-    reply(world, request, late)
-    assert waiter.answer.receipt.verify(CLUSTER).signers == (0, late)
-
-
-def test_a_late_reply_in_the_name_of_another_or_with_another_outcome_is_no_help():
-    world, (waiter,), request = asked(b"a")
-    reply(world, request, 0)
-    reply(world, request, 1, bad=True)
-    world.dispatcher.on_replies(1, (signed_reply(outcome_of(request), 2),), world.now)
-    world.dispatcher.on_replies(2, (signed_reply(outcome_of(request, seq=6), 2),), world.now)
-    with pytest.raises(NoReceipt):
-        _ = waiter.answer.receipt
-
-
-def test_replies_are_forgotten_with_the_last_result_of_their_bundle():
-    world, waiters, request = asked(b"a", b"b")
-    for replica in (0, 1):
-        reply(world, request, replica)
-    results = [waiter.answer for waiter in waiters]
-    waiters.clear()
-    assert len(world.dispatcher._vouchers) == 1
-    del results[0]
+async def test_a_put_returns_its_revision_and_a_receipt_and_the_replies_are_forgotten(scene: Scene) -> None:
+    put = asyncio.ensure_future(scene.with_receipt.put(b"k", b"v"))
+    scene.reply(await scene.request(), 3, 1, results=(encode_ok(pack(17)),))
+    revision, receipt = assert_type(await put, bft.WithReceipt[int])
+    proven = receipt.verify(CLUSTER)
+    assert (revision, proven.operation, proven.is_query, proven.signers) == (
+        17,
+        kv.encode_put(b"k", b"v"),
+        False,
+        (1, 3),
+    )
+    assert pickle.loads(pickle.dumps(await put)) == (revision, receipt)  # noqa: S301 (our own)
     gc.collect()
-    assert len(world.dispatcher._vouchers) == 1
-    results.clear()
-    gc.collect()
-    assert len(world.dispatcher._vouchers) == 0
+    assert not scene.world.dispatcher._vouchers
 
 
-def test_a_result_made_by_hand_has_no_receipt():
-    with pytest.raises(NoReceipt):
-        _ = Result(b"value", 1).receipt
+async def test_a_read_with_a_receipt_is_an_ordered_query(scene: Scene) -> None:
+    query = asyncio.ensure_future(scene.with_receipt.query(b"a"))
+    scene.reply(await scene.request(), 0, 1)
+    read, receipt = assert_type(await query, bft.WithReceipt[bft.Read])
+    assert (read, receipt.verify(CLUSTER).is_query) == (bft.Read(b"result of a", 5, was_ordered=True), True)
 
 
-@pytest.mark.parametrize("kind", [RequestKind.REVOKE, RequestKind.PROPOSAL])
-def test_an_admin_command_has_no_receipt(kind):
-    """The client used to give a receipt that `Receipt.verify` refused."""
-    world, waiter = World.registered(receipts=True), Waiter()
-    world.dispatcher.submit(PendingCall(b"signed by the CA", world.now + 10, waiter, kind))
+def test_a_call_with_a_receipt_goes_alone_and_the_other_calls_go_together():
+    world = World.registered()
+    for operation in (b"proven", b"a", b"proven", b"b"):
+        vouchers = Vouchers() if operation == b"proven" else None
+        world.dispatcher.submit(PendingCall(operation, world.now + 10, Waiter(), vouchers=vouchers))
     world.dispatcher.flush(world.now)
-    (request,) = world.take()
-    for replica in (0, 1):
-        reply(world, request, replica)
-    with pytest.raises(NoReceipt, match="only operations of the service"):
-        _ = waiter.answer.receipt
+    assert [request.message.operations for request in world.take()] == [(b"proven",), (b"a", b"b"), (b"proven",)]
 
 
-def test_a_result_shows_what_it_is_and_not_the_replies():
-    world, (waiter,), request = asked(b"a")
-    for replica in (0, 1):
-        reply(world, request, replica)
-    assert repr(waiter.answer) == "Result(value=b'result of a', seq=5)"
+async def test_a_late_reply_makes_up_for_a_badly_signed_one(scene, monkeypatch):
+    monkeypatch.setattr("bft.client._vouchers.LATE_REPLIES_S", 60)
+    call = asyncio.ensure_future(scene.with_receipt.call(b"a"))
+    scene.reply(request := await scene.request(), 0)
+    scene.reply(request, 1, bad=True)
+    assert not (await asyncio.wait([call], timeout=0.01))[0]
+    scene.reply(request, 2)
+    assert (await call).receipt.verify(CLUSTER).signers == (0, 2)
+
+
+async def test_without_enough_well_signed_replies_the_error_has_the_result(scene):
+    put, stored = asyncio.ensure_future(scene.with_receipt.put(b"k", b"v")), (encode_ok(pack(17)),)
+    scene.reply(request := await scene.request(), 0, results=stored)
+    scene.reply(request, 1, bad=True, results=stored)
+    scene.reply(request, 2, results=stored, seq=6)  # another outcome
+    scene.world.dispatcher.on_replies(2, (signed_reply(outcome_of(request, results=stored), 3),), 0)  # another's name
+    with pytest.raises(bft.NoReceipt, match="executed, but cannot be proven") as raised:
+        await put
+    assert (raised.value.result, raised.value.exit_code) == (17, ExitCode.VERIFICATION)
+
+
+@pytest.mark.parametrize("bad", [False, True])
+async def test_a_refusal_has_a_receipt_too_if_the_replies_are_well_signed(scene, bad):
+    call = asyncio.ensure_future(scene.with_receipt.call(b"pay"))
+    scene.reply(await scene.request(), 0, 1, bad=bad, results=(encode_error("no_cover", "why"),))
+    with pytest.raises(bft.ApplicationError) as raised:
+        await call
+    assert (raised.value.code, isinstance(raised.value, bft.ProvenRefusal)) == ("no_cover", not bad)
+    if isinstance(raised.value, bft.ProvenRefusal):
+        assert raised.value.receipt.verify(CLUSTER).result == bft.Error("no_cover", "why")
+
+
+async def test_a_stale_read_has_no_receipt(scene):
+    with pytest.raises(ValueError, match="`prove` gives a state proof"):
+        await scene.with_receipt.get(b"k", consistency="stale")

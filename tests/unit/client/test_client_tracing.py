@@ -42,11 +42,11 @@ async def test_a_call_is_a_span_that_says_where_it_executed():
 
 async def test_the_span_of_a_read_says_how_the_read_was_served():
     async def read() -> Read:
-        return Read(b"", 7, "linearizable")
+        return Read(b"", 7)
 
     spans = Recorder()
     await traced(cast("Any", spans), "bft.query", read, cluster="c", operation=b"")
-    assert (spans.attributes["name"], spans.attributes["bft.consistency"]) == ("bft.query", "linearizable")
+    assert (spans.attributes["name"], spans.attributes["bft.was_ordered"]) == ("bft.query", False)
 
 
 async def test_a_call_that_fails_is_a_span_that_says_how():

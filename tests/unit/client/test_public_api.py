@@ -59,12 +59,10 @@ def test_every_class_in_a_signature_or_in_a_field_of_a_result_is_public():
     hints += [typing.get_type_hints(proof.verify)["return"] for proof in (bft.Receipt, bft.StateProof)]
     for value in PUBLIC.values():
         if isinstance(value, type) and value not in (bft.ClusterConfig, bft.Compare, bft.Receipt):  # opaque
-            hints += [
-                hint for name, hint in typing.get_type_hints(value).items() if name not in ("vouchers", "exit_code")
-            ]
+            hints += [hint for name, hint in typing.get_type_hints(value).items() if name != "exit_code"]
     met = {found for hint in hints for found in _our_classes(hint)}
     assert bft.Entry in met
-    assert met - {*PUBLIC.values()} == {bft.sync.SyncClient}
+    assert met - {*PUBLIC.values()} == {bft.sync.SyncClient, bft.sync.SyncReceiptClient}
 
 
 def test_every_error_that_a_docstring_names_is_public():

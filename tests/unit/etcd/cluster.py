@@ -58,11 +58,11 @@ class HarnessCluster:
         await turns(self.latency())
         return Result(value, len(self.operations))
 
-    async def query(self, operation, *, consistency="linearizable", timeout=None) -> Read:
+    async def query(self, operation, *, ordered=False, timeout=None) -> Read:
         await turns(self.latency())
         value = self._answer(operation)
         await turns(self.latency())
-        return Read(value, len(self.operations), "linearizable")
+        return Read(value, len(self.operations))
 
     async def watch(self, *, start, end, since, previous=False, progress=False):
         self.watches.append((start, end))

@@ -44,6 +44,7 @@ class FakeClient:
         self.events: asyncio.Queue[bft.ServiceEvent | bft.Progress | Exception] = asyncio.Queue()
         self.answers = asyncio.Event()
         self.answers.set()
+        self.with_receipt = SimpleNamespace(call=self.call, query=self.call)  # never gets as far as a receipt
 
     async def call(self, operation: bytes) -> bft.Result:
         self.operations.append(operation)
@@ -56,10 +57,8 @@ class FakeClient:
             raise self.error
         return bft.Result(operation, 5)
 
-    async def query(self, operation: bytes, consistency: str = "") -> bft.Read:
-        if consistency:
-            return bft.Read(b"", 5, "ordered", await self.call(operation))
-        return bft.Read(b"read " + operation, 4, "linearizable")
+    async def query(self, operation: bytes) -> bft.Read:
+        return bft.Read(b"read " + operation, 4)
 
     async def next_revision(self, *, timeout: float | None) -> int:
         if self.error:
@@ -92,7 +91,7 @@ class Gateway:
 
     def serving(self, credentials=None, address: str | None = None):
         client: Any = self.client
-        return listening(client, client, Admission(address or str(self.address), credentials))
+        return listening(client, Admission(address or str(self.address), credentials))
 
     async def send(self, head: str, body: bytes = b"", **options):
         reader, writer = await asyncio.open_connection(self.address.host, self.address.port, **options)
@@ -172,8 +171,8 @@ async def test_an_error_says_whether_the_operation_executed(gateway, error, stat
     assert (told, document["code"], document["message"], document["executed"]) == (status, code, "why", executed)
 
 
-async def test_an_operation_without_enough_signatures_for_a_receipt_is_known_to_have_executed(gateway, monkeypatch):
-    monkeypatch.setattr("bft.ops.receipts.LATE_REPLIES_S", 0)
+async def test_an_operation_without_enough_signatures_for_a_receipt_is_known_to_have_executed(gateway):
+    gateway.client.error = bft.NoReceipt("why", bft.Result(b"", 5))
     status, document = await gateway.ask("POST /call?receipt=file")
     assert (status, document["code"], document["executed"]) == (502, "no_receipt", "yes")
 
@@ -308,7 +307,7 @@ async def test_with_tls_a_response_that_is_not_read_still_counts_as_a_call(idle,
     context.load_cert_chain(*written(tmp_path, "client", alice))
 
     async def large(_: bytes) -> bft.Read:
-        return bft.Read(bytes(30_000_000), 4, "linearizable")
+        return bft.Read(bytes(30_000_000), 4)
 
     monkeypatch.setattr(idle.client, "query", large)
     async with idle.serving(credentials_for(tmp_path, ca, alice[1], http2=False)):

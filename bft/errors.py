@@ -188,12 +188,12 @@ class ApplicationError(BftError):
 class Compacted(BftError):
     """The history no longer reaches back so far: all events are known only from `revision` on.
 
-    Read the current state, and watch or subscribe from the revision of that read.
+    Read the current state, and watch from the revision of that read.
     """
 
     def __init__(self, revision: int) -> None:
         super().__init__(
-            f"the history was compacted: it begins with revision {revision}; read anew and resume from there"
+            f"the history was compacted: it begins with revision {revision}; read again and resume from there"
         )
         self.revision = revision
 

@@ -139,7 +139,7 @@ class SyncClient:
 
     call = _blocking(Client.call)
     query = _blocking(Client.query)
-    next_revision = _blocking(Client.next_revision)
+    next_offset = _blocking(Client.next_offset)
     prove_stored = _blocking(Client.prove_stored)
     prove = _blocking(Client.prove)
     put = _blocking(Client.put)
@@ -207,19 +207,19 @@ class SyncClient:
 
     @overload
     def subscribe(
-        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: Literal[False] = False
+        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: Literal[False] = False
     ) -> Iterator[ServiceEvent]: ...
 
     @overload
     def subscribe(
-        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: bool
+        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: bool
     ) -> Iterator[ServiceEvent | Progress]: ...
 
     def subscribe(
-        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: bool = False
+        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: bool = False
     ) -> Iterator[ServiceEvent | Progress]:
         """As `bft.Client.subscribe`; each step waits for the next event."""
-        return self._iterate(self._client.subscribe(topic_prefix, since=since, progress=progress))
+        return self._iterate(self._client.subscribe(topic_prefix, offset=offset, progress=progress))
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
         try:

@@ -26,7 +26,7 @@ class Emitter(StateMachine):
             raise ApplicationError("no")
         if verb == b"fail":
             raise KeyError(verb)
-        return b"%d" % ctx.revision
+        return b"%d" % ctx.offset
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         return b"read " + operation

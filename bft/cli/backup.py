@@ -135,8 +135,8 @@ def restore(
     members restore together as they founded: each makes DIR and a card with `bft member init DIR --keep OLD`, gives
     this command with all cards, and compares the fingerprint.
 
-    All keys and values, the policy and the agreed time are kept. Writes after the backup are lost, so revisions jump
-    ahead: a client that resumes from an older revision is told to read again.
+    All keys and values, the policy and the agreed time are kept. Writes after the backup are lost, so revisions and
+    offsets jump ahead: a client that resumes from a lost one is told to read again.
     """
     from bft.config import short_id
     from bft.config.cards import Card

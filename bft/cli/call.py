@@ -65,23 +65,25 @@ def query(
         _print_result(read.value, read.seq, print_hex=print_hex, as_json=as_json)
 
 
-@click.command(epilog=examples("bft subscribe north/ --cluster mycluster", "bft subscribe --since 17 --count 1 --json"))
+@click.command(
+    epilog=examples("bft subscribe north/ --cluster mycluster", "bft subscribe --offset 17 --count 1 --json")
+)
 @click.argument("prefix", default="")
 @click.option(
-    "--since",
+    "--offset",
     type=click.IntRange(1, (1 << 64) - 1),
-    metavar="REVISION",
-    help="Begin with the event of this revision. Default: with the next event.",
+    metavar="OFFSET",
+    help="Begin with the event of this offset. Default: with the next event.",
 )
 @click.option("--count", type=click.IntRange(1), help="End after this many events.")
 @client_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per event.")
-def subscribe(prefix: str, *, since: int | None, count: int | None, as_json: bool, **where: Any) -> None:
+def subscribe(prefix: str, *, offset: int | None, count: int | None, as_json: bool, **where: Any) -> None:
     """Print every event whose topic begins with PREFIX, once at least one correct replica vouches for the event.
 
-    Runs until Ctrl-C. Each event is a line of revision, topic and data, separated by tabs. To resume without loss or
-    repetition, give --since the revision after the last revision that you handled. Exits with 1 if the events since
-    REVISION are no longer kept, or if the service does not let you see the topics.
+    Runs until Ctrl-C. Each event is a line of offset, topic and data, separated by tabs. To resume without loss or
+    repetition, give --offset the offset after the last offset that you handled. Exits with 1 if the events from
+    OFFSET on are no longer kept, or if the service does not let you see the topics.
     """
     from itertools import islice
 
@@ -89,11 +91,11 @@ def subscribe(prefix: str, *, since: int | None, count: int | None, as_json: boo
 
     with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
         try:
-            for revision, topic, data in islice(client.subscribe(as_bytes(prefix), since=since), count):
+            for at, topic, data in islice(client.subscribe(as_bytes(prefix), offset=offset), count):
                 if as_json:
-                    click.echo(json.dumps({"revision": revision, **field("topic", topic), **field("data", data)}))
+                    click.echo(json.dumps({"offset": at, **field("topic", topic), **field("data", data)}))
                 else:
-                    click.echo(f"{revision}\t{as_line(topic)}\t{as_line(data)}")
+                    click.echo(f"{at}\t{as_line(topic)}\t{as_line(data)}")
         except ValueError as error:  # the SDK refuses the prefix
             raise click.UsageError(str(error)) from error
 

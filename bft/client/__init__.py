@@ -61,7 +61,7 @@ from bft.kv import (
 from bft.proofs.envelope import Provenance
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
-from bft.service.events import ServiceEvent
+from bft.service.events import EventsGone, Offset, ServiceEvent
 from bft.service.results import Error, Ok
 
 __all__ = [
@@ -87,6 +87,7 @@ __all__ = [
     "Error",
     "Event",
     "EventKind",
+    "EventsGone",
     "Get",
     "KeyValueClient",
     "Lease",
@@ -97,6 +98,7 @@ __all__ = [
     "NoQuorum",
     "NoReceipt",
     "NotAuthorised",
+    "Offset",
     "Ok",
     "Overloaded",
     "Progress",

@@ -10,7 +10,7 @@ from typing import Final, Literal, Self, overload
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._errors import NoProof
-from bft.client._feeds import Change, KeyFeed, Progress, TopicFeed
+from bft.client._feeds import Change, Feed, KeyFeed, Progress, TopicFeed
 from bft.client._inflight_limit import InflightLimit
 from bft.client._kv import KeyValueClient, within_prefix
 from bft.client._lease import Lease, held_lease
@@ -28,11 +28,11 @@ from bft.errors import ApplicationError
 from bft.kv import Entry
 from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.protocol.messages import RequestKind
-from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
+from bft.service.events import TOPIC_BYTES_MAX, Offset, ServiceEvent
 from bft.service.results import Ok, decode_result
 
 _SPANS: Final = {RequestKind.APPLICATION: "bft.call", RequestKind.QUERY: "bft.query"}
-_REVISION_MAX: Final = (1 << 64) - 1
+_POSITION_MAX: Final = (1 << 64) - 1
 
 
 def connect(
@@ -290,41 +290,45 @@ class Client(KeyValueClient):
         replicas have too many watches, ClientClosed; without ``since`` also the errors of `call`.
         """
         self._own_loop()
+        if isinstance(since, Offset):
+            raise TypeError(
+                "a watch takes a revision of the store, as `store_status` gives; an offset is for `subscribe`"
+            )
         if since is None:
             since = (await self.store_status()).revision + 1
         start, end = within_prefix(prefix, start, end) if key is None else (key, key + b"\0")
         feed = KeyFeed(start, end, previous)
-        async with aclosing(self._connection.watches.follow(feed, _revision(since), progress=progress)) as changes:
+        async with aclosing(self._connection.watches.follow(feed, _position(since), progress=progress)) as changes:
             async for change in changes:
-                yield change if isinstance(change, Change) else Change(change.revision, ())
+                yield change
 
     @overload
     def subscribe(
-        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: Literal[False] = False
+        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: Literal[False] = False
     ) -> AsyncGenerator[ServiceEvent, None]: ...
 
     @overload
     def subscribe(
-        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: bool
+        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: bool
     ) -> AsyncGenerator[ServiceEvent | Progress, None]: ...
 
     async def subscribe(
-        self, topic_prefix: bytes = b"", *, since: int | None = None, progress: bool = False
+        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: bool = False
     ) -> AsyncGenerator[ServiceEvent | Progress, None]:
         """Every event of the service whose topic begins with ``topic_prefix``, once and in order, until you stop.
 
-        The subscription begins with revision ``since``, or with the next event after the iteration has begun.  At least
+        The subscription begins at ``offset``, or with the next event after the iteration has begun.  At least
         one correct replica vouches for each event, and none is left out; the subscription survives lost connections,
-        view changes and changes of the members.  To miss nothing and repeat nothing, resume since the revision after
+        view changes and changes of the members.  To miss nothing and repeat nothing, resume at the offset after
         the last event that you handled.  A subscription counts as a watch.  With ``progress``, about once a second a
         `Progress` tells how far there were only events of other topics: resume after it, because old events go.
 
         >>> async def follow(handled: int) -> None:
-        ...     async for event in client.subscribe(b"north/", since=handled + 1):
-        ...         print(event.revision, event.topic, event.data)
+        ...     async for event in client.subscribe(b"north/", offset=handled + 1):
+        ...         print(event.offset, event.topic, event.data)
 
-        Raises Compacted when the replicas no longer keep all events since then, ApplicationError when the service does
-        not let this client see the topics, Overloaded and ClientClosed as `watch` does; without ``since`` also the
+        Raises EventsGone when the replicas no longer keep all events from there, ApplicationError when the service does
+        not let this client see the topics, Overloaded and ClientClosed as `watch` does; without ``offset`` also the
         errors of `call`.
         """
         self._own_loop()
@@ -332,21 +336,21 @@ class Client(KeyValueClient):
             raise TypeError(f"a topic is bytes, not {type(topic_prefix).__name__}")
         if len(topic_prefix) > TOPIC_BYTES_MAX:
             raise ValueError(f"a topic has at most {TOPIC_BYTES_MAX} bytes, not {len(topic_prefix)}")
-        since = await self.next_revision() if since is None else _revision(since)
-        feed = TopicFeed(topic_prefix, since)
+        since = _position(await self.next_offset() if offset is None else offset)
+        feed: Feed[ServiceEvent | Progress] = TopicFeed(topic_prefix, since)
         async with aclosing(self._connection.watches.follow(feed, since, progress=progress)) as events:
             async for event in events:
                 yield event
 
-    async def next_revision(self, *, timeout: float | None = None) -> int:
-        """The revision since which `subscribe` gives the events of all later calls, and of no call that has returned.
+    async def next_offset(self, *, timeout: float | None = None) -> Offset:
+        """The offset from which `subscribe` gives the events of all later calls, and of no call that has returned.
 
-        >>> await client.next_revision() > 0
+        >>> await client.next_offset() > 0
         True
 
         Raises the errors of `call`.
         """
-        return int.from_bytes((await self._order(RequestKind.REVISION, b"", timeout)).value)
+        return Offset.from_bytes((await self._order(RequestKind.OFFSET, b"", timeout)).value)
 
     def lease(self, ttl: float = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.
@@ -440,10 +444,10 @@ def _answered(result: bytes) -> bytes | None:
     raise ApplicationError(decoded.code, decoded.message)
 
 
-def _revision(since: int) -> int:
-    if since > _REVISION_MAX:
-        raise ValueError(f"a revision has at most 64 bits, not {since.bit_length()}")
-    return max(since, 1)
+def _position(since: int) -> int:
+    if since > _POSITION_MAX:
+        raise ValueError(f"a revision or offset has at most 64 bits, not {since.bit_length()}")
+    return max(int(since), 1)
 
 
 def _positive(timeout: float) -> float:

@@ -2,26 +2,19 @@
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, TypeVar
 
+from bft.client._feeds import Item, position_of
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId
 
-
-class Revised(Protocol):
-    """A change, as the merger sees it: the events of one revision of the keys, or one event of a service."""
-
-    @property
-    def revision(self) -> int: ...
-
-
-T = TypeVar("T", bound=Revised)
+T = TypeVar("T", bound=Item)
 
 
 class EventMerger(Generic[T]):
     """The changes of one feed, in order, without a gap, each vouched for by f+1 replicas.
 
-    A replica's answer covers everything from the requested revision up to a revision it names.  The histories of
+    A replica's answer covers everything from the requested position up to a position it names.  The histories of
     correct replicas differ only in length, so all correct replicas name the same next change.  Of f+1 replicas that
     agree on a change, one is correct; and f faulty replicas cannot hide a change that f+1 correct replicas name.  The
     merger holds at most one answer of each replica.
@@ -29,14 +22,14 @@ class EventMerger(Generic[T]):
 
     def __init__(self, quorums: Quorums, since: int) -> None:
         self._quorums = quorums
-        self.position = since  # all changes before this revision were handed out
-        self._next = [since] * quorums.n  # by replica: the answers cover everything before this revision
+        self.position = since  # all changes before this position were handed out
+        self._next = [since] * quorums.n  # by replica: the answers cover everything before this position
         self._claims: list[deque[T]] = [deque() for _ in range(quorums.n)]
-        self._compacted: dict[ReplicaId, int] = {}  # oldest revision of each replica that compacted `position`
+        self._compacted: dict[ReplicaId, int] = {}  # oldest position of each replica that compacted `position`
 
     @property
     def compacted(self) -> int | None:
-        """The first revision that the replicas still know, if `position` is before that revision."""
+        """The first position that the replicas still know, if `position` is before that position."""
         votes = sorted(self._compacted.values())
         # The median of 2f+1 values comes from a correct replica, or lies between the values of two correct replicas.
         f = self._quorums.f
@@ -47,11 +40,11 @@ class EventMerger(Generic[T]):
         return not self._claims[replica]
 
     def ask(self, replica: ReplicaId) -> int:
-        """The revision since which to ask this replica."""
+        """The position since which to ask this replica."""
         return self.position if self.is_being_compacted else max(self._next[replica], self.position)
 
     def on_compacted(self, replica: ReplicaId, since: int, oldest: int) -> None:
-        """Note that the replica, asked for events since `since`, has no event before revision `oldest`."""
+        """Note that the replica, asked for events since `since`, has no event before position `oldest`."""
         if since == self.position:
             self._compacted[replica] = oldest
         if self.is_being_compacted:
@@ -73,13 +66,13 @@ class EventMerger(Generic[T]):
 
         Raises ValueError, and takes nothing, if no correct replica gives such an answer.
         """
-        revisions = [change.revision for change in changes]
-        if revisions != sorted(set(revisions)) or not all(since <= r < following for r in revisions):
+        positions = [position_of(change) for change in changes]
+        if positions != sorted(set(positions)) or not all(since <= r < following for r in positions):
             raise ValueError("events out of order, or not those that were asked for")
         if following < since:
             raise ValueError("an answer that leads backwards")
 
-        self._claims[replica].extend([change for change in changes if change.revision >= self.position])
+        self._claims[replica].extend([change for change in changes if position_of(change) >= self.position])
         self._next[replica] = following
         return self._advance()
 
@@ -95,10 +88,10 @@ class EventMerger(Generic[T]):
         weak = self._quorums.weak
         while True:
             heads = [claims[0] if claims else None for claims in self._claims]
-            reached = [self._next[i] if head is None else head.revision for i, head in enumerate(heads)]
-            # f+1 replicas say that nothing happened before this revision.
+            reached = [self._next[i] if head is None else position_of(head) for i, head in enumerate(heads)]
+            # f+1 replicas say that nothing happened before this position.
             position = max(self.position, sorted(reached, reverse=True)[weak - 1])
-            nexts = [head for head in heads if head is not None and head.revision == position]
+            nexts = [head for head in heads if head is not None and position_of(head) == position]
             agreed = next((head for head in nexts if nexts.count(head) >= weak), None)
             if agreed is not None:
                 proven.append(agreed)
@@ -108,5 +101,5 @@ class EventMerger(Generic[T]):
             self.position = position
             self._compacted.clear()
             for claims in self._claims:  # a replica that named another change before `position` lied
-                while claims and claims[0].revision < position:
+                while claims and position_of(claims[0]) < position:
                     claims.popleft()

@@ -3,13 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import ClassVar, NamedTuple, Protocol, TypeVar
+from typing import ClassVar, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from bft import kv
-from bft.client._event_merger import Revised
-from bft.service.events import ServiceEvent, Subscription, decode_answer
-
-T_co = TypeVar("T_co", bound=Revised, covariant=True)
+from bft.errors import BftError, Compacted
+from bft.service.events import EventsGone, Offset, ServiceEvent, Subscription, decode_answer
 
 
 class Change(NamedTuple):
@@ -20,25 +18,42 @@ class Change(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """There is no further event up to this revision. To resume from here, subscribe since ``revision + 1``."""
+    """There is no further event up to this offset. To resume from here, subscribe with ``offset + 1``."""
 
-    revision: int
+    offset: Offset
+
+
+Item: TypeAlias = Change | ServiceEvent | Progress
+T_co = TypeVar("T_co", bound=Item, covariant=True)
+
+
+def position_of(item: Item) -> int:
+    """The revision of a change of the keys, or the offset of an event."""
+    return item[0]
 
 
 class Feed(Protocol[T_co]):
-    """Items in the order of their revisions, at most one item for each revision."""
+    """Items in the order of their positions, at most one item for each position."""
 
     is_subscription: ClassVar[bool]  # see `bft.codec.Watch`
 
     def question(self, since: int) -> bytes:
-        """The operation that asks a replica for the items from revision `since` on."""
+        """The operation that asks a replica for the items from position `since` on."""
         ...
 
     def decode(self, answer: bytes) -> tuple[Sequence[T_co], int] | int:
-        """The items and the revision before which the items are complete; or the first revision that is still kept.
+        """The items and the position before which the items are complete; or the first position that is still kept.
 
         Raises ValueError.
         """
+        ...
+
+    def progress(self, position: int) -> T_co:
+        """The item that tells the caller that there is nothing else up to `position`."""
+        ...
+
+    def too_late(self, oldest: int) -> BftError:
+        """The error for a caller that asks for items before position `oldest`."""
         ...
 
 
@@ -57,6 +72,12 @@ class KeyFeed:
     def decode(self, answer: bytes) -> tuple[Sequence[Change], int] | int:
         page = kv.decode_events(answer)
         return page if isinstance(page, int) else (changes_of(page.events), page.next)
+
+    def progress(self, position: int) -> Change:
+        return Change(position, ())
+
+    def too_late(self, oldest: int) -> BftError:
+        return Compacted(oldest)
 
 
 def changes_of(events: Sequence[kv.Event]) -> list[Change]:
@@ -77,3 +98,9 @@ class TopicFeed:
 
     def decode(self, answer: bytes) -> tuple[Sequence[ServiceEvent], int] | int:
         return decode_answer(answer)
+
+    def progress(self, position: int) -> Progress:
+        return Progress(Offset(position))
+
+    def too_late(self, oldest: int) -> BftError:
+        return EventsGone(oldest)

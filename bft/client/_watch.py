@@ -13,11 +13,11 @@ from itertools import count
 from typing import Any, Final, Generic, Protocol
 
 from bft.client._event_merger import EventMerger, T
-from bft.client._feeds import Feed, Progress
+from bft.client._feeds import Feed, position_of
 from bft.client._ports import Connections
 from bft.codec import Watch, WatchAnswer, WatchProgress, encode_frame
 from bft.core.quorum import Quorums
-from bft.errors import ApplicationError, BftError, Compacted, Overloaded
+from bft.errors import ApplicationError, BftError, Overloaded
 from bft.protocol.messages import ReplicaId
 from bft.service.results import Error, Ok, decode_result
 
@@ -70,13 +70,13 @@ class WatchStream(Generic[T]):
 
     @property
     def position(self) -> int:
-        """Right after `next`: all changes before this revision were returned."""
+        """Right after `next`: all changes before this position were returned."""
         return self._merger.position
 
     async def next(self, timeout: float | None) -> list[T]:
         """The next changes; perhaps none, at the latest after `timeout`.
 
-        Raises Compacted, Overloaded or ApplicationError.
+        Raises `Feed.too_late`, Overloaded or ApplicationError.
         """
         self._news.clear()
         if not self._changes:
@@ -198,7 +198,7 @@ class WatchStream(Generic[T]):
             raise self._failure
         oldest = self._merger.compacted
         if oldest is not None and not self._changes:
-            raise Compacted(oldest)
+            raise self._feed.too_late(oldest)
         errors = list(self._errors.values())
         # A replica that is full does no harm while f+1 other replicas hold the watch.
         if sum(error.code == _TOO_MANY for error in errors) >= self._quorums.n - self._quorums.f:
@@ -258,8 +258,8 @@ class ClientWatches:
     def __len__(self) -> int:
         return len(self._streams)
 
-    async def follow(self, feed: Feed[T], since: int, *, progress: bool) -> AsyncGenerator[T | Progress, None]:
-        """The feed's changes from revision `since` on, until the caller stops asking."""
+    async def follow(self, feed: Feed[T], since: int, *, progress: bool) -> AsyncGenerator[T, None]:
+        """The feed's changes from position `since` on, until the caller stops asking."""
         if len(self._streams) >= self._watches_max:
             raise Overloaded(f"this client has {self._watches_max} watches already: end some, or set watches_max")
         number = self._free.pop() if self._free else len(self._streams)
@@ -269,9 +269,9 @@ class ClientWatches:
                 changes = await stream.next(PROGRESS_S if progress else None)
                 if progress and not changes and stream.position > since:
                     since = stream.position
-                    yield Progress(since - 1)
+                    yield feed.progress(since - 1)
                 for change in changes:
-                    since = change.revision + 1
+                    since = position_of(change) + 1
                     yield change
         finally:
             del self._streams[number]

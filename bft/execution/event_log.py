@@ -3,7 +3,7 @@
 Time alone removes an event, so no tenant shortens the retention of another tenant's events.  A tenant that holds too
 much is refused instead, which bounds the log on the disk.
 
-Each event has a revision of its own: an operation that emits three events uses up three revisions.  So a subscriber can
+Each event has an offset of its own: an operation that emits three events uses up three offsets.  So a subscriber can
 resume after any event.
 """
 
@@ -20,6 +20,7 @@ from bft.service.events import (
     PAGE_EVENTS_MAX,
     TOPIC_BYTES_MAX,
     EventPage,
+    Offset,
     ServiceEvent,
     Subscription,
     encode_answer,
@@ -28,8 +29,8 @@ from bft.service.grants import shown
 from bft.state.keyspace import KeySpace
 
 # --- the keys; a key never holds a topic, because a proof of absence shows the neighbouring keys
-_FLOOR: Final = b"f"  # the revision after the last event that was removed
-_EVENT: Final = b"l"  # and the revision: when the event goes, tenant, topic, data
+_FLOOR: Final = b"f"  # the offset after the last event that was removed
+_EVENT: Final = b"l"  # and the offset: when the event goes, tenant, topic, data
 _EVENTS_END: Final = b"m"
 _HELD: Final = b"t"  # and a tenant: the bytes that the tenant's events count as
 _NUMBER: Final = struct.Struct(">Q")
@@ -90,15 +91,15 @@ class EventLog:
         self._pending.append(record)
 
     def end(self, *, is_kept: bool) -> int:
-        """Store or forget the operation's events; return how many revisions they use up after the operation's own."""
+        """Store or forget the operation's events; return how many offsets they use up after the operation's own."""
         context, self._context = self._context, None
         if not self._pending:
             return 0
         records, held, self._pending, self._held = self._pending, self._held, [], {}
         if context is None or not is_kept:
             return 0
-        for revision, record in enumerate(records, context.revision):
-            self._keys.set(_EVENT + _NUMBER.pack(revision), record)
+        for offset, record in enumerate(records, context.offset):
+            self._keys.set(_EVENT + _NUMBER.pack(offset), record)
         for tenant, size in held.items():
             self._set_held(tenant, size)
         self._keys.commit()
@@ -113,13 +114,13 @@ class EventLog:
         if self.due_ns is None or self.due_ns > time_ns:
             return
         released: Counter[str] = Counter()
-        for revision, record in list(self._step(0)):
+        for offset, record in list(self._step(0)):
             until_ns, tenant, _, _ = _read_record(record)
             if until_ns > time_ns:
                 break
             released[tenant] += _size(record)
-            self._keys.set(_EVENT + _NUMBER.pack(revision), None)
-            self._keys.set(_FLOOR, _NUMBER.pack(revision + 1))
+            self._keys.set(_EVENT + _NUMBER.pack(offset), None)
+            self._keys.set(_FLOOR, _NUMBER.pack(offset + 1))
         for tenant, size in released.items():
             self._set_held(tenant, self._held_by(tenant) - size)
         self._keys.commit()
@@ -140,45 +141,45 @@ class EventLog:
 
     # --- subscribers
 
-    def poll(self, context: ReadContext, question: bytes, since: int, *, next_revision: int) -> Poll:
+    def poll(self, context: ReadContext, question: bytes, since: int, *, next_offset: int) -> Poll:
         """Answer an encoded `Subscription`, as `StateMachine.poll` answers an operation.  Raises ApplicationError."""
         asked = Subscription.decode(question)
         if self._service.may_subscribe(context, asked.topic_prefix) is not True:
             topics = f"the topics that begin with {shown(asked.topic_prefix)}" if asked.topic_prefix else "all topics"
             raise ApplicationError(DENIED, f"the service does not let {context.client_name} subscribe to {topics}")
-        floor, lost = int.from_bytes(self._keys.get(_FLOOR) or b""), context.lost_revisions
+        floor, lost = int.from_bytes(self._keys.get(_FLOOR) or b""), context.lost_offsets
         if lost.start < asked.first < lost.stop:  # the subscriber may have handled events that the restore undid
             return Poll(encode_answer(max(floor, lost.stop)))
         since = max(since, asked.since)
         if since < floor:
             return Poll(encode_answer(floor))
         events: list[ServiceEvent] = []
-        size, following = 0, max(since, next_revision)
-        for revision, record in self._step(since):
+        size, following = 0, max(since, next_offset)
+        for offset, record in self._step(since):
             _, _, topic, data = _read_record(record)
             if topic.startswith(asked.topic_prefix):
-                events.append(ServiceEvent(revision, topic, data))
+                events.append(ServiceEvent(Offset(offset), topic, data))
             size += _size(record)
             if size >= _STEP_BYTES:
-                following = revision + 1
-        is_quiet = not events and following >= next_revision
-        quiet = Quiet(asked.topic_prefix, prefix_end(asked.topic_prefix), next_revision) if is_quiet else None
+                following = offset + 1
+        is_quiet = not events and following >= next_offset
+        quiet = Quiet(asked.topic_prefix, prefix_end(asked.topic_prefix), next_offset) if is_quiet else None
         return Poll(encode_answer(EventPage(tuple(events), following)), quiet)
 
-    def topics(self, since: int, *, next_revision: int) -> Changes | None:
+    def topics(self, since: int, *, next_offset: int) -> Changes | None:
         """As `StateMachine.changes`: the topics of the events from `since` on."""
-        if not int.from_bytes(self._keys.get(_FLOOR) or b"") <= since <= next_revision:
+        if not int.from_bytes(self._keys.get(_FLOOR) or b"") <= since <= next_offset:
             return None
         topics: list[tuple[int, bytes]] = []
         size = 0
-        for revision, record in self._step(since, _MATCHED_BYTES):
-            topics.append((revision, _read_record(record)[2]))
+        for offset, record in self._step(since, _MATCHED_BYTES):
+            topics.append((offset, _read_record(record)[2]))
             size += _size(record)
         has_more = size >= _MATCHED_BYTES
-        return Changes(topics, topics[-1][0] + 1 if has_more else next_revision, has_more)
+        return Changes(topics, topics[-1][0] + 1 if has_more else next_offset, has_more)
 
     def _step(self, since: int, bytes_max: int = _STEP_BYTES) -> Iterator[tuple[int, bytes]]:
-        """Yield revision and record of the events from `since` on, until the events count as `bytes_max`."""
+        """Yield offset and record of the events from `since` on, until the events count as `bytes_max`."""
         size = 0
         for key, record in self._keys.range(_EVENT + _NUMBER.pack(since), _EVENTS_END):
             yield int.from_bytes(key[len(_EVENT) :]), record

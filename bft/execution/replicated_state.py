@@ -35,8 +35,8 @@ _FREE_WORK: Final = 5120  # an operation
 _INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
 _NO_SPACE: Final = encode_error("no_space", "the store is full: delete something, or raise its limit in the policy")
 _POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
-_RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_revisions`
-_RESTORED_APART: Final = 10**9  # revisions, at least
+_RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_offsets`
+_RESTORED_APART: Final = 10**9  # offsets, at least
 _RESTORED_FROM_NS: Final = 1_577_836_800 * 10**9  # the beginning of 2020
 _RESTORED_STEP_NS: Final = 20_000
 _RESTORED_MAX: Final = 9 * 10**13  # reached in 2077; leaves room below 10^14, because Lua's JSON keeps 14 digits
@@ -46,34 +46,35 @@ def restored_state(backup: Snapshot, *, now_ns: int) -> Snapshot:
     """Return the initial state of a cluster that is restored from a backup, in the backup's blocks.
 
     The state has the service's keys and events, and the system records that survive a restore (`SystemRecord`).  Raises
-    ValueError for an unknown system record, and OverflowError if revisions would begin too near to 10^14.
+    ValueError for an unknown system record, and OverflowError if offsets would begin too near to 10^14.  The key-value
+    store's revisions jump as far.
 
-    Clients may remember revisions that the old cluster gave out after the backup.  So that no revision gets a second
+    Clients may remember offsets that the old cluster gave out after the backup.  So that no offset gets a second
     meaning, the new cluster begins to count at the present time, in steps of 20 microseconds since 2020.  Neither the
     old cluster nor an earlier restored cluster got so far, provided that the wall clock is right at each restore and
-    that no cluster averages 50,000 revisions a second over its life.
+    that no cluster averages 50,000 offsets a second over its life.
     """
     position, versions = _read_position(backup.get(SystemRecord.POSITION.tree_key()))
     by_clock = (now_ns - _RESTORED_FROM_NS) // _RESTORED_STEP_NS
     if by_clock > _RESTORED_MAX:
-        raise OverflowError("this machine's clock shows 2077 or later, and revisions begin at the time: set the clock")
+        raise OverflowError("this machine's clock shows 2077 or later, and offsets begin at the time: set the clock")
     last = max(by_clock, position.operations + _RESTORED_APART)
     if last > _RESTORED_MAX:
-        raise OverflowError("the backup's revisions are too near to 10^14: copy the keys into a new cluster instead")
+        raise OverflowError("the backup's offsets are too near to 10^14: copy the keys into a new cluster instead")
     system_keys = [leaf.keys[at] for leaf, places in backup.runs(system_key(b""), None) for at in places]
     tree = WorkingTree(backup.blocks, backup)
     for key in system_keys:
         if not SystemRecord.of(key).survives_restore:
             tree.delete(key)
     tree.put(SystemRecord.POSITION.tree_key(), _position_record(position._replace(operations=last, seq=0), versions))
-    tree.put(SystemRecord.LOST_REVISIONS.tree_key(), _RESTORED.pack(position.operations + 1, last + 1))
+    tree.put(SystemRecord.LOST_OFFSETS.tree_key(), _RESTORED.pack(position.operations + 1, last + 1))
     return tree.snapshot()
 
 
 class _Position(NamedTuple):
     """How far a state has come."""
 
-    operations: int  # executed, and each further event of an operation: the last revision
+    operations: int  # executed, and each further event of an operation: the last offset
     seq: int  # of the last operation
     time_ns: int  # likewise, on the agreed clock
 
@@ -116,7 +117,7 @@ class ReplicatedState:
         self._pending_versions: Versions | None = None  # in force after this batch
         self._read_view = ReadView(self._store.application)
         self._operations = 0
-        self._lost_revisions = range(0)
+        self._lost_offsets = range(0)
         self._space_at_refusal: int | None = None  # bytes that were left when the store last refused a write
         self.policy = Policy()
         self._last_seq = 0
@@ -153,7 +154,7 @@ class ReplicatedState:
         Returns the encoded results (error results where the service refused or failed) and the work.  Each operation
         has a little work free, so that only expensive operations count.  An operation whose work or result exceeds
         `work_max` is undone and has no result, and ends the request; without `work_max` there is at least one result.
-        With `is_query` the operations go to the service's `query`: they change nothing and use up no revision.
+        With `is_query` the operations go to the service's `query`: they change nothing and use up no offset.
 
         Raises nothing that an operation can cause.  MemoryError and RecursionError come from the host's condition:
         other replicas may have continued, so this replica has to stop in order not to diverge.
@@ -262,8 +263,8 @@ class ReplicatedState:
         self._operations += self._events.end(is_kept=True)
 
     @property
-    def next_revision(self) -> int:
-        """Every later operation and event has at least this revision, and every earlier one a lower revision."""
+    def next_offset(self) -> int:
+        """Every later operation and event has at least this offset, and every earlier one a lower offset."""
         return self._operations + 1
 
     def _context(self, client: bytes, client_name: str, grants: Grants | None) -> Context:
@@ -272,14 +273,14 @@ class ReplicatedState:
             store=self._store.application,
             time_ns=self._last_time_ns,
             seq=self._last_seq,
-            lost_revisions=self._lost_revisions,
+            lost_offsets=self._lost_offsets,
             client=client,
             client_name=client_name,
             grants=grants,
             grants_of=self.policy.of,
             is_full=self._is_full,
             version=self.versions.service,
-            revision=self._operations + 1,
+            offset=self._operations + 1,
             emit=self._events.emit,
         )
 
@@ -402,7 +403,7 @@ class ReplicatedState:
 
     def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         """As `poll`, for a subscriber of the service's events."""
-        ask = partial(self._events.poll, question=question, since=since, next_revision=self.next_revision)
+        ask = partial(self._events.poll, question=question, since=since, next_offset=self.next_offset)
         return self._poll(ask, client, client_name)
 
     def _poll(self, ask: Callable[[ReadContext], Poll], client: bytes, client_name: str) -> Poll:
@@ -425,7 +426,7 @@ class ReplicatedState:
 
     def emitted(self, since: int) -> Changes | None:
         """As `changes`, with the topics of the service's events as keys."""
-        return self._events.topics(since, next_revision=self.next_revision)
+        return self._events.topics(since, next_offset=self.next_offset)
 
     def _read_context(self, client: bytes, client_name: str) -> ReadContext:
         self._store.begin_query()
@@ -438,7 +439,7 @@ class ReplicatedState:
             seq=self._last_seq,
             client=client,
             client_name=client_name,
-            lost_revisions=self._lost_revisions,
+            lost_offsets=self._lost_offsets,
             grants=self.policy.of(client_name),
             is_full=self._is_full,
             version=self.versions.service,
@@ -749,14 +750,14 @@ class ReplicatedState:
 
     def _adopt(self, seq: int, snapshot: Snapshot) -> None:
         position, versions = _read_position(snapshot.get(SystemRecord.POSITION.tree_key()))
-        restored = snapshot.get(SystemRecord.LOST_REVISIONS.tree_key())
+        restored = snapshot.get(SystemRecord.LOST_OFFSETS.tree_key())
         space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
         policy = snapshot.get(SystemRecord.POLICY.tree_key())
         long_keys = snapshot.get(SystemRecord.LONG_KEYS.tree_key())
         self._store.load(snapshot, long_keys=int.from_bytes(long_keys or b""))
         self._events.load()
         self._enforce(Policy.decode(policy) if policy else Policy())
-        self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)
+        self._lost_offsets = range(*_RESTORED.unpack(restored)) if restored else range(0)
         self._space_at_refusal = None if space is None else int.from_bytes(space, signed=True)
         self._operations, self._last_seq, self._last_time_ns = position
         self.versions, self._pending_versions = versions, None

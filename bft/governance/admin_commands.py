@@ -91,8 +91,8 @@ class AdminCommands:
             return b""
         if kind is RequestKind.REVOKE:
             return self._revoke(operation, by, at)
-        if kind is RequestKind.REVISION:
-            return self._state.next_revision.to_bytes(8)
+        if kind is RequestKind.OFFSET:
+            return self._state.next_offset.to_bytes(8)
         if kind is RequestKind.POLICY:
             policy = self._state.policy
             record = (policy if by.is_administrator else policy.visible_to(by.name)).record

@@ -66,7 +66,7 @@ class GovernedState(Protocol):
         ...
 
     @property
-    def next_revision(self) -> int:
+    def next_offset(self) -> int:
         """Of the next operation or event."""
         ...
 

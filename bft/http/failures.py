@@ -9,8 +9,8 @@ from typing import Final
 
 from aiohttp import web
 
-from bft.client import ClientClosed, NoReceipt, NotAuthorised, ResultLost
-from bft.errors import ApplicationError, BftError, Compacted, NoQuorum, Overloaded, Timeout
+from bft.client import ClientClosed, EventsGone, NoReceipt, NotAuthorised, ResultLost
+from bft.errors import ApplicationError, BftError, NoQuorum, Overloaded, Timeout
 from bft.service.grants import DENIED
 
 _EXECUTED: Final = {HTTPStatus.GATEWAY_TIMEOUT: "maybe", HTTPStatus.BAD_GATEWAY: "yes"}
@@ -52,8 +52,8 @@ def failure_of(error: BftError) -> Failure:
     match error:
         case ApplicationError(code=code, message=message):
             return Failure(HTTPStatus.FORBIDDEN if code == DENIED else HTTPStatus.UNPROCESSABLE_ENTITY, code, message)
-        case Compacted():
-            return Failure(HTTPStatus.GONE, "compacted", text, revision=error.revision)
+        case EventsGone():
+            return Failure(HTTPStatus.GONE, "events_gone", text, offset=error.offset)
         case Overloaded():
             return Failure(HTTPStatus.SERVICE_UNAVAILABLE, "overloaded", text, retry_after=math.ceil(error.retry_after))
         case NoQuorum() | Timeout(ambiguous=False) | NotAuthorised(ambiguous=False) | ClientClosed(ambiguous=False):

@@ -30,7 +30,7 @@ HEARTBEAT_S: Final = 15.0
 LAST_EVENT_S: Final = 1.0  # for a subscriber to take the error that ends the subscription
 _READY_S: Final = 3.0
 _TOLD_S: Final = 0.05  # until a gateway that stops looks again whether the subscribers know their positions
-_REVISION_MAX: Final = (1 << 64) - 1
+_OFFSET_MAX: Final = (1 << 64) - 1
 _STOPS: Final = "the gateway stops"
 # A gateway that remembered such keys would forget them in the very crash after which a caller repeats its request.
 _IDEMPOTENCY_KEYS: Final = ("Idempotency-Key", "X-Idempotency-Key")
@@ -51,7 +51,7 @@ class HttpInterface:
         self._admission = admission
         self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, and its seconds after `stop`
         self._is_stopping = False
-        self._told: dict[int, int] = {}  # by request: the last revision that each subscriber was sent
+        self._told: dict[int, int] = {}  # by request: the last offset that each subscriber was sent
 
     def application(self) -> web.Application:
         @web.middleware
@@ -71,7 +71,7 @@ class HttpInterface:
         """Before `stop`, give the subscriptions a moment to reach the present, so that they resume from there."""
         with suppress(TimeoutError, Failure):
             async with asyncio.timeout(POSITIONS_S):
-                following = await self._next_revision(None) if self._told else 0
+                following = await self._next_offset(None) if self._told else 0
                 while any(told + 1 < following for told in self._told.values()):  # noqa: ASYNC110
                     await asyncio.sleep(_TOLD_S)
 
@@ -120,12 +120,12 @@ class HttpInterface:
         return web.Response(text="ok\n")
 
     async def _readyz(self, _: web.Request) -> web.Response:
-        await self._next_revision(_READY_S)
+        await self._next_offset(_READY_S)
         return web.Response(text="ok\n")
 
-    async def _next_revision(self, timeout: float | None) -> int:
+    async def _next_offset(self, timeout: float | None) -> int:
         try:
-            return await self._client.next_revision(timeout=timeout)
+            return await self._client.next_offset(timeout=timeout)
         except BftError as error:  # the request changes nothing, so the outcome does not matter
             raise unavailable(f"the cluster does not answer: {error}") from error
 
@@ -167,19 +167,19 @@ class HttpInterface:
     # --- events
 
     async def _subscribe(self, request: web.Request) -> web.StreamResponse:
-        prefix, since = _subscription(request)
+        prefix, first = _subscription(request)
         stream = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
         try:
             async with self._until_stopped(0, unavailable(_STOPS)):
-                since = since or await self._next_revision(None)
-                self._told[id(request)] = since - 1
-                async with aclosing(_frames(self._client.subscribe(prefix, since=since, progress=True))) as frames:
-                    async for frame, revision in frames:
+                first = first or await self._next_offset(None)
+                self._told[id(request)] = first - 1
+                async with aclosing(_frames(self._client.subscribe(prefix, offset=first, progress=True))) as frames:
+                    async for frame, offset in frames:
                         if not stream.prepared:
                             await stream.prepare(request)
-                            await stream.write(b"id: %d\n\n" % (since - 1))  # for a resumption before the first event
+                            await stream.write(b"id: %d\n\n" % (first - 1))  # for a resumption before the first event
                         await stream.write(frame)  # waits for a slow subscriber, whose events wait at the replicas
-                        self._told[id(request)] = revision or self._told[id(request)]
+                        self._told[id(request)] = offset or self._told[id(request)]
         except ConnectionError:
             pass
         except (BftError, Failure) as error:
@@ -240,14 +240,14 @@ async def _body(request: web.Request) -> bytes:
 
 
 def _subscription(request: web.Request) -> tuple[bytes, int | None]:
-    """The prefix and the first revision. A client that reconnects repeats the URL, so Last-Event-ID comes first."""
-    parameters = _parameters(request, "prefix", "since")
+    """The prefix and the first offset. A client that reconnects repeats the URL, so Last-Event-ID comes first."""
+    parameters = _parameters(request, "prefix", "offset")
     prefix = parameters.get("prefix", "").encode(errors="surrogateescape")
     if len(prefix) > TOPIC_BYTES_MAX:
         raise bad_request(f"a prefix has at most {TOPIC_BYTES_MAX} bytes")
     if last := request.headers.get("Last-Event-ID"):
-        return prefix, _number("Last-Event-ID", last, 0, _REVISION_MAX - 1) + 1
-    return prefix, _number("since", parameters["since"], 1, _REVISION_MAX) if "since" in parameters else None
+        return prefix, _number("Last-Event-ID", last, 0, _OFFSET_MAX - 1) + 1
+    return prefix, _number("offset", parameters["offset"], 1, _OFFSET_MAX) if "offset" in parameters else None
 
 
 def _number(name: str, text: str, least: int, most: int) -> int:
@@ -267,7 +267,7 @@ async def _frames(events: AsyncGenerator[ServiceEvent | Progress, None]) -> Asyn
                 if not following.done():
                     yield b": heartbeat\n\n", 0
                     continue
-                yield _frame(event := following.result()), event.revision
+                yield _frame(event := following.result()), event.offset
                 following = asyncio.ensure_future(anext(events))
         finally:
             following.cancel()
@@ -277,8 +277,8 @@ async def _frames(events: AsyncGenerator[ServiceEvent | Progress, None]) -> Asyn
 def _frame(event: ServiceEvent | Progress) -> bytes:
     """An `id` without data is no event, but a library for server-sent events resumes after it."""
     if isinstance(event, Progress):
-        return b"id: %d\n\n" % event.revision
-    revision, topic, data = event
+        return b"id: %d\n\n" % event.offset
+    offset, topic, data = event
     # JSON has no line breaks, so the data of an event cannot pose as another event.
-    document = json.dumps({"revision": revision, **field("topic", topic), **field("data", data)})
-    return f"id: {revision}\ndata: {document}\n\n".encode()
+    document = json.dumps({"offset": offset, **field("topic", topic), **field("data", data)})
+    return f"id: {offset}\ndata: {document}\n\n".encode()

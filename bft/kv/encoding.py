@@ -47,6 +47,7 @@ from bft.kv.types import (
     TxnResult,
 )
 from bft.messagepack import pack_strict, typed_reader
+from bft.service import Offset
 
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // ITEM_OVERHEAD_BYTES + 1 + REVISION_EVENTS_MAX  # in one answer
 
@@ -245,6 +246,8 @@ def _without_text(fields: list[Any]) -> list[Any]:
     """Return the fields of an operation; TypeError if a field is a `str`, because the service takes no text."""
     if str in map(type, fields):
         raise TypeError('keys and values are bytes, not str: write b"..." or text.encode()')
+    if Offset in map(type, fields):
+        raise TypeError("the store takes a revision, as `store_status` gives; an offset is for `subscribe`")
     return fields
 
 

@@ -27,7 +27,7 @@ from bft.service import ApplicationError
 def begin(table: Table, asked: op.ImportBegin) -> bool:
     """Begin an import; return False if the operation has to be repeated, to remove more of an unfinished import."""
     head = table.head
-    if table.ctx.lost_revisions or (not head.is_importing and (head.revision > 1 or table.expiry.count)):
+    if table.ctx.lost_offsets or (not head.is_importing and (head.revision > 1 or table.expiry.count)):
         raise ApplicationError("not_empty", "only a store that was never written takes an import: found a new cluster")
     head.is_importing, head.revision, head.floor = True, asked.revision, last_position(asked.revision)
     head.compacted = 0

@@ -128,7 +128,7 @@ class KeyValue(StateMachine):
         return LeaseResult(asked.ttl_ns, table.head.revision)
 
     def _grant_new(self, table: Table, asked: op.LeaseNew) -> NewLease:
-        lease = table.expiry.free_number(cast("Context", table.ctx).revision)
+        lease = table.expiry.free_number(cast("Context", table.ctx).offset)
         return NewLease(lease, self._grant(table, op.LeaseGrant(lease, asked.ttl_ns)).revision)
 
     # --- time ---------------------------------------------------------------------------------------------------------

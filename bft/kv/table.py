@@ -98,8 +98,9 @@ class Table:
         self._retention = retention
         self._head_before = head_of(store)
         self.head = head = replace(self._head_before)
-        if head.revision < ctx.lost_revisions.stop - 1:  # the cluster was restored, and has not written since
-            head.lost_from, head.revision = head.revision + 1, ctx.lost_revisions.stop - 1
+        # The cluster was restored, and has not written since.  Revisions jump as far ahead as offsets do.
+        if head.revision < ctx.lost_offsets.stop - 1:
+            head.lost_from, head.revision = head.revision + 1, ctx.lost_offsets.stop - 1
             head.floor, head.due_ns = last_position(head.revision), 0
         self.expiry = Expiry(store, ctx.time_ns)
         self._history: History | None = None

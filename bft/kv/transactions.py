@@ -106,7 +106,7 @@ def _holds(table: Table, compare: op.Compare) -> bool:
     is_ordered_revision = (
         compare.target in {Target.CREATE_REVISION, Target.MOD_REVISION} and compare.relation in _ORDERS
     )
-    if is_ordered_revision and lost_from and operand in range(lost_from, table.ctx.lost_revisions.stop - 1):
+    if is_ordered_revision and lost_from and operand in range(lost_from, table.ctx.lost_offsets.stop - 1):
         text = f"revision {operand!r} is from before the cluster was restored from a backup: read anew"
         raise ApplicationError("restored", text)
     if compare.end == b"":

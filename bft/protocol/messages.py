@@ -71,7 +71,7 @@ class RequestKind(IntEnum):
     REGISTER = 1
     # The other requests are sent in a session.  Except in a QUERY, only the first operation is executed.
     REVOKE = 2  # a CA's list of revoked certificates in DER
-    REVISION = 3  # asks for the revision of the next operation or event, with which a subscription begins
+    OFFSET = 3  # asks for the offset of the next operation or event, with which a subscription begins
     POLICY = 4  # asks for the policy
     QUERY = 5  # an ordered read: each operation goes to the service's ``query``
     NO_OP = 6  # only uses its number up

@@ -37,7 +37,7 @@ class _Watching:
     watch: Watch
     connection: Connection
     prepared: Seq  # the last prepared batch when the watch came
-    since: int = 0  # the watch has no news before this revision
+    since: int = 0  # the watch has no news before this position
     polled_at: Seq = 0  # the last executed batch at the latest poll
     size: int = 0  # in the account
 
@@ -57,11 +57,11 @@ class _Watcher:
 
 @dataclass(slots=True)
 class _Source:
-    """The changes of the keys, or the service's events; each has revisions of its own."""
+    """The changes of the keys, or the service's events.  A position is a revision of the keys, or an offset."""
 
     changes: Callable[[int], Changes | None]
     quiet: RangeIndex[_Watching] = field(default_factory=RangeIndex)
-    position: int = 0  # the changes before this revision are matched; stands still while no watch is quiet
+    position: int = 0  # the earlier changes are matched; stands still while no watch is quiet
     is_behind: bool = False
 
 
@@ -188,7 +188,7 @@ class Watches:
             self.watchers[watching.connection].subscriptions.pop(watching, None)
 
     def _wake(self, quiet: Iterable[_Watching], since: int) -> None:
-        """Make quiet watches due, which have no news before revision `since`."""
+        """Make quiet watches due, which have no news before position `since`."""
         for watching in tuple(quiet):
             self._leave_index(watching)
             watching.since = max(watching.since, since)
@@ -223,9 +223,9 @@ class Watches:
                 continue
             if changes := source.changes(source.position):
                 holding = source.quiet.holding
-                for revision, key in changes.keys:
+                for position, key in changes.keys:
                     if concerned := holding(key):
-                        self._wake(concerned, revision)
+                        self._wake(concerned, position)
                 source.position, source.is_behind = changes.next, changes.has_more
             if not (changes and is_permitted):
                 self._wake(source.quiet, source.position)

@@ -2,7 +2,7 @@
 
 from bft.errors import ApplicationError
 from bft.protocol.parameters import CLOCK_ERROR_NS
-from bft.service.events import EventRetention, ServiceEvent
+from bft.service.events import EventRetention, Offset, ServiceEvent
 from bft.service.grants import DENIED, ROOT, Access, Grants
 from bft.service.state_machine import (
     OPERATION_WORK_MAX,
@@ -28,6 +28,7 @@ __all__ = [
     "Context",
     "EventRetention",
     "Grants",
+    "Offset",
     "Poll",
     "Quiet",
     "ReadContext",

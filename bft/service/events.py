@@ -1,23 +1,51 @@
 """The events that a service emits: their limits, and the encoding of a subscriber's question and of the answer."""
 
 import struct
+from collections.abc import Callable
 from typing import Annotated, Final, NamedTuple, Protocol
 
 from msgspec import Meta
 
-from bft.errors import ApplicationError
+from bft.errors import ApplicationError, BftError
 from bft.messagepack import pack, typed_reader
 
 TOPIC_BYTES_MAX: Final = 256
 DATA_BYTES_MAX: Final = 64 << 10
 PAGE_EVENTS_MAX: Final = 512  # otherwise a liar's answer could take ten times its length in a client's memory
-_REVISIONS: Final = struct.Struct(">QQ")
+_OFFSETS: Final = struct.Struct(">QQ")
+
+
+class Offset(int):
+    """A place in the order of a service's operations and events; ``int(offset)`` is the number to store.
+
+    The revisions of the key-value store are another counter.  So the SDK refuses an Offset in place of a revision.
+    """
+
+    __slots__ = ()
+
+    def __add__(self, steps: int) -> "Offset":
+        return Offset(moved) if (moved := super().__add__(steps)) is not NotImplemented else moved
+
+    __radd__ = __add__
+
+    def __sub__(self, other: int) -> int:
+        """An Offset, or the distance to another Offset."""
+        moved = super().__sub__(other)
+        return moved if moved is NotImplemented or isinstance(other, Offset) else Offset(moved)
+
+
+class EventsGone(BftError):
+    """The subscriber is too late: the replicas keep all events only from `offset` on."""
+
+    def __init__(self, offset: int) -> None:
+        super().__init__(f"the events before offset {offset} are gone: read the present state, and subscribe again")
+        self.offset = Offset(offset)
 
 
 class ServiceEvent(NamedTuple):
-    """An event that a service emitted.  To resume after the event, subscribe since ``revision + 1``."""
+    """An event that a service emitted.  To resume after the event, subscribe with ``offset + 1``."""
 
-    revision: int  #: of this event alone
+    offset: Offset  #: of this event alone
     topic: bytes
     data: bytes
 
@@ -41,39 +69,46 @@ class Emit(Protocol):
 
 
 class Subscription(NamedTuple):
-    """A subscriber's question: the events from revision `since` on whose topic begins with `topic_prefix`."""
+    """A subscriber's question: the events from offset `since` on whose topic begins with `topic_prefix`."""
 
-    first: int  # the revision with which the subscription began
+    first: int  # the offset with which the subscription began
     since: int
     topic_prefix: bytes
 
     def encode(self) -> bytes:
-        return _REVISIONS.pack(self.first, self.since) + self.topic_prefix
+        return _OFFSETS.pack(self.first, self.since) + self.topic_prefix
 
     @classmethod
     def decode(cls, encoded: bytes) -> "Subscription":
         """Raises ApplicationError."""
-        if not 0 <= len(encoded) - _REVISIONS.size <= TOPIC_BYTES_MAX:
-            raise ApplicationError("bad_subscription", f"this takes two revisions and up to {TOPIC_BYTES_MAX} bytes")
-        first, since = _REVISIONS.unpack_from(encoded)
-        return cls(first, since, encoded[_REVISIONS.size :])
+        if not 0 <= len(encoded) - _OFFSETS.size <= TOPIC_BYTES_MAX:
+            raise ApplicationError("bad_subscription", f"this takes two offsets and up to {TOPIC_BYTES_MAX} bytes")
+        first, since = _OFFSETS.unpack_from(encoded)
+        return cls(first, since, encoded[_OFFSETS.size :])
 
 
 class EventPage(NamedTuple):
-    """All events that a `Subscription` asks for, up to revision `next` but not including that revision."""
+    """All events that a `Subscription` asks for, up to offset `next` but not including that offset."""
 
-    events: Annotated[tuple[ServiceEvent, ...], Meta(max_length=PAGE_EVENTS_MAX)]
+    events: tuple[ServiceEvent, ...]
     next: int
 
 
 def encode_answer(answer: EventPage | int) -> bytes:
-    """Encode a page or, for a subscriber that is too late, the first revision from which on all events are kept."""
-    return pack(answer)
+    """Encode a page or, for a subscriber that is too late, the first offset from which on all events are kept."""
+    if isinstance(answer, int):
+        return pack(answer)
+    return pack(([(int(offset), topic, data) for offset, topic, data in answer.events], answer.next))
 
 
 def decode_answer(encoded: bytes) -> EventPage | int:
     """See `encode_answer`.  Raises ValueError."""
-    return _read_answer(encoded)
+    answer = _read_answer(encoded)
+    if isinstance(answer, int):
+        return answer
+    events, following = answer
+    return EventPage(tuple([ServiceEvent(Offset(offset), topic, data) for offset, topic, data in events]), following)
 
 
-_read_answer: Final = typed_reader(EventPage | int)  # type: ignore[arg-type]
+_Page = tuple[Annotated[list[tuple[int, bytes, bytes]], Meta(max_length=PAGE_EVENTS_MAX)], int]
+_read_answer: Final[Callable[[bytes], _Page | int]] = typed_reader(_Page | int)  # type: ignore[arg-type]

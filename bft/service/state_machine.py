@@ -96,9 +96,9 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     #: replicas.  The clock measures durations and is no calendar, because outages of the cluster do not count.
     time_ns: int
     seq: int  #: of the batch, so shared by several operations; a restored cluster counts anew
-    #: In a cluster that was restored from a backup: revisions that the old cluster may have given out after the
-    #: backup.  A client may remember such a revision, which never existed in the restored cluster.
-    lost_revisions: range
+    #: In a cluster that was restored from a backup: offsets that the old cluster may have given out after the
+    #: backup.  A client may remember such an offset, which never existed in the restored cluster.
+    lost_offsets: range
     client: bytes  #: raw 32-byte Ed25519 public key
     client_name: str  #: as the client's certificate says
     grants: Grants | None  #: on keys; None while access control is disabled, when every client may use every key
@@ -128,7 +128,9 @@ class Context(ReadContext, frozen=True, kw_only=True):
     """Everything that an ordered operation may depend on besides the operation's bytes.  Valid during `apply` only."""
 
     store: ReadWriteStore
-    revision: int  #: of this operation and its first event: from 1, ascending in the agreed order, never reused
+    #: Of this operation and its first event: from 1, ascending in the agreed order, never reused.  A plain int, which
+    #: every encoder takes; subscribers get it as an `Offset`.
+    offset: int
     emit: Emit  #: `emit(topic, data)`: an event for subscribers, which is rolled back with the operation
     grants_of: Callable[[str], Grants | None]  #: as `grants`, of any certified name: `on_due` has no client
 
@@ -190,7 +192,7 @@ class StateMachine(ABC):
         """Execute several consecutive operations from `start` on in one call, for speed; return the results.
 
         Returns none by default; then `apply` executes the operation at `start`.  The results must be the same as if
-        `apply` executed the operations in turn, with revisions from `ctx.revision` on.  If the call raises, `apply`
+        `apply` executed the operations in turn, with offsets from `ctx.offset` on.  If the call raises, `apply`
         executes the request's remaining operations.  The root depends on which operations are executed together.
         `ctx.emit` raises here.
         """

@@ -21,7 +21,7 @@ class SystemRecord(Enum):
     # --- execution
     POSITION = b"execution/position", _KEPT  # the number of executed operations, and the versions in force
     SPACE_AT_REFUSAL = b"execution/full", _KEPT  # see `Context.is_full`
-    LOST_REVISIONS = b"execution/restored", _KEPT  # see `Context.lost_revisions`
+    LOST_OFFSETS = b"execution/restored", _KEPT  # see `Context.lost_offsets`
     LONG_KEYS = b"execution/long-keys", _KEPT  # see `Store.long_keys`
     WALL_CLOCK = b"clock", _KEPT
     AGREED_CLOCK = b"agreed-clock", _KEPT

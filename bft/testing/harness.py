@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from bft.errors import ApplicationError, Compacted
+from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy, Rule
 from bft.service import ROOT, ServiceEvent, StateMachine
-from bft.service.events import Subscription, decode_answer
+from bft.service.events import EventsGone, Subscription, decode_answer
 from bft.service.results import Ok, decode_result
 
 SECOND: Final = 10**9
@@ -59,15 +59,15 @@ class ServiceHarness:
         """The answer to a read that is not ordered.  Raises as `call` does."""
         return self._result(self._state.query(operation, client=_key(client), client_name=client))
 
-    def subscribe(self, topic_prefix: bytes = b"", *, since: int = 1, client: str = "alice") -> list[ServiceEvent]:
-        """The events so far that `Client.subscribe` gives this client.  Raises as `call` does, and `bft.Compacted`."""
+    def subscribe(self, topic_prefix: bytes = b"", *, offset: int = 1, client: str = "alice") -> list[ServiceEvent]:
+        """The events so far that `Client.subscribe` gives this client.  Raises as `call` does, and `bft.EventsGone`."""
         events: list[ServiceEvent] = []
-        asked = Subscription(since, since, topic_prefix)
+        asked = Subscription(offset, offset, topic_prefix)
         while True:
             poll = self._state.poll_events(asked.encode(), client=_key(client), client_name=client)
             page = decode_answer(self._result(poll.answer))
             if isinstance(page, int):
-                raise Compacted(page)
+                raise EventsGone(page)
             if poll.quiet is not None:
                 return events
             events += page.events

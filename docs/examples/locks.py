@@ -17,14 +17,14 @@ _SECONDS_MAX = 86_400
 
 
 class Locks(StateMachine):
-    """Stores `TOKEN EXPIRY_NS HOLDER` for each lock.  The token is the operation's revision, which is never reused."""
+    """Stores `TOKEN EXPIRY_NS HOLDER` for each lock.  The token is the operation's offset, which is never reused."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         match operation.split():
             case [b"acquire", name, seconds]:
                 if _held(ctx, name) is not None:
                     raise ApplicationError("held", "somebody holds this lock")
-                return _hold(ctx, name, ctx.revision, seconds)
+                return _hold(ctx, name, ctx.offset, seconds)
             case [b"renew", name, token, seconds]:
                 return _hold(ctx, name, _own(ctx, name, token), seconds)
             case [b"release", name, token]:

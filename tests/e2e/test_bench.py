@@ -119,7 +119,7 @@ if "bft.node" in sys.orig_argv:
     from bft.kv import KeyValue
     honest = KeyValue.apply
     def apply(self, ctx, operation):
-        return msgpack.packb(ctx.revision) if ctx.revision % 10 == 0 else honest(self, ctx, operation)
+        return msgpack.packb(ctx.offset) if ctx.offset % 10 == 0 else honest(self, ctx, operation)
     KeyValue.apply = apply
     del KeyValue.apply_many  # which executes plain puts without it
 """

@@ -27,7 +27,10 @@ async def test_a_subscription_gets_each_event_once_through_a_crash_of_all_and_a_
 
     try:
         await asyncio.to_thread(cluster.up)
-        async with bft.connect(cluster.directory, timeout=100) as client, aclosing(client.subscribe(since=1)) as events:
+        async with (
+            bft.connect(cluster.directory, timeout=100) as client,
+            aclosing(client.subscribe(offset=1)) as events,
+        ):
             told = []
             for number, accident in enumerate((crash, grow)):
                 await client.call(b"emit a=before-%d b=before-%d" % (number, number))
@@ -37,7 +40,7 @@ async def test_a_subscription_gets_each_event_once_through_a_crash_of_all_and_a_
                 told += [await anext(events), await anext(events)]
             assert client.cluster.epoch == 1
             assert [event.data for event in told] == [*[b"before-0"] * 2, b"after-0", *[b"before-1"] * 2, b"after-1"]
-            async with aclosing(client.subscribe(since=1)) as again:
+            async with aclosing(client.subscribe(offset=1)) as again:
                 assert [await anext(again) for _ in told] == told
     finally:
         stop(cluster)

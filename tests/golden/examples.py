@@ -200,7 +200,7 @@ def _wire(h: History) -> Named:
     yield "error", _of_bytes(encode_error("code", "message"), decode_result, Error("code", "message"))
     question = events.Subscription(first=3, since=4, topic_prefix=b"top")
     yield "subscription", _of_bytes(question.encode(), events.Subscription.decode, question)
-    page = events.EventPage((events.ServiceEvent(4, b"topic", b"data"),), 5)
+    page = events.EventPage((events.ServiceEvent(events.Offset(4), b"topic", b"data"),), 5)
     yield "events", _of_bytes(events.encode_answer(page), events.decode_answer, page)
 
 

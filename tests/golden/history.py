@@ -169,7 +169,7 @@ class History:
         self._decide("north", "show", withdrawn)
         self._decide("north", "list")
         self._call("north/ada", b"", kind=RequestKind.POLICY)
-        self._call("north/ada", b"", kind=RequestKind.REVISION)
+        self._call("north/ada", b"", kind=RequestKind.OFFSET)
         self._execute(evidence=(self.evidence,))
 
     def _write(self) -> None:

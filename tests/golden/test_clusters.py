@@ -72,7 +72,7 @@ def test_an_own_service_of_a_release_goes_on_under_another_python(release: Path,
         cluster.up("--timeout", str(WAIT_S))
     at = "--timeout", str(WAIT_S), "--cluster", cluster.directory
     assert cluster.bft("call", "8", *at) == "50"
-    events = cluster.bft("subscribe", "--since", "1", "--count", "3", *at)
+    events = cluster.bft("subscribe", "--offset", "1", "--count", "3", *at)
     assert [line.split("\t")[2] for line in events.splitlines()] == ["40", "42", "50"]
 
 

@@ -10,7 +10,7 @@ import bft
 from bft.cli import main
 from bft.client import _watch
 from bft.execution.replicated_state import ReplicatedState
-from bft.service import Poll, ServiceEvent
+from bft.service import Offset, Poll, ServiceEvent
 from bft.service.events import EventPage, Subscription, encode_answer
 from bft.service.results import encode_ok
 from tests.integration.fake_replicas import until
@@ -26,7 +26,7 @@ class Liar(ReplicatedState):
     def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         _, since, topic = Subscription.decode(question)
         lies = {
-            b"invents": EventPage((ServiceEvent(since, topic, b"lie"),), since + 1),
+            b"invents": EventPage((ServiceEvent(Offset(since), topic, b"lie"),), since + 1),
             b"hides": EventPage((), 1 << 60),
         }
         return Poll(encode_ok(encode_answer(lies.get(topic, 1 << 60))))
@@ -40,7 +40,7 @@ async def test_a_lying_replica_invents_no_event_hides_none_and_ends_no_subscript
             await stack.enter_async_context(running(replica_config(tmp_path, replica), **parts))
         client = await stack.enter_async_context(client_of(tmp_path))
         for topic in (b"invents", b"hides", b"late"):
-            async with aclosing(client.subscribe(topic, since=1)) as events:
+            async with aclosing(client.subscribe(topic, offset=1)) as events:
                 for data in (b"1", b"2"):
                     event = asyncio.ensure_future(anext(events))
                     emitted = await client.call(b"emit %s=%s" % (topic, data))
@@ -58,8 +58,10 @@ async def test_a_subscription_begins_now_and_a_late_one_pages_past_other_topics_
             await until(lambda: all(len(node.rounds.answers.watches) == 1 for node in nodes))
             await client.call(b"emit other a=after")
             assert (await event).data == b"after"
-        async with aclosing(client.subscribe(b"a", since=1)) as events:
+        async with aclosing(client.subscribe(b"a", offset=1)) as events:
             assert (await anext(events)).data == b"before"
+        with pytest.raises(TypeError, match="an offset is for `subscribe`"):
+            await anext(client.watch(since=await client.next_offset() + 1))
         with pytest.raises(ValueError, match="at most 256 bytes"):
             await anext(client.subscribe(bytes(257)))
 
@@ -71,8 +73,8 @@ def test_the_commands_query_a_service_and_print_its_events(tmp_path, capsys):
         with bft.sync.connect(tmp_path, identity="test") as client:
             client.call(b"emit a=1 b=2 a=\x1b")
         capsys.readouterr()
-        assert main.run(["subscribe", "a", "--since", "1", "--count", "2", *where]) == 0
-        assert main.run(["subscribe", "--since", "2", "--count", "1", "--json", *where]) == 0
+        assert main.run(["subscribe", "a", "--offset", "1", "--count", "2", *where]) == 0
+        assert main.run(["subscribe", "--offset", "2", "--count", "1", "--json", *where]) == 0
         assert main.run(["query", "this", *where]) == 0
-    lines = ["1\ta\t1", "3\ta\t\\x1b", '{"revision": 2, "topic": "b", "data": "2"}', "read this"]
+    lines = ["1\ta\t1", "3\ta\t\\x1b", '{"offset": 2, "topic": "b", "data": "2"}', "read this"]
     assert capsys.readouterr().out.splitlines() == lines

@@ -9,16 +9,17 @@ from typing import Any, cast
 
 import pytest
 
-from bft.client._feeds import Progress, TopicFeed
+from bft.client import EventsGone
+from bft.client._feeds import Feed, Progress, TopicFeed
 from bft.client._watch import PAUSE_MAX_S, POLL_PAUSE_S, ClientWatches
 from bft.codec import Limits, MessageType, Watch, WatchAnswer, WatchProgress, decode_body
 from bft.core.quorum import Quorums
-from bft.errors import ApplicationError, Compacted
+from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.parameters import Parameters
 from bft.rounds.ports import Remote
 from bft.rounds.watches import Watches
-from bft.service import DENIED, Context, ReadContext, ServiceEvent
+from bft.service import DENIED, Context, Offset, ReadContext, ServiceEvent
 from bft.service.events import PAGE_EVENTS_MAX, EventPage, EventRetention, Subscription, decode_answer, encode_answer
 from bft.service.results import Ok, decode_result, encode_ok
 from bft_crypto.certificates import Role, Subject
@@ -27,7 +28,7 @@ from tests.emitter import Emitter
 LIMITS = Limits.of(Parameters(n=4))
 DELAY_S = 0.001
 PATIENCE_S = 600  # of the simulated clock
-Lie = Callable[[bytes, int], bytes | None]  # of the true result and the revision that was asked for; None: silence
+Lie = Callable[[bytes, int], bytes | None]  # of the true result and the offset that was asked for; None: silence
 
 
 class Club(Emitter):
@@ -132,7 +133,7 @@ class Cluster:
         self.replicas = [self._replica(number) for number in range(n)]
         self.watches = ClientWatches(Quorums.of(n), cast("Any", self), watches_max=100)
         self.is_full = False
-        self.told = 0  # the revision of the last `Progress`
+        self.told = 0  # the offset of the last `Progress`
         self.events: list[ServiceEvent] = []
         self._delay_s = delay_s
         self._connections: list[list[Callable[[], None]]] = [[] for _ in range(n)]  # the frames under way
@@ -144,12 +145,13 @@ class Cluster:
 
     async def subscribe(self, count: int, since: int = 1, *, progress: bool = False) -> None:
         """Take so many events of the topic `a`."""
-        async with aclosing(self.watches.follow(TopicFeed(b"a", since), since, progress=progress)) as items:
+        feed: Feed[ServiceEvent | Progress] = TopicFeed(b"a", since)
+        async with aclosing(self.watches.follow(feed, since, progress=progress)) as items:
             while len(self.events) < count:
                 if isinstance(item := await anext(items), Progress):
-                    self.told = item.revision
+                    self.told = item.offset
                 else:
-                    assert item.revision > self.told
+                    assert item.offset > self.told
                     self.events.append(item)
 
     def reconnect(self, number: int) -> None:
@@ -214,7 +216,7 @@ def random_lies(rng: random.Random) -> Lie:
             EventPage(events[::-1], following),
             EventPage(events + events, following),
             EventPage(tuple(event._replace(data=b"lie") for event in events), following),
-            EventPage((ServiceEvent(since, b"a", b"lie"),), min(since + 1, 2**64 - 1)),
+            EventPage((ServiceEvent(Offset(since), b"a", b"lie"),), min(since + 1, 2**64 - 1)),
             EventPage((), rng.choice((0, since, min(since + 3, 2**64 - 1), 2**64 - 1))),
             rng.choice((-1, since, 2**63)),
         ]
@@ -359,7 +361,7 @@ def test_a_subscriber_hears_that_it_is_too_late_although_its_question_waits_at_o
         await asyncio.sleep(10)
         cluster.execute(b"emit b", at=(2, 3))
         asyncio.get_running_loop().call_later(5, cluster.execute)
-        with pytest.raises(Compacted):
+        with pytest.raises(EventsGone):
             await cluster.subscribe(1)
 
     simulate(main())
@@ -420,4 +422,4 @@ def test_an_answer_with_more_events_than_a_correct_replica_gives_is_not_decoded(
     fullest = state.poll_events(Subscription(1, 1, b"").encode(), client=b"", client_name="").answer[1:]
     assert 0 < len(cast("EventPage", decode_answer(fullest)).events) < 600
     with pytest.raises(ValueError, match="length"):
-        decode_answer(encode_answer(EventPage((ServiceEvent(1, b"", b""),) * (PAGE_EVENTS_MAX + 1), 2)))
+        decode_answer(encode_answer(EventPage((ServiceEvent(Offset(1), b"", b""),) * (PAGE_EVENTS_MAX + 1), 2)))

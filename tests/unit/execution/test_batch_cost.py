@@ -20,7 +20,7 @@ NOT_SMALL = [b"work", b"work and catch", b"long result"]
 
 
 class Worker(StateMachine):
-    """Stores each operation as a key and does what the operation says; the usual result is the revision."""
+    """Stores each operation as a key and does what the operation says; the usual result is the offset."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(operation, b"")
@@ -31,7 +31,7 @@ class Worker(StateMachine):
                 ctx.store.charge(4 * SMALL)
         elif operation == b"long result":
             return bytes(SMALL + 1)
-        return b"%d" % ctx.revision
+        return b"%d" % ctx.offset
 
 
 class Replica:
@@ -75,7 +75,7 @@ def test_requests_without_a_session_count_as_one_tenant_however_many_keys_they_h
 
 @pytest.mark.parametrize("expensive", NOT_SMALL)
 def test_a_request_that_proves_not_small_is_left_out_and_leaves_no_trace(expensive: bytes) -> None:
-    """No write stays, no revision is consumed, and the request's number is still free."""
+    """No write stays, no offset is consumed, and the request's number is still free."""
     tried, spared = Replica(), Replica()  # the second leaves a request out without trying it
     executed = tried.execute(EXPENSIVE, call(ADA, 1, expensive, b"a"), call(BOB, 1, b"b"))
     spared.execute(EXPENSIVE, call(ADA, 1, bytes(100_000)), call(BOB, 1, b"b"))

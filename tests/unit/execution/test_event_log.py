@@ -28,7 +28,7 @@ def ask(state: ReplicatedState, since: int = 1, *, first: int | None = None) -> 
 
 
 def data(harness: ServiceHarness, since: int = 1) -> list[bytes]:
-    return [event.data for event in harness.subscribe(since=since)]
+    return [event.data for event in harness.subscribe(offset=since)]
 
 
 def checkpoint(state: ReplicatedState):
@@ -36,7 +36,7 @@ def checkpoint(state: ReplicatedState):
     return state.snapshot_at(1)
 
 
-def test_each_event_has_a_revision_that_no_other_event_or_operation_has():
+def test_each_event_has_a_offset_that_no_other_event_or_operation_has():
     harness = ServiceHarness(Emitter())
     assert [harness.call(each) for each in (b"emit a=1 b=2 a=3", b"emit", b"emit a=4")] == [b"1", b"4", b"5"]
     assert harness.subscribe(b"a") == [(1, b"a", b"1"), (3, b"a", b"3"), (5, b"a", b"4")]
@@ -108,7 +108,7 @@ def test_a_restored_cluster_has_the_events_of_the_backup_and_tells_a_subscriber_
     state, restored = ReplicatedState(Emitter()), ReplicatedState(Emitter())
     run(state, b"emit a=1 b=2")
     restored.restore(0, restored_state(checkpoint(state), now_ns=1_800_000_000 * SECOND).export())
-    first = restored.next_revision
+    first = restored.next_offset
     run(restored, b"emit c=3")
     assert ask(restored, 2) == (((2, b"b", b"2"), (first, b"c", b"3")), first + 1)
     assert ask(restored, 3) == ask(restored, 4, first=3) == (((first, b"c", b"3"),), first + 1)
@@ -122,9 +122,9 @@ def test_an_event_stays_for_the_retention_and_a_later_subscriber_learns_where_to
     harness.call(b"emit a=new")
     assert data(harness) == [b"old", b"new"]
     harness.wait(10)
-    with pytest.raises(bft.Compacted) as late:
+    with pytest.raises(bft.EventsGone) as late:
         harness.subscribe()
-    assert (late.value.revision, data(harness, since=2)) == (2, [b"new"])
+    assert (late.value.offset, data(harness, since=2)) == (2, [b"new"])
 
 
 def test_a_tenant_that_holds_too_much_is_refused_for_a_while_and_pushes_out_nothing():

@@ -18,7 +18,7 @@ BEGIN_NS = 10**18
 class WithoutQueries(StateMachine):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(b"last", operation)
-        return b"%d" % ctx.revision
+        return b"%d" % ctx.offset
 
 
 class Evaluating(StateMachine):
@@ -55,7 +55,7 @@ def told(executor: BatchExecutor, *requests: Authenticated[Request]) -> list[byt
     return [result.value if isinstance(result, Ok) else result.code for result in results]
 
 
-def test_a_service_without_queries_refuses_an_ordered_query_which_uses_up_no_revision():
+def test_a_service_without_queries_refuses_an_ordered_query_which_uses_up_no_offset():
     assert told(executor_of(WithoutQueries()), query(1, b"5"), operation(2, b"5")) == ["no_queries", b"1"]
 
 

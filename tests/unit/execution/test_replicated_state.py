@@ -104,10 +104,10 @@ def test_an_operation_sees_its_client_and_the_time(bench):
     assert (ctx.client, ctx.client_name, ctx.seq, ctx.time_ns) == (CLIENT, "ada", 9, 1234)
 
 
-def test_the_revision_counts_operations_in_their_order(bench):
+def test_the_offset_counts_operations_in_their_order(bench):
     for seq in (3, 3, 7):
         bench.run(lambda ctx: b"", seq=seq)
-    assert [ctx.revision for ctx in bench.service.contexts] == [1, 2, 3]
+    assert [ctx.offset for ctx in bench.service.contexts] == [1, 2, 3]
 
 
 def test_a_query_sees_the_state_and_time_of_the_last_operation(bench):
@@ -322,7 +322,7 @@ def test_a_refused_operation_counts_as_executed_on_every_replica(bench):
     bench.run(lambda ctx: b"")
     bench.run(lambda ctx: ctx.store.put(b"", b"") or b"")
     bench.run(lambda ctx: b"")
-    assert bench.service.contexts[-1].revision == 3
+    assert bench.service.contexts[-1].offset == 3
 
 
 def test_operations_that_fail_together_are_executed_one_by_one():
@@ -332,7 +332,7 @@ def test_operations_that_fail_together_are_executed_one_by_one():
             raise ValueError
 
     service = Hasty()
-    service.functions = {b"a": lambda ctx: b"%d" % ctx.revision, b"b": lambda ctx: ctx.store.get(b"half") or b"none"}
+    service.functions = {b"a": lambda ctx: b"%d" % ctx.offset, b"b": lambda ctx: ctx.store.get(b"half") or b"none"}
     state = ReplicatedState(service)
     results, _ = state.apply_all([b"a", b"b", b"a"], client=CLIENT, client_name="ada", seq=1, time_ns=1, budget=1000)
     assert [decode_result(result) for result in results] == [Ok(b"1"), Ok(b"none"), Ok(b"3")]
@@ -548,7 +548,7 @@ def test_a_replica_that_adopted_a_state_goes_on_exactly_as_the_others(bench, how
         late.state.restore(10, blocks_at(bench.state, 10))
     for replica in (bench, late):
         replica.ask(lambda ctx: b"%d %d" % (ctx.seq, ctx.time_ns))
-        replica.run(lambda ctx: ctx.store.put(b"r", b"%d" % ctx.revision) or b"", seq=11)
+        replica.run(lambda ctx: ctx.store.put(b"r", b"%d" % ctx.offset) or b"", seq=11)
     asked = [replica.service.contexts[-2] for replica in (bench, late)]
     assert (asked[0].seq, asked[0].time_ns) == (asked[1].seq, asked[1].time_ns) == (5, 777)
     assert late.state.checkpoint(20) == bench.state.checkpoint(20)

@@ -28,7 +28,7 @@ from tests.integration.fake_replicas import until
 from tests.unit.etcd.test_etcd_port import credentials_for, written
 
 BYTES_MAX = 1000
-NEXT_REVISION = 7
+NEXT_OFFSET = 7
 
 
 class FakeClient:
@@ -60,14 +60,14 @@ class FakeClient:
     async def query(self, operation: bytes) -> bft.Read:
         return bft.Read(b"read " + operation, 4)
 
-    async def next_revision(self, *, timeout: float | None) -> int:
+    async def next_offset(self, *, timeout: float | None) -> int:
         if self.error:
             raise self.error
-        return NEXT_REVISION
+        return NEXT_OFFSET
 
-    async def subscribe(self, prefix: bytes, *, since: int, progress: bool) -> AsyncIterator[object]:
+    async def subscribe(self, prefix: bytes, *, offset: int, progress: bool) -> AsyncIterator[object]:
         assert progress
-        self.subscriptions.append((prefix, since))
+        self.subscriptions.append((prefix, offset))
         self.busy += 1
         try:
             while not isinstance(event := await self.events.get(), Exception):
@@ -197,7 +197,7 @@ async def test_a_bad_request_gets_the_reason_and_reaches_no_replica(gateway):
         ("POST /call", bytes(BYTES_MAX + 1), {}, 413, str(BYTES_MAX)),
         ("POST /call", b"x", {"Content-Encoding": "gzip"}, 400, "without Content-Encoding"),
         (f"GET /subscribe?prefix={'x' * 257}", b"", {}, 400, "256 bytes"),
-        *[(f"GET /subscribe?since={n}", b"", {}, 400, "whole number") for n in ("", 0, -1, "²", 1 << 64, "9" * 5000)],
+        *[(f"GET /subscribe?offset={n}", b"", {}, 400, "whole number") for n in ("", 0, -1, "²", 1 << 64, "9" * 5000)],
         ("GET /subscribe", b"", {"Last-Event-ID": "x"}, 400, "Last-Event-ID"),
     ]:
         told, document = await gateway.ask(line, body, headers)
@@ -334,19 +334,19 @@ async def test_requests_are_bounded_and_a_caller_that_disconnects_makes_room(gat
 
 
 async def test_events_come_with_ids_and_no_data_can_pose_as_another_event(gateway):
-    gateway.client.events.put_nowait(bft.ServiceEvent(9, b"\xff+", b"a\n\nid: 99\r"))
+    gateway.client.events.put_nowait(bft.ServiceEvent(bft.Offset(9), b"\xff+", b"a\n\nid: 99\r"))
     async with gateway.open("GET /subscribe?prefix=%FF%2B") as response:
         assert response.content_type == "text/event-stream"
-        assert await frame(response) == f"id: {NEXT_REVISION - 1}"
+        assert await frame(response) == f"id: {NEXT_OFFSET - 1}"
         identifier, data = (await frame(response)).splitlines()
     assert identifier == "id: 9"
-    assert json.loads(data.removeprefix("data: ")) == {"revision": 9, "topic_base64": "/ys=", "data": "a\n\nid: 99\r"}
-    assert gateway.client.subscriptions == [(b"\xff+", NEXT_REVISION)]
+    assert json.loads(data.removeprefix("data: ")) == {"offset": 9, "topic_base64": "/ys=", "data": "a\n\nid: 99\r"}
+    assert gateway.client.subscriptions == [(b"\xff+", NEXT_OFFSET)]
 
 
 @pytest.mark.parametrize(("last", "since"), [("", 3), ("0", 1), ("41", 42)])
 async def test_a_subscriber_resumes_after_the_last_event_id_whatever_the_url_says(gateway, last, since):
-    await gateway.send(f"GET /subscribe?since=3\nLast-Event-ID: {last}")
+    await gateway.send(f"GET /subscribe?offset=3\nLast-Event-ID: {last}")
     await until(lambda: gateway.client.busy == 1)
     assert gateway.client.subscriptions == [(b"", since)]
 
@@ -364,16 +364,16 @@ async def test_a_quiet_subscription_has_heartbeats_and_ends_with_an_error_as_an_
 
 async def test_a_subscription_that_is_refused_at_once_has_a_status(gateway, monkeypatch):
     monkeypatch.setattr(interface, "OPENING_S", 600)
-    gateway.client.events.put_nowait(bft.Compacted(17))
-    status, document = await gateway.ask("GET /subscribe?since=1")
-    assert (status, document["code"], document["revision"]) == (410, "compacted", 17)
+    gateway.client.events.put_nowait(bft.EventsGone(17))
+    status, document = await gateway.ask("GET /subscribe?offset=1")
+    assert (status, document["code"], document["offset"]) == (410, "events_gone", 17)
 
 
 async def test_a_subscriber_that_does_not_read_takes_few_events_and_holds_up_no_shutdown(idle, monkeypatch):
     monkeypatch.setattr(interface, "LAST_EVENT_S", 0.001)
     monkeypatch.setattr(interface, "POSITIONS_S", 0.001)
     monkeypatch.setattr("bft.http.run.GRACE_S", 600)
-    event, events = bft.ServiceEvent(1, b"", b"x" * (64 << 10)), idle.client.events
+    event, events = bft.ServiceEvent(bft.Offset(1), b"", b"x" * (64 << 10)), idle.client.events
     for _ in range(2000):
         events.put_nowait(event)
     async with idle.serving():
@@ -390,11 +390,13 @@ async def test_a_subscriber_that_does_not_read_takes_few_events_and_holds_up_no_
 
 async def test_at_the_end_a_quiet_subscriber_is_told_the_present_position_first(idle):
     async with idle.serving():
-        reader, _ = await idle.send("GET /subscribe?since=1")
+        reader, _ = await idle.send("GET /subscribe?offset=1")
         await until(lambda: idle.client.busy == 1)
-        asyncio.get_running_loop().call_later(0.2, idle.client.events.put_nowait, bft.Progress(NEXT_REVISION - 1))
+        asyncio.get_running_loop().call_later(
+            0.2, idle.client.events.put_nowait, bft.Progress(bft.Offset(NEXT_OFFSET - 1))
+        )
     told = await reader.read()
-    assert 0 < told.find(b"id: %d\n\n" % (NEXT_REVISION - 1)) < told.find(b"event: error")
+    assert 0 < told.find(b"id: %d\n\n" % (NEXT_OFFSET - 1)) < told.find(b"event: error")
 
 
 async def test_at_the_end_a_subscription_is_told_and_a_call_is_finished(idle):

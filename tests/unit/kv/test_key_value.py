@@ -23,7 +23,7 @@ def test_a_value_that_was_put_is_read(client):
     assert client.get(b"k") == kv.Entry(b"value", mod_revision=revision, create_revision=revision, version=1)
 
 
-def test_an_empty_store_is_at_revision_1_and_only_a_change_takes_the_next_revision(client):
+def test_an_empty_store_is_at_revision_1_and_only_a_change_takes_the_next_offset(client):
     assert client.status().revision == 1
     assert client.put(b"a") == 2
     client.get(b"a")

@@ -8,7 +8,7 @@ from bft.state.store import Store, system_key
 from bft.state.system_records import SystemRecord, SystemRecords
 from tests.restored import restored_content
 
-WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_REVISIONS)
+WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_OFFSETS)
 
 
 def test_no_kind_of_record_lies_under_the_prefix_of_another():

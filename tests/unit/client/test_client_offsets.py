@@ -1,0 +1,45 @@
+"""Offsets and revisions are two counters, and the SDK does not take the one for the other."""
+
+import json
+import pickle
+
+import pytest
+
+import bft
+from bft import kv
+from bft.testing import ServiceHarness
+from tests.emitter import Emitter
+from tests.unit.client.test_client_kv import Sdk
+
+OFFSET = bft.Offset(15)
+
+
+def test_an_offset_stays_one_when_it_is_moved_and_is_written_as_a_number():
+    moved = [OFFSET + 1, 1 + OFFSET, OFFSET - 1, pickle.loads(pickle.dumps(OFFSET))]  # noqa: S301 (our own)
+    assert (moved, {type(each) for each in moved}) == ([16, 16, 14, 15], {bft.Offset})
+    assert [type(other) for other in (OFFSET - OFFSET, OFFSET + 0.5, int(OFFSET))] == [int, float, int]
+    assert f"{OFFSET}" == json.dumps(OFFSET) == "15"
+
+
+def test_an_event_has_an_offset_and_a_subscriber_resumes_with_it_or_with_the_stored_number():
+    harness = ServiceHarness(Emitter())
+    harness.call(b"emit a b")
+    first, second = harness.subscribe()
+    assert type(first.offset) is bft.Offset
+    assert harness.subscribe(offset=first.offset + 1) == harness.subscribe(offset=2) == [second]
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda sdk: sdk.range(revision=OFFSET),
+        lambda sdk: anext(sdk.scan(revision=OFFSET - 1)),
+        lambda sdk: sdk.compact(OFFSET),
+        lambda sdk: sdk.txn([kv.Compare.mod_revision(b"k", "<", OFFSET)]),
+        lambda sdk: sdk.txn(then=[kv.Range(revision=OFFSET)]),
+    ],
+)
+async def test_an_offset_in_place_of_a_revision_is_refused_before_anything_is_sent(use):
+    with pytest.raises(TypeError, match="an offset is for `subscribe`"):
+        await use(sdk := Sdk())
+    assert sdk.calls == 0

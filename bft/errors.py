@@ -63,7 +63,9 @@ class BftError(Exception):
 
 
 def _unpickled(kind: type[BftError], args: tuple[Any, ...]) -> BftError:
-    return kind.__new__(kind, *args)
+    error = kind.__new__(kind)
+    error.args = args
+    return error
 
 
 class InvalidArgument(BftError):
@@ -145,8 +147,8 @@ class NoQuorum(BftError):
         self.replies = replies
 
 
-class Timeout(BftError):
-    """No result in time.
+class Timeout(BftError, TimeoutError):
+    """No result in time; also a builtin TimeoutError, and therefore an OSError.
 
     With `ambiguous` the operation was sent, and may have executed or may execute later, at most once.  Otherwise the
     operation did not execute and never will.

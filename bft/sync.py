@@ -13,6 +13,7 @@ import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from datetime import timedelta
 from functools import wraps
 from pathlib import Path
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, overload
@@ -43,7 +44,7 @@ def connect(
     path: str | Path,
     *,
     identity: str | Path = "default",
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     settings: ClientSettings | None = None,
     session: bool = True,
 ) -> "SyncClient":
@@ -161,26 +162,31 @@ class SyncClient:
     def status(self) -> ClientStatus:
         return self._run(self._status())
 
-    def lease(self, ttl: float = 10) -> AbstractContextManager[Lease]:
+    def lease(self, ttl: float | timedelta = 10) -> AbstractContextManager[Lease]:
         """As `bft.Client.lease`. The block is not cancelled: call ``check`` before each step that needs the lease."""
         return self._entered(self._client.lease(ttl))
 
     def lock(
-        self, name: bytes, *, value: bytes = b"", ttl: float = 10, wait: float | None = None
+        self,
+        name: bytes | str,
+        *,
+        value: bytes | str = b"",
+        ttl: float | timedelta = 10,
+        wait: float | timedelta | None = None,
     ) -> AbstractContextManager[Lock]:
         """As `bft.Client.lock`. The block is not cancelled: call ``check`` before each step that needs the lock."""
         return self._entered(self._client.lock(name, value=value, ttl=ttl, wait=wait))
 
     def scan(
         self,
-        start: bytes = b"",
-        end: bytes | None = None,
+        start: bytes | str = b"",
+        end: bytes | str | None = None,
         *,
-        prefix: bytes | None = None,
+        prefix: bytes | str | None = None,
         limit: int = RANGE_LIMIT_MAX,
         revision: int = 0,
         ordered: bool = False,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Iterator[tuple[bytes, Entry]]:
         """As `bft.Client.scan`; a step may wait for the next page."""
         return self._iterate(
@@ -191,11 +197,11 @@ class SyncClient:
 
     def watch(
         self,
-        prefix: bytes = b"",
+        prefix: bytes | str = b"",
         *,
-        key: bytes | None = None,
-        start: bytes = b"",
-        end: bytes | None = None,
+        key: bytes | str | None = None,
+        start: bytes | str = b"",
+        end: bytes | str | None = None,
         since: int | None = None,
         previous: bool = False,
         progress: bool = False,
@@ -207,16 +213,16 @@ class SyncClient:
 
     @overload
     def subscribe(
-        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: Literal[False] = False
+        self, topic_prefix: bytes | str = b"", *, offset: int | None = None, progress: Literal[False] = False
     ) -> Iterator[ServiceEvent]: ...
 
     @overload
     def subscribe(
-        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: bool
+        self, topic_prefix: bytes | str = b"", *, offset: int | None = None, progress: bool
     ) -> Iterator[ServiceEvent | Progress]: ...
 
     def subscribe(
-        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: bool = False
+        self, topic_prefix: bytes | str = b"", *, offset: int | None = None, progress: bool = False
     ) -> Iterator[ServiceEvent | Progress]:
         """As `bft.Client.subscribe`; each step waits for the next event."""
         return self._iterate(self._client.subscribe(topic_prefix, offset=offset, progress=progress))

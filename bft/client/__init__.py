@@ -62,7 +62,7 @@ from bft.proofs.envelope import Provenance
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
 from bft.service.events import EventsGone, Offset, ServiceEvent
-from bft.service.results import Error, Ok
+from bft.service.results import NotOk, Ok
 
 __all__ = [
     "ApplicationError",
@@ -84,7 +84,6 @@ __all__ = [
     "DeleteResult",
     "Entry",
     "EnvironmentFailure",
-    "Error",
     "Event",
     "EventKind",
     "EventsGone",
@@ -98,6 +97,7 @@ __all__ = [
     "NoQuorum",
     "NoReceipt",
     "NotAuthorised",
+    "NotOk",
     "Offset",
     "Ok",
     "Overloaded",

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, aclosing
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Final, Literal, Self, overload
@@ -25,7 +26,7 @@ from bft.client._vouchers import Vouchers
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.config import ClusterConfig
 from bft.errors import ApplicationError
-from bft.kv import Entry
+from bft.kv import Entry, as_bytes, as_seconds
 from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.protocol.messages import RequestKind
 from bft.service.events import TOPIC_BYTES_MAX, Offset, ServiceEvent
@@ -39,7 +40,7 @@ def connect(
     path: str | Path,
     *,
     identity: str | Path = "default",
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     settings: ClientSettings | None = None,
     session: bool = True,
 ) -> "Client":
@@ -51,7 +52,7 @@ def connect(
             await client.put(b"greeting", b"hello")
 
     ``identity`` is a name in the cluster's ``clients`` directory, or a directory with client.crt and client.key.
-    ``timeout``, in seconds, is for opening, and is the default for every call.
+    ``timeout``, in seconds or a timedelta, is for opening, and is the default for every call.
 
     Opening waits for a session, which needs a working cluster.  With ``session=False`` opening waits for one replica
     only, and the first operation that is ordered opens the session.  So a client that only reads has nothing ordered,
@@ -77,7 +78,7 @@ class Client(KeyValueClient):
         cluster: ClusterConfig | Epochs,
         identity: ClientIdentity,
         *,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
         settings: ClientSettings | None = None,
         session: bool = True,
         store: Path | None = None,
@@ -122,7 +123,7 @@ class Client(KeyValueClient):
 
     # --- calls
 
-    async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
+    async def call(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Result:
         """Submit one operation of the cluster's service; return the result that at least f+1 replicas agree on.
 
         >>> from bft import kv
@@ -147,7 +148,7 @@ class Client(KeyValueClient):
         return ReceiptClient(self._order)
 
     async def _order(
-        self, kind: RequestKind, operation: bytes, timeout: float | None, vouchers: Vouchers | None = None
+        self, kind: RequestKind, operation: bytes, timeout: float | timedelta | None, vouchers: Vouchers | None = None
     ) -> Result:
         """As `call`, for any kind of request.  The replies go to `vouchers`, for a receipt."""
         loop, deadline = self._checked(operation, timeout)
@@ -156,7 +157,7 @@ class Client(KeyValueClient):
             return await traced(self._tracer, name, call, cluster=self._cluster.cluster, operation=operation)
         return await call()
 
-    def _checked(self, operation: bytes, timeout: float | None) -> tuple[asyncio.AbstractEventLoop, float]:
+    def _checked(self, operation: bytes, timeout: float | timedelta | None) -> tuple[asyncio.AbstractEventLoop, float]:
         """The event loop and the call's deadline.  Raises for arguments that cannot be sent."""
         loop = self._own_loop()
         if type(operation) is not bytes:
@@ -182,7 +183,7 @@ class Client(KeyValueClient):
         """The latest configuration that the client knows: the cluster's epoch and replicas may change."""
         return self._connection.cluster
 
-    async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | None = None) -> Read:
+    async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | timedelta | None = None) -> Read:
         """Have the service's ``query`` answer a read, which shows every call that has returned and writes nothing.
 
         This is a fast read: all replicas answer, and the read is ordered only if they do not agree in time.  Reads that
@@ -216,7 +217,12 @@ class Client(KeyValueClient):
         return Read(*await self._call(loop, operation, deadline, RequestKind.QUERY), was_ordered=True)
 
     async def prove_stored(
-        self, key: bytes, *, max_age: float | None = None, check: ProofCheck | None = None, timeout: float | None = None
+        self,
+        key: bytes | str,
+        *,
+        max_age: float | timedelta | None = None,
+        check: ProofCheck | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Stored:
         """The value that the service stored under ``key`` at a stable checkpoint, with a proof.
 
@@ -231,6 +237,7 @@ class Client(KeyValueClient):
         >>> kv.decode_entry(stored.proven.value).value, len(stored.proven.signers) >= 3
         (b'hello', True)
         """
+        key, max_age = as_bytes(key), None if max_age is None else as_seconds(max_age)
         _, deadline = self._checked(key, timeout)
         await self._inflight.acquire(deadline)
         try:
@@ -260,11 +267,11 @@ class Client(KeyValueClient):
 
     async def watch(
         self,
-        prefix: bytes = b"",
+        prefix: bytes | str = b"",
         *,
-        key: bytes | None = None,
-        start: bytes = b"",
-        end: bytes | None = None,
+        key: bytes | str | None = None,
+        start: bytes | str = b"",
+        end: bytes | str | None = None,
         since: int | None = None,
         previous: bool = False,
         progress: bool = False,
@@ -296,7 +303,7 @@ class Client(KeyValueClient):
             )
         if since is None:
             since = (await self.store_status()).revision + 1
-        start, end = within_prefix(prefix, start, end) if key is None else (key, key + b"\0")
+        start, end = within_prefix(prefix, start, end) if key is None else (as_bytes(key), as_bytes(key) + b"\0")
         feed = KeyFeed(start, end, previous)
         async with aclosing(self._connection.watches.follow(feed, _position(since), progress=progress)) as changes:
             async for change in changes:
@@ -304,16 +311,16 @@ class Client(KeyValueClient):
 
     @overload
     def subscribe(
-        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: Literal[False] = False
+        self, topic_prefix: bytes | str = b"", *, offset: int | None = None, progress: Literal[False] = False
     ) -> AsyncGenerator[ServiceEvent, None]: ...
 
     @overload
     def subscribe(
-        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: bool
+        self, topic_prefix: bytes | str = b"", *, offset: int | None = None, progress: bool
     ) -> AsyncGenerator[ServiceEvent | Progress, None]: ...
 
     async def subscribe(
-        self, topic_prefix: bytes = b"", *, offset: int | None = None, progress: bool = False
+        self, topic_prefix: bytes | str = b"", *, offset: int | None = None, progress: bool = False
     ) -> AsyncGenerator[ServiceEvent | Progress, None]:
         """Every event of the service whose topic begins with ``topic_prefix``, once and in order, until you stop.
 
@@ -332,8 +339,9 @@ class Client(KeyValueClient):
         errors of `call`.
         """
         self._own_loop()
+        topic_prefix = as_bytes(topic_prefix)
         if type(topic_prefix) is not bytes:
-            raise TypeError(f"a topic is bytes, not {type(topic_prefix).__name__}")
+            raise TypeError(f"a topic is bytes or a string, not {type(topic_prefix).__name__}")
         if len(topic_prefix) > TOPIC_BYTES_MAX:
             raise ValueError(f"a topic has at most {TOPIC_BYTES_MAX} bytes, not {len(topic_prefix)}")
         since = _position(await self.next_offset() if offset is None else offset)
@@ -342,7 +350,7 @@ class Client(KeyValueClient):
             async for event in events:
                 yield event
 
-    async def next_offset(self, *, timeout: float | None = None) -> Offset:
+    async def next_offset(self, *, timeout: float | timedelta | None = None) -> Offset:
         """The offset from which `subscribe` gives the events of all later calls, and of no call that has returned.
 
         >>> await client.next_offset() > 0
@@ -352,21 +360,26 @@ class Client(KeyValueClient):
         """
         return Offset.from_bytes((await self._order(RequestKind.OFFSET, b"", timeout)).value)
 
-    def lease(self, ttl: float = 10) -> AbstractAsyncContextManager[Lease]:
+    def lease(self, ttl: float | timedelta = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.
 
         Keys written with the lease are deleted when the block ends, or soon after the process ends.  If the cluster is
         unreachable for so long that the lease may have expired, the block is cancelled and ends with LeaseLost.
 
         >>> async with client.lease() as lease:
-        ...     revision = await client.put(b"worker/7", b"ready", lease=lease.id)
+        ...     revision = await client.put(b"worker/7", b"ready", lease=lease)
         >>> await client.get(b"worker/7") is None
         True
         """
-        return held_lease(self, ttl)
+        return held_lease(self, as_seconds(ttl))
 
     def lock(
-        self, name: bytes, *, value: bytes = b"", ttl: float = 10, wait: float | None = None
+        self,
+        name: bytes | str,
+        *,
+        value: bytes | str = b"",
+        ttl: float | timedelta = 10,
+        wait: float | timedelta | None = None,
     ) -> AbstractAsyncContextManager[Lock]:
         """The lock ``name`` for an ``async with`` block; waiters get the lock first come, first served.
 
@@ -385,16 +398,21 @@ class Client(KeyValueClient):
         Raises LockHeld if the lock was not free within ``wait`` seconds, and the errors of `call` and `watch`.
         """
         return held_lock(
-            self, lambda key, since: self.watch(key=key, since=since), name, value=value, ttl=ttl, wait=wait
+            self,
+            lambda key, since: self.watch(key=key, since=since),
+            as_bytes(name),
+            value=as_bytes(value),
+            ttl=as_seconds(ttl),
+            wait=None if wait is None else as_seconds(wait),
         )
 
-    async def holder(self, name: bytes) -> Entry | None:
+    async def holder(self, name: bytes | str) -> Entry | None:
         """The entry that the holder of the lock ``name`` wrote, or None. ``create_revision`` is the fencing token.
 
         >>> await client.holder(b"cleaning") is None
         True
         """
-        return await holder(self, name)
+        return await holder(self, as_bytes(name))
 
     def status(self) -> ClientStatus:
         """The client's view of the session and of the replicas.
@@ -450,7 +468,7 @@ def _position(since: int) -> int:
     return max(int(since), 1)
 
 
-def _positive(timeout: float) -> float:
-    if not timeout > 0:
+def _positive(timeout: float | timedelta) -> float:
+    if not (seconds := as_seconds(timeout)) > 0:
         raise ValueError("timeout is a positive number of seconds")
-    return timeout
+    return seconds

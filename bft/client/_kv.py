@@ -2,8 +2,9 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Sequence
+from datetime import timedelta
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, SupportsIndex, TypeVar
 
 from msgspec.structs import replace
 
@@ -49,26 +50,34 @@ class KeyValueClient(ABC):
 
     All operations are linearizable: a read shows every call that has returned, unless you ask `get` for a stale read.
     A read is a fast read, unless you have it ``ordered``; see `query`.  Every operation raises the errors of
-    `call`.  Keys have 1 to 4000 bytes, values up to 1.5 MiB.
+    `call`.  Keys have 1 to 4000 bytes, values up to 1.5 MiB.  A ``str`` stands for its UTF-8, and results have bytes.
+    A duration is a number of seconds or a ``timedelta``.
     """
 
     __slots__ = ()
 
     @abstractmethod
-    async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
+    async def call(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Result:
         """Submit one operation of the service."""
 
     @abstractmethod
-    async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | None = None) -> Read:
+    async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | timedelta | None = None) -> Read:
         """Execute a read of the service, ordered or not."""
 
     @abstractmethod
     async def prove_stored(
-        self, key: bytes, *, max_age: float | None = None, check: ProofCheck | None = None, timeout: float | None = None
+        self,
+        key: bytes | str,
+        *,
+        max_age: float | timedelta | None = None,
+        check: ProofCheck | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Stored:
         """The value that the service stores under the store key ``key``, with a proof."""
 
-    async def prove(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> ProvenEntry:
+    async def prove(
+        self, key: bytes | str, *, max_age: float | timedelta | None = None, timeout: float | timedelta | None = None
+    ) -> ProvenEntry:
         """The entry of ``key`` at a stable checkpoint, with a proof that third parties can verify too.
 
         One replica answers, and another replica if the proof does not hold.  A faulty replica may choose an old
@@ -83,17 +92,24 @@ class KeyValueClient(ABC):
         """
         # A faulty replica may leave out the record with a long value.
         stored, proof, age_s = await self.prove_stored(
-            kv.stored_key(key), max_age=max_age, check=entry_of, timeout=timeout
+            kv.stored_key(kv.as_bytes(key)), max_age=max_age, check=entry_of, timeout=timeout
         )
         return ProvenEntry(entry_of(stored), stored.seq, age_s, proof)
 
     async def put(
-        self, key: bytes, value: bytes, *, ttl: float | None = None, lease: int = 0, timeout: float | None = None
+        self,
+        key: bytes | str,
+        value: bytes | str,
+        *,
+        ttl: float | timedelta | None = None,
+        lease: SupportsIndex = 0,
+        timeout: float | timedelta | None = None,
     ) -> int:
         """Write ``value`` and return the revision, which is one more than the store's revision before.
 
         With ``ttl`` the key is removed after so many seconds, unless written again.  The key never expires early, but
-        may stay longer, after an outage for example.  With ``lease`` the key is removed when that lease ends.
+        may stay longer, after an outage for example.  With ``lease``, a `Lease` or its number, the key is removed when
+        that lease ends.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> await client.put(b"lease", b"worker 7", ttl=30) > revision
@@ -103,11 +119,11 @@ class KeyValueClient(ABC):
 
     async def get(
         self,
-        key: bytes,
+        key: bytes | str,
         *,
         consistency: Consistency = "linearizable",
         ordered: bool = False,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Entry | None:
         """The entry of ``key``, or None.
 
@@ -128,7 +144,7 @@ class KeyValueClient(ABC):
         operation = kv.encode_get(key)
         return read(kv.decode_get, await self.query(operation, ordered=ordered, timeout=timeout))
 
-    async def delete(self, key: bytes, *, timeout: float | None = None) -> DeleteResult:
+    async def delete(self, key: bytes | str, *, timeout: float | timedelta | None = None) -> DeleteResult:
         """Remove ``key``; return whether the key existed, and the store's revision.
 
         >>> revision = await client.put(b"greeting", b"hello")
@@ -139,11 +155,11 @@ class KeyValueClient(ABC):
 
     async def delete_range(
         self,
-        start: bytes = b"",
-        end: bytes | None = None,
+        start: bytes | str = b"",
+        end: bytes | str | None = None,
         *,
-        prefix: bytes | None = None,
-        timeout: float | None = None,
+        prefix: bytes | str | None = None,
+        timeout: float | timedelta | None = None,
     ) -> DeleteRangeResult:
         """Remove the keys with start <= key < end (None: to the last key); with ``prefix``, only keys with the prefix.
 
@@ -161,16 +177,16 @@ class KeyValueClient(ABC):
 
     async def range(
         self,
-        start: bytes = b"",
-        end: bytes | None = None,
+        start: bytes | str = b"",
+        end: bytes | str | None = None,
         *,
-        prefix: bytes | None = None,
+        prefix: bytes | str | None = None,
         limit: int = kv.RANGE_LIMIT_MAX,
         revision: int = 0,
         count: bool = False,
         keys_only: bool = False,
         ordered: bool = False,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> RangeResult:
         """Entries with start <= key < end (None: to the last key) in key order, at most ``limit`` (0..1000).
 
@@ -188,16 +204,16 @@ class KeyValueClient(ABC):
         >>> (await client.range(prefix=b"user/", limit=0, revision=revision, count=True)).count
         3
         """
-        if prefix is not None:
-            start, end = within_prefix(prefix, start, end)
+        keys = start, end = within_prefix(prefix or b"", start, end)
 
         async def ask(operation: bytes) -> RangeResult:
             try:
                 return read(kv.decode_range, await self.query(operation, ordered=ordered, timeout=timeout))
             except ApplicationError as error:
-                if error.code == "compacted":  # the text ends with the oldest revision
-                    raise Compacted(int(str(error).rpartition(" ")[2])) from None
-                raise
+                if error.code != "compacted":
+                    raise
+            status = read(kv.decode_status, await self.query(kv.encode_status(keys), timeout=timeout))
+            raise Compacted(min(status.oldest, status.revision))  # the present can always be read
 
         page = await ask(kv.encode_range(start, end, limit, revision=revision, count=count, keys_only=keys_only))
         while page.uncounted:
@@ -207,14 +223,14 @@ class KeyValueClient(ABC):
 
     async def scan(
         self,
-        start: bytes = b"",
-        end: bytes | None = None,
+        start: bytes | str = b"",
+        end: bytes | str | None = None,
         *,
-        prefix: bytes | None = None,
+        prefix: bytes | str | None = None,
         limit: int = kv.RANGE_LIMIT_MAX,
         revision: int = 0,
         ordered: bool = False,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> AsyncGenerator[tuple[bytes, Entry], None]:
         """All entries of a range, read in pages of at most ``limit`` entries.
 
@@ -227,7 +243,7 @@ class KeyValueClient(ABC):
         """
         if limit < 1:
             raise ValueError("a page of a scan has at least one entry")
-        following: bytes | None = start
+        following: bytes | str | None = start
         while following is not None:
             page = await self.range(
                 following, end, prefix=prefix, limit=limit, revision=revision, ordered=ordered, timeout=timeout
@@ -238,17 +254,20 @@ class KeyValueClient(ABC):
 
     async def cas(
         self,
-        key: bytes,
-        expected: bytes | None,
-        new: bytes | None,
+        key: bytes | str,
+        expected: bytes | str | None,
+        new: bytes | str | None,
         *,
-        ttl: float | None = None,
-        timeout: float | None = None,
+        ttl: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> CasResult:
         """Replace the value ``expected`` by ``new`` in one step.  None means no entry: this also creates and deletes.
 
-        >>> (await client.cas(b"lock", None, b"ada", ttl=30)).swapped
-        True
+        The result is false if the key had another value.
+
+        >>> if await client.cas("lock", None, "ada", ttl=30):
+        ...     print("Ada has the lock")
+        Ada has the lock
         >>> taken = await client.cas(b"lock", None, b"bob", ttl=30)
         >>> taken.swapped, taken.previous.value
         (False, b'ada')
@@ -262,13 +281,13 @@ class KeyValueClient(ABC):
         otherwise: Sequence[TxnOperation] = (),
         *,
         ordered: bool = False,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> TxnResult:
         """Execute ``then`` if all conditions in ``compare`` hold, and ``otherwise`` if not, in one step.
 
         ``results`` has one result for each operation of the branch that was taken.  At most 128 conditions, and 256
         operations in each branch.  An operation may be a nested `Txn`, and a condition may be about a range of keys.
-        A transaction that writes in no branch is a read.
+        A transaction that writes in no branch is a read.  The result is false if a condition did not hold.
 
         >>> from bft.client import Compare, Delete, Get, Put
         >>> revision = await client.put(b"from", b"10")
@@ -284,7 +303,7 @@ class KeyValueClient(ABC):
         ask = self.call if _writes((*then, *otherwise)) else partial(self.query, ordered=ordered)
         return read(lambda value: kv.decode_txn(value, then, otherwise), await ask(operation, timeout=timeout))
 
-    async def compact(self, revision: int, *, timeout: float | None = None) -> None:
+    async def compact(self, revision: int, *, timeout: float | timedelta | None = None) -> None:
         """Give up the history before ``revision`` ahead of time.
 
         Unless this client may write all keys, only clients of the same name lose the history.
@@ -296,7 +315,7 @@ class KeyValueClient(ABC):
         """
         read(kv.decode_compact, await self.call(kv.encode_compact(revision), timeout=timeout))
 
-    async def store_status(self, *, ordered: bool = False, timeout: float | None = None) -> StoreStatus:
+    async def store_status(self, *, ordered: bool = False, timeout: float | timedelta | None = None) -> StoreStatus:
         """The store's revision, size and alarms, and the oldest revision that `watch` can still begin with.
 
         >>> revision = await client.put(b"greeting", b"hello")
@@ -314,11 +333,11 @@ def _writes(operations: Sequence[TxnOperation]) -> bool:
     )
 
 
-def within_prefix(prefix: bytes, start: bytes, end: bytes | None) -> tuple[bytes, bytes | None]:
+def within_prefix(prefix: bytes | str, start: bytes | str, end: bytes | str | None) -> tuple[bytes, bytes | None]:
     """The part of the range where keys begin with ``prefix``."""
-    last = kv.prefix_end(prefix)
-    ends = [bound for bound in (end, last) if bound is not None]
-    return max(start, prefix), min(ends, default=None)
+    prefix = kv.as_bytes(prefix)
+    ends = [kv.as_bytes(bound) for bound in (end, kv.prefix_end(prefix)) if bound is not None]
+    return max(kv.as_bytes(start), prefix), min(ends, default=None)
 
 
 def read(decode: Callable[[bytes], T], result: Result | Read) -> T:

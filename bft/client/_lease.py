@@ -19,7 +19,7 @@ _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # goes on
 
 
 class Lease:
-    """A lease of the cluster. Keys written with ``lease=lease.id`` are deleted when the lease expires.
+    """A lease of the cluster. Keys written with ``lease=lease`` are deleted when the lease expires.
 
     For the holder the lease lasts `ttl` seconds from when the last successful renewal was *sent*, by the local clock.
     The cluster counts from the execution of that renewal, by a clock that never runs ahead, and so ends the lease
@@ -33,6 +33,10 @@ class Lease:
         self._until = 0.0
         self._trouble = _TOO_LATE  # why the lease is lost, if it is
         self._keeping: asyncio.Task[None] | None = None
+
+    def __index__(self) -> int:
+        """The lease stands for its number."""
+        return self.id
 
     @property
     def remaining(self) -> float:

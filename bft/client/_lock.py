@@ -59,7 +59,7 @@ async def _acquire(
     """`wait` ends only the wait for another client: a slow cluster does not make a free lock look held."""
     deadline = None if wait is None else asyncio.get_running_loop().time() + wait
     key = _key_of(name, lease.id)
-    token = await client.put(key, value, lease=lease.id)
+    token = await client.put(key, value, lease=lease)
     while True:
         waiting, revision = await _waiting(client, name)
         if key not in waiting:

@@ -1,6 +1,7 @@
 """`client.with_receipt`: calls and reads that return a receipt with the result."""
 
 from collections.abc import Awaitable, Callable, Coroutine
+from datetime import timedelta
 from inspect import signature
 from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, TypeAlias, TypeVar, cast
 
@@ -16,14 +17,17 @@ from bft.protocol.messages import RequestKind
 T = TypeVar("T")
 P = ParamSpec("P")
 
-Order: TypeAlias = Callable[[RequestKind, bytes, float | None, Vouchers], Awaitable[Result]]
+Order: TypeAlias = Callable[[RequestKind, bytes, float | timedelta | None, Vouchers], Awaitable[Result]]
 
 
 class WithReceipt(NamedTuple, Generic[T]):
-    """A result, and the proof of the result for third parties."""
+    """A result, and the proof of the result for third parties.  False if the result is, as after a failed `cas`."""
 
     result: T  #: as without a receipt
     receipt: Receipt  #: `receipt.save(path)` for `bft receipt verify`
+
+    def __bool__(self) -> bool:
+        return bool(self.result)
 
 
 class Prover(KeyValueClient):
@@ -36,19 +40,24 @@ class Prover(KeyValueClient):
         self._vouchers = Vouchers()
         self.requests = 0
 
-    async def send(self, kind: RequestKind, operation: bytes, timeout: float | None) -> Result:
+    async def send(self, kind: RequestKind, operation: bytes, timeout: float | timedelta | None) -> Result:
         self._vouchers = Vouchers()
         self.requests += 1
         return await self._order(kind, operation, timeout, self._vouchers)
 
-    async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
+    async def call(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Result:
         return await self.send(RequestKind.APPLICATION, operation, timeout)
 
-    async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | None = None) -> Read:
+    async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | timedelta | None = None) -> Read:
         return Read(*await self.send(RequestKind.QUERY, operation, timeout), was_ordered=True)
 
     async def prove_stored(
-        self, key: bytes, *, max_age: float | None = None, check: ProofCheck | None = None, timeout: float | None = None
+        self,
+        key: bytes | str,
+        *,
+        max_age: float | timedelta | None = None,
+        check: ProofCheck | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Stored:
         raise ValueError("a stale read has no receipt: `prove` gives a state proof instead")
 

@@ -19,7 +19,7 @@ from bft.codec import Watch, WatchAnswer, WatchProgress, encode_frame
 from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Overloaded
 from bft.protocol.messages import ReplicaId
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 
 PROGRESS_S: Final = 1.0  # how often a quiet watch with `progress` looks at its position
 PAUSE_S: Final = 1.0  # at least, until a replica that answered with an error is asked again
@@ -63,7 +63,7 @@ class WatchStream(Generic[T]):
         self._quorums = quorums
         self._merger: EventMerger[T] = EventMerger(quorums, since)
         self._sources = [_Source() for _ in range(quorums.n)]
-        self._errors: dict[ReplicaId, Error] = {}
+        self._errors: dict[ReplicaId, NotOk] = {}
         self._failure: BftError | None = None
         self._changes: list[T] = []
         self._news = asyncio.Event()
@@ -208,7 +208,7 @@ class WatchStream(Generic[T]):
             if self._refusals(error) >= self._quorums.quorum:
                 raise ApplicationError(error.code, error.message)
 
-    def _refusals(self, error: Error) -> int:
+    def _refusals(self, error: NotOk) -> int:
         """How many replicas refuse the question with this error."""
         return 0 if error.code == _TOO_MANY else list(self._errors.values()).count(error)
 

@@ -86,14 +86,17 @@ class HttpInterface:
         """Cancel the block `grace_s` after `stop`, and raise `failure`."""
         if self._is_stopping:
             raise unavailable(_STOPS)
+        scope = asyncio.timeout(None)
         try:
-            async with asyncio.timeout(None) as scope:
+            async with scope:
                 self._graces[scope] = grace_s
                 try:
                     yield
                 finally:
                     del self._graces[scope]
         except TimeoutError:
+            if not scope.expired():  # the SDK's Timeout, which says more
+                raise
             raise failure from None
 
     # --- every request

@@ -84,6 +84,8 @@ from bft.kv.types import (
     TxnOperation,
     TxnPart,
     TxnResult,
+    as_bytes,
+    as_seconds,
     prefix_end,
 )
 
@@ -124,6 +126,8 @@ __all__ = [
     "TxnOperation",
     "TxnPart",
     "TxnResult",
+    "as_bytes",
+    "as_seconds",
     "decode_alarm",
     "decode_cas",
     "decode_compact",

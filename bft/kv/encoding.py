@@ -1,11 +1,13 @@
 """Encodes operations of the key-value service and decodes results, as docs/reference/key-value-encoding.md says.
 
-Every encoder raises TypeError for a `str` in place of bytes, and ValueError for an argument out of bounds.  Every
+An encoder takes a `str` for its UTF-8, and raises ValueError for an argument out of bounds.  Every
 decoder raises ValueError for bytes that are not the result in question.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Annotated, Any, Final
+from datetime import timedelta
+from operator import index
+from typing import Annotated, Any, Final, SupportsIndex
 
 from msgspec import Meta, Raw
 
@@ -45,6 +47,8 @@ from bft.kv.types import (
     TxnOperation,
     TxnPart,
     TxnResult,
+    as_bytes,
+    as_seconds,
 )
 from bft.messagepack import pack_strict, typed_reader
 from bft.service import Offset
@@ -54,22 +58,26 @@ _EVENTS_MAX: Final = ANSWER_BYTES_MAX // ITEM_OVERHEAD_BYTES + 1 + REVISION_EVEN
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-def encode_put(key: bytes, value: bytes, ttl: float | None = None, lease: int = 0) -> bytes:
+def encode_put(
+    key: bytes | str, value: bytes | str, ttl: float | timedelta | None = None, lease: SupportsIndex = 0
+) -> bytes:
     """Ask to write `value`, to be removed after `ttl` seconds, or when `lease` ends, if that is given."""
     return _packed([Opcode.PUT, key, value, *_end(ttl, lease)])
 
 
-def encode_get(key: bytes) -> bytes:
+def encode_get(key: bytes | str) -> bytes:
     """Ask for the entry of `key`; also as a query."""
     return _packed([Opcode.GET, key])
 
 
-def encode_delete(key: bytes) -> bytes:
+def encode_delete(key: bytes | str) -> bytes:
     """Ask to remove `key`."""
     return _packed([Opcode.DELETE, key])
 
 
-def encode_range(start: bytes = b"", end: bytes | None = None, limit: int = RANGE_LIMIT_MAX, **options: Any) -> bytes:
+def encode_range(
+    start: bytes | str = b"", end: bytes | str | None = None, limit: int = RANGE_LIMIT_MAX, **options: Any
+) -> bytes:
     """Ask for a page of a range, with the arguments of `Range`; also as a query."""
     return encode_page(Range(start, end, limit, **options))
 
@@ -79,7 +87,9 @@ def encode_page(asked: Range) -> bytes:
     return _packed(_range_fields(asked))
 
 
-def encode_cas(key: bytes, expected: bytes | None, new: bytes | None, ttl: float | None = None) -> bytes:
+def encode_cas(
+    key: bytes | str, expected: bytes | str | None, new: bytes | str | None, ttl: float | timedelta | None = None
+) -> bytes:
     """Ask to replace `expected` by `new`; None is absence, so a swap can create and delete.  `ttl` as for a put."""
     return _packed([Opcode.CAS, key, expected, new, *_end(ttl)])
 
@@ -96,7 +106,7 @@ def encode_txn(
 
 
 def encode_events(
-    since: int, start: bytes = b"", end: bytes | None = None, *, previous: bool = False, until: int = 0
+    since: int, start: bytes | str = b"", end: bytes | str | None = None, *, previous: bool = False, until: int = 0
 ) -> bytes:
     """Ask for the events of start <= key < end, of the revisions `since` (from 1) to `until`; also as a query.
 
@@ -111,7 +121,7 @@ def encode_status(keys: tuple[bytes, bytes | None] | None = None) -> bytes:
     return _packed([Opcode.STATUS, *([] if keys is None else [_bounds(*keys)])])
 
 
-def encode_delete_range(start: bytes = b"", end: bytes | None = None) -> bytes:
+def encode_delete_range(start: bytes | str = b"", end: bytes | str | None = None) -> bytes:
     """Ask to remove start <= key < end (None: to the last key), or as many keys as one operation may."""
     return _packed([Opcode.DELETE_RANGE, *_bounds(start, end)])
 
@@ -174,26 +184,27 @@ def encode_import_end(revision: int) -> bytes:
     return _packed([Opcode.IMPORT_END, revision])
 
 
-def ttl_ns(seconds: float) -> int:
-    """Return a time to live in nanoseconds, as in operations; ValueError if `seconds` is no valid ttl."""
+def ttl_ns(ttl: float | timedelta) -> int:
+    """Return a time to live in nanoseconds, as in operations; ValueError if `ttl` is not valid."""
+    seconds = as_seconds(ttl)
     ns = round(seconds * 1e9) if seconds < TTL_NS_MAX else 0  # also for NaN
     if not 1 <= ns <= TTL_NS_MAX:
         raise ValueError(f"a ttl is a number of seconds, above 0 and at most {TTL_NS_MAX // 10**9}")
     return ns
 
 
-def _end(ttl: float | None, lease: int = 0) -> tuple[int | None, ...]:
+def _end(ttl: float | timedelta | None, lease: SupportsIndex = 0) -> tuple[int | None, ...]:
     """Return the ttl and the lease of a key, as arguments of the write."""
-    if lease:
-        if ttl is not None or not -LEASE_MAX - 1 <= lease <= LEASE_MAX:
+    if number := index(lease):
+        if ttl is not None or not -LEASE_MAX - 1 <= number <= LEASE_MAX:
             raise ValueError("a key has a ttl, or a lease with a number of 64 bits")
-        return None, lease
+        return None, number
     return () if ttl is None else (ttl_ns(ttl),)
 
 
-def _bounds(start: bytes, end: bytes | None) -> list[Any]:
+def _bounds(start: bytes | str, end: bytes | str | None) -> list[Any]:
     """Cut the bounds of a range to the length that decides about any key."""
-    return _without_text([start[: KEY_BYTES_MAX + 1], end and end[: KEY_BYTES_MAX + 1]])
+    return [None if bound is None else as_bytes(bound)[: KEY_BYTES_MAX + 1] for bound in (start, end)]
 
 
 def _branches(
@@ -204,8 +215,8 @@ def _branches(
         raise ValueError(
             f"a transaction has at most {TXN_COMPARES_MAX} compares and {TXN_OPERATIONS_MAX} operations a branch"
         )
-    parts = [[_without_text(_part(each, nested)) for each in branch] for branch in (then, otherwise)]
-    return [[_without_text(_condition(compare)) for compare in compares], *parts]
+    parts = [[_on_wire(_part(each, nested)) for each in branch] for branch in (then, otherwise)]
+    return [[_on_wire(_condition(compare)) for compare in compares], *parts]
 
 
 def _condition(compare: Compare) -> list[Any]:
@@ -217,7 +228,7 @@ def _part(operation: TxnOperation, nested: list[Any]) -> list[Any]:
     match operation:
         case Put(key, value, ttl, lease, keep_value, keep_lease):
             ns = next(iter(_end(ttl, lease)), None)
-            return [Opcode.PUT, key, value, ns, lease, keep_value, keep_lease]
+            return [Opcode.PUT, key, value, ns, index(lease), keep_value, keep_lease]
         case Get(key) | Delete(key):
             return [Opcode.GET if type(operation) is Get else Opcode.DELETE, key]
         case DeleteRange(start, end):
@@ -242,18 +253,16 @@ def _range_fields(asked: Range) -> list[Any]:
     return [Opcode.RANGE, *_bounds(asked.start, asked.end), asked.limit, *moment, asked.count, asked.keys_only]
 
 
-def _without_text(fields: list[Any]) -> list[Any]:
-    """Return the fields of an operation; TypeError if a field is a `str`, because the service takes no text."""
-    if str in map(type, fields):
-        raise TypeError('keys and values are bytes, not str: write b"..." or text.encode()')
+def _on_wire(fields: list[Any]) -> list[Any]:
+    """Return the fields of an operation with bytes for strings, because the service takes no text."""
     if Offset in map(type, fields):
         raise TypeError("the store takes a revision, as `store_status` gives; an offset is for `subscribe`")
-    return fields
+    return [field.encode() if isinstance(field, str) else field for field in fields]
 
 
 def _packed(fields: list[Any]) -> bytes:
     try:
-        return pack_strict(_without_text(fields))
+        return pack_strict(_on_wire(fields))
     except OverflowError as error:
         raise ValueError("numbers have at most 64 bits") from error
 

@@ -1,8 +1,10 @@
 """Entries, operations, results and limits of the key-value service.  A result's fields are in the order of the wire."""
 
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from enum import IntEnum, unique
-from typing import Final, Self
+from operator import index
+from typing import Final, Self, SupportsIndex
 
 from msgspec import Struct
 
@@ -42,6 +44,16 @@ def last_position(revision: int) -> int:
 def revision_at(position: int) -> int:
     """Return the revision that a position belongs to."""
     return position >> _WRITE_BITS
+
+
+def as_bytes(data: bytes | str) -> bytes:
+    """Return a key, a value or a topic as bytes; a string stands for its UTF-8."""
+    return data.encode() if isinstance(data, str) else data
+
+
+def as_seconds(duration: float | timedelta) -> float:
+    """Return a duration in seconds."""
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
@@ -125,14 +137,17 @@ class Entry(_Result, frozen=True):
 
 
 class DeleteResult(_Result, frozen=True):
-    """Whether the key existed, and the store's revision."""
+    """Whether the key existed, and the store's revision.  The result is false if there was no such key."""
 
     deleted: bool
     revision: int
 
+    def __bool__(self) -> bool:
+        return self.deleted
+
 
 class DeleteRangeResult(_Result, frozen=True):
-    """How many keys were removed, and the store's revision.
+    """How many keys were removed, and the store's revision.  The result is false if no key was removed.
 
     `next` is the key at which to go on if one operation could not remove all, otherwise None.
     """
@@ -140,6 +155,9 @@ class DeleteRangeResult(_Result, frozen=True):
     deleted: int
     revision: int
     next: bytes | None
+
+    def __bool__(self) -> bool:
+        return self.deleted > 0
 
 
 class RangeResult(_Result, frozen=True):
@@ -163,19 +181,28 @@ class RangeResult(_Result, frozen=True):
 
 
 class CasResult(_Result, frozen=True):
-    """Whether the key had the expected value, the store's revision, and the previous entry."""
+    """Whether the key had the expected value, the store's revision, and the previous entry.  False unless `swapped`."""
 
     swapped: bool
     revision: int
     previous: Entry | None
 
+    def __bool__(self) -> bool:
+        return self.swapped
+
 
 class TxnResult(_Result, frozen=True):
-    """The branch that a transaction took, the results of the branch's operations, and the store's revision."""
+    """The branch that a transaction took, the results of the branch's operations, and the store's revision.
+
+    The result is false unless `succeeded`, that is, if the transaction took the branch `otherwise`.
+    """
 
     succeeded: bool
     results: "tuple[TxnPart, ...]"
     revision: int
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 TxnPart = int | Entry | DeleteResult | DeleteRangeResult | RangeResult | TxnResult | None
@@ -287,48 +314,48 @@ class Compare:
     The relations are "==", "!=", "<" and ">"; ValueError for any other.
     """
 
-    key: bytes
+    key: bytes | str
     target: Target
     relation: Relation
-    operand: bytes | int | None
-    end: bytes | None = b""  #: see `up_to`; empty: the condition is about the single key
+    operand: bytes | str | int | None
+    end: bytes | str | None = b""  #: see `up_to`; empty: the condition is about the single key
 
     @classmethod
-    def exists(cls, key: bytes) -> Self:
+    def exists(cls, key: bytes | str) -> Self:
         """The key exists."""
         return cls(key, Target.VERSION, Relation.GREATER, 0)
 
     @classmethod
-    def absent(cls, key: bytes) -> Self:
+    def absent(cls, key: bytes | str) -> Self:
         """The key does not exist."""
         return cls(key, Target.VERSION, Relation.EQUAL, 0)
 
     @classmethod
-    def value(cls, key: bytes, relation: str, operand: bytes | None) -> Self:
+    def value(cls, key: bytes | str, relation: str, operand: bytes | str | None) -> Self:
         """The key's value has this relation to `operand`."""
         return cls(key, Target.VALUE, _relation(relation), operand)
 
     @classmethod
-    def version(cls, key: bytes, relation: str, operand: int) -> Self:
+    def version(cls, key: bytes | str, relation: str, operand: int) -> Self:
         """The number of writes since the key was created has this relation to `operand`."""
         return cls(key, Target.VERSION, _relation(relation), operand)
 
     @classmethod
-    def create_revision(cls, key: bytes, relation: str, operand: int) -> Self:
+    def create_revision(cls, key: bytes | str, relation: str, operand: int) -> Self:
         """The revision that created the key has this relation to `operand`."""
         return cls(key, Target.CREATE_REVISION, _relation(relation), operand)
 
     @classmethod
-    def mod_revision(cls, key: bytes, relation: str, operand: int) -> Self:
+    def mod_revision(cls, key: bytes | str, relation: str, operand: int) -> Self:
         """The revision that last wrote the key has this relation to `operand`."""
         return cls(key, Target.MOD_REVISION, _relation(relation), operand)
 
     @classmethod
-    def lease(cls, key: bytes, relation: str, operand: int) -> Self:
-        """The number of the key's lease has this relation to `operand`."""
-        return cls(key, Target.LEASE, _relation(relation), operand)
+    def lease(cls, key: bytes | str, relation: str, operand: SupportsIndex) -> Self:
+        """The number of the key's lease has this relation to `operand`, a `Lease` or its number."""
+        return cls(key, Target.LEASE, _relation(relation), index(operand))
 
-    def up_to(self, end: bytes | None) -> Self:
+    def up_to(self, end: bytes | str | None) -> Self:
         """The same condition for every key from this key to before `end` (None: to the last key).
 
         As in etcd, a range without keys counts as one missing key, and no condition on values holds for such a range.
@@ -337,7 +364,7 @@ class Compare:
 
     def as_prefix(self) -> Self:
         """The same condition for every key that begins with this key; see `up_to`."""
-        return self.up_to(prefix_end(self.key))
+        return self.up_to(prefix_end(as_bytes(self.key)))
 
 
 def _relation(text: str) -> Relation:
@@ -348,15 +375,15 @@ def _relation(text: str) -> Relation:
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Part of a transaction: write.  The key is removed after `ttl` seconds, or when `lease` ends, if given.
+    """Part of a transaction: write.  The key is removed after `ttl`, or when `lease` ends, a `Lease` or its number.
 
     With `keep_value` or `keep_lease` the key must exist before the transaction, and keeps that value or that lease.
     """
 
-    key: bytes
-    value: bytes
-    ttl: float | None = None
-    lease: int = 0
+    key: bytes | str
+    value: bytes | str
+    ttl: float | timedelta | None = None
+    lease: SupportsIndex = 0
     keep_value: bool = False
     keep_lease: bool = False
 
@@ -365,14 +392,14 @@ class Put:
 class Get:
     """Part of a transaction: read one key."""
 
-    key: bytes
+    key: bytes | str
 
 
 @dataclass(frozen=True, slots=True)
 class Delete:
     """Part of a transaction: remove one key."""
 
-    key: bytes
+    key: bytes | str
 
 
 @dataclass(frozen=True, slots=True)
@@ -382,8 +409,8 @@ class DeleteRange:
     Removes all keys, or the transaction is refused with `too_much_work`: that many keys fit in no single operation.
     """
 
-    start: bytes = b""
-    end: bytes | None = None
+    start: bytes | str = b""
+    end: bytes | str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -393,8 +420,8 @@ class Range:
     Reads the present, or the store as it was at `revision`, or at the `position` of an earlier `RangeResult`.
     """
 
-    start: bytes = b""
-    end: bytes | None = None
+    start: bytes | str = b""
+    end: bytes | str | None = None
     limit: int = RANGE_LIMIT_MAX
     revision: int = 0
     position: int = 0

@@ -16,7 +16,7 @@ from bft.ops.descriptions import identifier, state, summary
 from bft.ops.directory import ADMINISTRATOR_KEY, NEXT_ADMINISTRATOR_KEY
 from bft.ops.progress import Report, ignore
 from bft.proofs.changes import Change
-from bft.service.results import Error, decode_result
+from bft.service.results import NotOk, decode_result
 from bft_crypto.key_files import SigningKey, open_key
 
 _POLL_S: Final = 0.5
@@ -126,7 +126,7 @@ class Administrator:
         return proposal
 
     async def _in_force(self, proposal: PendingCommand, cluster: ClusterConfig) -> None:
-        if isinstance(decode_result(proposal.outcome), Error):
+        if isinstance(decode_result(proposal.outcome), NotOk):
             raise BftError(f"proposal {identifier(proposal)} came to nothing: {state(proposal, 0, cluster)}")
         # The next epoch would refuse the requests of a member that leaves.
         if proposal.kind is CommandKind.MEMBERS and Change.decode(proposal.command).leaves != self.admin.member:

@@ -16,7 +16,7 @@ from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.ops.founding import risks
 from bft.proofs.changes import Change
-from bft.service.results import Error, decode_result
+from bft.service.results import NotOk, decode_result
 
 ID_BYTES: Final = 20  # so that no member can make two proposals with the same id
 _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and write"}
@@ -119,7 +119,7 @@ def state(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> str
     """The proposal's outcome, or the approvals that are still missing."""
     if proposal.outcome:
         outcome = decode_result(proposal.outcome)
-        return plain(f"{outcome.code}: {outcome.message}") if isinstance(outcome, Error) else "applied"
+        return plain(f"{outcome.code}: {outcome.message}") if isinstance(outcome, NotOk) else "applied"
     if not proposal.is_open(time_ns):
         return "not approved in time"
     return f"needs {cluster.threshold - len(proposal.approvals)} more, until {moment(proposal.until_ns)}"

@@ -41,7 +41,7 @@ from bft.protocol.messages import (
     Seq,
     SessionId,
 )
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from bft_crypto import merkle
 from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.keys import InvalidKey, PublicKey
@@ -86,7 +86,7 @@ class Verified:
     position: int  #: of the operation in the request
     operation: bytes
     is_query: bool  #: the service's `query` answered, so the operation changed nothing
-    result: Ok | Error
+    result: Ok | NotOk
     seq: Seq  #: of the batch that executed the request
     time_ns: int  #: of that batch, by the primary's wall clock, ns since 1970
     signers: tuple[ReplicaId, ...]  #: ascending, at least f+1

@@ -26,8 +26,8 @@ class Ok:
 
 
 @dataclass(frozen=True, slots=True)
-class Error:
-    """The operation was refused and changed nothing."""
+class NotOk:
+    """The operation was refused and changed nothing.  A value, where a caller gets an ApplicationError."""
 
     code: str
     message: str
@@ -46,7 +46,7 @@ def encode_error(code: str, message: str) -> bytes:
     return _ERROR + pack_strict([code, text[:MESSAGE_LENGTH_MAX]])
 
 
-def decode_result(encoded: bytes) -> Ok | Error:
+def decode_result(encoded: bytes) -> Ok | NotOk:
     """Return the result that `encoded` holds; ValueError for any other bytes."""
     kind = encoded[:1]
     if kind == _OK:
@@ -54,7 +54,7 @@ def decode_result(encoded: bytes) -> Ok | Error:
     if kind == _ERROR:
         match _unpacked(encoded[1:]):
             case [str(code), str(message)]:
-                return Error(code, message)
+                return NotOk(code, message)
     raise ValueError("not an encoded result")
 
 

@@ -7,6 +7,7 @@ from typing import Final
 from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy, Rule
+from bft.kv import as_bytes
 from bft.service import ROOT, ServiceEvent, StateMachine
 from bft.service.events import EventsGone, Subscription, decode_answer
 from bft.service.results import Ok, decode_result
@@ -59,10 +60,12 @@ class ServiceHarness:
         """The answer to a read that is not ordered.  Raises as `call` does."""
         return self._result(self._state.query(operation, client=_key(client), client_name=client))
 
-    def subscribe(self, topic_prefix: bytes = b"", *, offset: int = 1, client: str = "alice") -> list[ServiceEvent]:
+    def subscribe(
+        self, topic_prefix: bytes | str = b"", *, offset: int = 1, client: str = "alice"
+    ) -> list[ServiceEvent]:
         """The events so far that `Client.subscribe` gives this client.  Raises as `call` does, and `bft.EventsGone`."""
         events: list[ServiceEvent] = []
-        asked = Subscription(offset, offset, topic_prefix)
+        asked = Subscription(offset, offset, as_bytes(topic_prefix))
         while True:
             poll = self._state.poll_events(asked.encode(), client=_key(client), client_name=client)
             page = decode_answer(self._result(poll.answer))

@@ -33,7 +33,7 @@ from bft.proofs.state_proof import StateProof
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
 from bft.service import events
-from bft.service.results import Error, Ok, decode_result, encode_error, encode_ok
+from bft.service.results import NotOk, Ok, decode_result, encode_error, encode_ok
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.state.store import system_key
@@ -197,7 +197,7 @@ def _wire(h: History) -> Named:
         yield f"replies/{status.name}", _of_bytes(codec.encode_frame(replies), read_frame, replies)
 
     yield "result", _of_bytes(encode_ok(b"value"), decode_result, Ok(b"value"))
-    yield "error", _of_bytes(encode_error("code", "message"), decode_result, Error("code", "message"))
+    yield "error", _of_bytes(encode_error("code", "message"), decode_result, NotOk("code", "message"))
     question = events.Subscription(first=3, since=4, topic_prefix=b"top")
     yield "subscription", _of_bytes(question.encode(), events.Subscription.decode, question)
     page = events.EventPage((events.ServiceEvent(events.Offset(4), b"topic", b"data"),), 5)

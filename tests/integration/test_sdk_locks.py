@@ -3,6 +3,8 @@
 import asyncio
 import time
 from contextlib import AsyncExitStack, aclosing
+from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
@@ -95,3 +97,20 @@ def test_a_lock_without_an_event_loop_is_held_by_one_thread_at_a_time(tmp_path):
         with client.lease(5) as lease:
             client.put(b"k", b"", lease=lease.id)
         assert client.get(b"k") is None
+
+
+def test_strings_timedeltas_and_a_lease_itself_are_taken_wherever_bytes_seconds_and_its_number_are(
+    tmp_path: Path,
+) -> None:
+    make_cluster(tmp_path, durability="memory")
+    minute = timedelta(minutes=1)
+    with cluster_on_a_thread(tmp_path), bft.sync.connect(tmp_path, identity="test", timeout=minute) as client:
+        with client.lease(minute) as lease, client.lock("é", value="ada", ttl=minute, wait=minute) as lock:
+            first = client.put("é1", "one", lease=lease, timeout=minute)
+            writes = [bft.Put("é2", "two", lease=lease), bft.Put("z", "", ttl=minute)]
+            assert client.txn([bft.Compare.lease("é1", "==", lease), lock.guard], writes)
+            assert (lease.ttl, lock.lease.ttl) == (60, 60)
+            assert [entry.value for _, entry in client.scan("é0", prefix="é")] == [b"one", b"two"]
+            assert [entry.value for entry in (client.holder("é"), client.get("é1")) if entry] == [b"ada", b"one"]
+        assert next(client.watch(key="é2", since=first)).events[0].key == "é2".encode()
+        assert [key for key, _ in client.scan()] == [b"z"]

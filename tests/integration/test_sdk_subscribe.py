@@ -58,7 +58,7 @@ async def test_a_subscription_begins_now_and_a_late_one_pages_past_other_topics_
             await until(lambda: all(len(node.rounds.answers.watches) == 1 for node in nodes))
             await client.call(b"emit other a=after")
             assert (await event).data == b"after"
-        async with aclosing(client.subscribe(b"a", offset=1)) as events:
+        async with aclosing(client.subscribe("a", offset=1)) as events:
             assert (await anext(events)).data == b"before"
         with pytest.raises(TypeError, match="an offset is for `subscribe`"):
             await anext(client.watch(since=await client.next_offset() + 1))

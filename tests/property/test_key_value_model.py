@@ -12,7 +12,7 @@ from bft import kv
 from bft.kv import Compare, Delete, DeleteRange, EventKind, Get, Put, Range, Relation, Target, Txn, records
 from bft.kv.types import first_position, last_position, revision_at
 from bft.service import CLOCK_ERROR_NS
-from bft.service.results import Error, Ok
+from bft.service.results import NotOk, Ok
 from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 
@@ -37,6 +37,14 @@ Snapshot = dict[bytes, kv.Entry]
 
 class Refused(Exception):
     """The model expects a refusal with this code."""
+
+
+def bounds(start: bytes | str, end: bytes | str | None) -> tuple[bytes, bytes | None]:
+    return kv.as_bytes(start), None if end is None else kv.as_bytes(end)
+
+
+def only(key: bytes | str) -> tuple[bytes, bytes]:
+    return kv.as_bytes(key), kv.as_bytes(key) + b"\0"
 
 
 def within(key: bytes, start: bytes, end: bytes | None) -> bool:
@@ -119,7 +127,7 @@ class Model:
             position = first_position(self.revision) + len(self.snapshots[-1]) - 1
         writes = self.snapshots[revision_at(position)]
         snapshot = writes[min(position - first_position(revision_at(position)), len(writes) - 1)]
-        keys = [key for key in sorted(snapshot) if within(key, asked.start, asked.end)]
+        keys = [key for key in sorted(snapshot) if within(key, *bounds(asked.start, asked.end))]
         items = [(key, snapshot[key]) for key in keys[: asked.limit]]
         if asked.keys_only:
             items = [(key, structs.replace(entry, value=b"")) for key, entry in items]
@@ -129,7 +137,7 @@ class Model:
     def holds(self, compare: Compare) -> bool:
         relation, operand = RELATIONS[compare.relation], compare.operand
         is_single = compare.end == b""
-        keys = self.keys(compare.key, compare.key + b"\0" if is_single else compare.end)
+        keys = self.keys(*(only(compare.key) if is_single else bounds(compare.key, compare.end)))
         held = [getattr(self.entries[key], compare.target.name.lower()) for key in keys]
         if compare.target is not Target.VALUE:
             return all(relation(each, operand) for each in held or [0])
@@ -147,13 +155,13 @@ class Model:
                 return lambda: kv.TxnResult(succeeded, tuple([step() for step in steps]), self.revision)
             case Put():
                 written = self._resolved(part)
-                return lambda: self.put(part.key, *written)
+                return lambda: self.put(kv.as_bytes(part.key), *written)
             case Delete(key):
-                return lambda: kv.DeleteResult(self.delete(key, key + b"\0") > 0, self.revision)
+                return lambda: kv.DeleteResult(self.delete(*only(key)) > 0, self.revision)
             case DeleteRange(start, end):
-                return lambda: kv.DeleteRangeResult(self.delete(start, end), self.revision, None)
+                return lambda: kv.DeleteRangeResult(self.delete(*bounds(start, end)), self.revision, None)
             case Get(key):
-                return lambda: self.entries.get(key)
+                return lambda: self.entries.get(kv.as_bytes(key))
             case Range():
                 return lambda: self.page(part)
 
@@ -164,15 +172,16 @@ class Model:
         return len(keys)
 
     def _resolved(self, put: Put) -> tuple[bytes, int | None, int, str]:
-        held = self.entries.get(put.key)
+        key, lease = kv.as_bytes(put.key), operator.index(put.lease)
+        held = self.entries.get(key)
         if held is None and (put.keep_value or put.keep_lease):
             raise Refused("no_key")
-        if put.lease and put.lease not in self.leases:
+        if lease and lease not in self.leases:
             raise Refused("no_lease")
-        value = held.value if held and put.keep_value else put.value
+        value = held.value if held and put.keep_value else kv.as_bytes(put.value)
         if held and put.keep_lease:
-            return value, held.expires_ns, held.lease, self.owners[put.key]
-        return value, None if put.ttl is None else self.after(put.ttl), put.lease, self.name
+            return value, held.expires_ns, held.lease, self.owners[key]
+        return value, None if put.ttl is None else self.after(kv.as_seconds(put.ttl)), lease, self.name
 
 
 class Run:
@@ -240,7 +249,7 @@ class Run:
 
     # --- steps
 
-    def batch(self, operations: Sequence[bytes], name: str = ROOT) -> list[Ok | Error]:
+    def batch(self, operations: Sequence[bytes], name: str = ROOT) -> list[Ok | NotOk]:
         results, work = self.client.batch(operations, name)
         assert self.twin.batch(operations, name) == (results, work)
         self.twin.state.root()
@@ -254,7 +263,7 @@ class Run:
 
     def code(self, operation: bytes, name: str = ROOT) -> str:
         (result,) = self.batch([operation], name)
-        return result.code if isinstance(result, Error) else ""
+        return result.code if isinstance(result, NotOk) else ""
 
     def a_client(self) -> tuple[str, list[bytes]]:
         return (TENANT, TENANT_KEYS) if self.chance(0.6) else (ROOT, KEYS)
@@ -290,10 +299,10 @@ class Run:
 
     def swap(self) -> None:
         put, model = self.a_put(), self.model
-        present = getattr(model.entries.get(put.key), "value", None)
+        present = getattr(model.entries.get(kv.as_bytes(put.key)), "value", None)
         expected, new = self.random.choice([None, b"", present, present]), self.random.choice([None, put.value])
         result = kv.decode_cas(self.value(kv.encode_cas(put.key, expected, new, put.ttl)))
-        held = model.entries.get(put.key)
+        held = model.entries.get(kv.as_bytes(put.key))
         if swapped := expected == (held and held.value):
             model.plan(Delete(put.key) if new is None else put)()
         assert result == kv.CasResult(swapped, model.revision, held)
@@ -396,7 +405,7 @@ class Run:
                 assert asked.position or revision >= self.model.compacted[ROOT]
             else:
                 assert answer.code == "compacted"
-                assert revision < self.oldest(asked.start, asked.end)
+                assert revision < self.oldest(*bounds(asked.start, asked.end))
 
     def check_kept_revisions(self, most: int) -> None:
         oldest = min(self.oldest(key, key + b"\0") for key in KEYS)

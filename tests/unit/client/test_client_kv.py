@@ -9,7 +9,7 @@ from bft.client import Compacted, KeyValueClient, Read
 from bft.errors import ApplicationError
 from bft.kv import table
 from bft.proofs.state_proof import StateProof
-from bft.service.results import Error
+from bft.service.results import NotOk
 from bft.state.system_records import SystemRecord
 from tests.unit.client.test_client_stale_reads import Replicas
 from tests.unit.kv.kv_client import Client
@@ -29,7 +29,7 @@ class Sdk(KeyValueClient):
     async def call(self, operation, *, timeout=None):
         self.calls += 1
         result = self.store.call(operation)
-        if isinstance(result, Error):
+        if isinstance(result, NotOk):
             raise ApplicationError(result.code, result.message)
         return Read(result.value, self.store.seq)
 
@@ -74,6 +74,23 @@ async def test_a_range_before_a_compaction_raises_compacted_with_a_revision_that
         await sdk.range(revision=first)
     assert caught.value.revision == second
     assert (await sdk.range(revision=second)).items[0][1].value == b"2"
+
+
+async def test_the_revision_of_compacted_does_not_depend_on_the_wording_of_the_refusal(sdk, monkeypatch):
+    monkeypatch.setattr("bft.kv.table.ApplicationError", lambda code, _: ApplicationError(code, "too old"))
+    revisions = [await sdk.put(b"k", b"") for _ in range(3)]
+    await sdk.compact(revisions[1])
+    with pytest.raises(Compacted) as caught:
+        await sdk.range(prefix=b"k", revision=revisions[0])
+    assert caught.value.revision == revisions[1]
+
+
+async def test_a_result_is_false_if_the_comparison_failed_or_nothing_was_deleted(sdk):
+    create = [kv.Compare.absent("b")], [kv.Put("b", "")]
+    assert [bool(await sdk.cas("a", None, "")) for _ in range(2)] == [True, False]
+    assert [bool(await sdk.txn(*create)) for _ in range(2)] == [True, False]
+    assert [bool(await sdk.delete("a")) for _ in range(2)] == [True, False]
+    assert [bool(await sdk.delete_range(prefix="b")) for _ in range(2)] == [True, False]
 
 
 async def test_a_range_at_a_future_revision_is_refused(sdk):

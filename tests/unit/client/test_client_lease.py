@@ -30,7 +30,7 @@ class Cluster(KeyValueClient):
         self.failure: BftError | None = None
         self.renewals = 0
 
-    async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
+    async def call(self, operation: bytes, *, timeout: object = None) -> Result:
         if self.failure is not None:
             raise self.failure
         self.pass_time(self.delay_s)

@@ -26,9 +26,7 @@ class Scene:
         self.world = World.registered()
         self.with_receipt = bft.ReceiptClient(self._order)
 
-    async def _order(
-        self, kind: RequestKind, operation: bytes, timeout: float | None, vouchers: Vouchers
-    ) -> bft.Result:
+    async def _order(self, kind: RequestKind, operation: bytes, timeout: object, vouchers: Vouchers) -> bft.Result:
         waiter: asyncio.Future[bft.Result] = asyncio.get_running_loop().create_future()
         self.world.dispatcher.submit(PendingCall(operation, self.world.now + 10, waiter, kind, vouchers))
         self.world.dispatcher.flush(self.world.now)
@@ -112,7 +110,22 @@ async def test_a_refusal_has_a_receipt_too_if_the_replies_are_well_signed(scene,
         await call
     assert (raised.value.code, isinstance(raised.value, bft.ProvenRefusal)) == ("no_cover", not bad)
     if isinstance(raised.value, bft.ProvenRefusal):
-        assert raised.value.receipt.verify(CLUSTER).result == bft.Error("no_cover", "why")
+        assert raised.value.receipt.verify(CLUSTER).result == bft.NotOk("no_cover", "why")
+
+
+async def test_a_failed_cas_is_false_with_its_receipt_too(scene):
+    cas = asyncio.ensure_future(scene.with_receipt.cas("lock", None, "ada"))
+    scene.reply(await scene.request(), 0, 1, results=(encode_ok(pack((False, 17, None))),))
+    assert not await cas
+
+
+async def test_a_count_that_takes_several_requests_has_no_receipt(scene):
+    count = asyncio.ensure_future(scene.with_receipt.range(revision=3, count=True))
+    for uncounted in (9, 0):
+        scene.reply(await scene.request(), 0, 1, results=(encode_ok(pack(((), None, 17, 5, 2, uncounted))),))
+    with pytest.raises(bft.NoReceipt, match="several requests") as raised:
+        await count
+    assert raised.value.result.count == 4
 
 
 async def test_a_stale_read_has_no_receipt(scene):

@@ -75,6 +75,12 @@ def test_every_error_that_a_docstring_names_is_public():
     assert words & names <= PUBLIC.keys()
 
 
+def test_a_timeout_is_caught_as_the_builtin_one_and_no_result_is_named_like_an_exception():
+    with pytest.raises(TimeoutError, match=r"^too late$"):
+        raise bft.Timeout("too late", ambiguous=True)
+    assert all(issubclass(value, bft.BftError) for name, value in PUBLIC.items() if name.endswith("Error"))
+
+
 def test_no_call_of_an_administrator_is_a_method_of_a_client():
     calls = {name for name in vars(Admin) if not name.startswith("_")}
     assert "revoke" in calls

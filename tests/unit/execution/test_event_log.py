@@ -8,7 +8,7 @@ import bft
 from bft.execution.replicated_state import ReplicatedState, restored_state
 from bft.service import ApplicationError, Context
 from bft.service.events import DATA_BYTES_MAX, TOPIC_BYTES_MAX, EventPage, Subscription, decode_answer
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from bft.testing import ServiceHarness
 from bft.testing.harness import SECOND
 from tests.emitter import KEPT_S, Emitter
@@ -182,5 +182,5 @@ def test_by_default_no_client_may_subscribe_once_access_control_is_enabled():
 @pytest.mark.parametrize("question", [b"", bytes(15), bytes(17 + TOPIC_BYTES_MAX)])
 def test_a_malformed_question_is_refused(question):
     result = decode_result(ReplicatedState(Emitter()).poll_events(question, client=b"", client_name="ada").answer)
-    assert isinstance(result, Error)
+    assert isinstance(result, NotOk)
     assert result.code == "bad_subscription"

@@ -17,7 +17,7 @@ from bft.errors import StorageFailure
 from bft.execution.replicated_state import RESULT_BYTES_MAX, ReplicatedState
 from bft.kv import KeyValue, encode_put
 from bft.service import ApplicationError, Context, ReadContext, StateMachine
-from bft.service.results import Error, Ok, decode_result, encode_error, encode_ok
+from bft.service.results import NotOk, Ok, decode_result, encode_error, encode_ok
 from bft.state.blocks import StateDamage
 from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from bft.state.merkle_proof import prove, verify_proof
@@ -30,7 +30,7 @@ from tests.restored import snapshot_of
 
 CLIENT = b"\x07" * 32
 LONG = b"long" * 200  # a value with a block of its own
-INTERNAL = Error("internal", "the service failed: the log of a replica says where")
+INTERNAL = NotOk("internal", "the service failed: the log of a replica says where")
 
 
 class Scripted(StateMachine):
@@ -120,7 +120,7 @@ def test_a_query_sees_the_state_and_time_of_the_last_operation(bench):
 @pytest.mark.parametrize("write", [lambda s: s.put(b"k", b"v"), lambda s: s.delete(b"k")], ids=["put", "delete"])
 def test_a_query_cannot_write(bench, write):
     before = bench.state.root()
-    assert isinstance(bench.ask(lambda ctx: write(ctx.store)), Error)
+    assert isinstance(bench.ask(lambda ctx: write(ctx.store)), NotOk)
     assert bench.state.root() == before
 
 
@@ -138,7 +138,7 @@ def test_a_store_kept_beyond_its_operation_cannot_be_written(bench):
 
 def test_a_service_without_queries_answers_with_an_error():
     result = decode_result(ReplicatedState(Bare()).query(b"", client=CLIENT, client_name="ada"))
-    assert isinstance(result, Error)
+    assert isinstance(result, NotOk)
     assert result.code == "no_queries"
 
 
@@ -147,7 +147,7 @@ def test_a_service_without_queries_answers_with_an_error():
 
 def test_a_result_round_trips():
     assert decode_result(encode_ok(b"value")) == Ok(b"value")
-    assert decode_result(encode_error("code", "message")) == Error("code", "message")
+    assert decode_result(encode_error("code", "message")) == NotOk("code", "message")
 
 
 @pytest.mark.parametrize("encoded", [b"", b"\x02", b"\x01", b"\x01\x00", b"\x01\x92\xa1a", b"\x01\x93\xa1a\xa1b\xa1c"])
@@ -160,7 +160,7 @@ def test_an_application_error_reaches_the_client(bench):
     def refuse(ctx):
         raise ApplicationError("broke", "no money")
 
-    assert bench.run(refuse) == Error("broke", "no money")
+    assert bench.run(refuse) == NotOk("broke", "no money")
 
 
 def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
@@ -168,7 +168,7 @@ def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
         raise ApplicationError("odd", "\ud800" * 300)
 
     result = bench.run(refuse)
-    assert isinstance(result, Error)
+    assert isinstance(result, NotOk)
     assert result.message.startswith("\\ud800")
 
 
@@ -290,7 +290,7 @@ def test_a_result_that_is_not_bytes_rolls_back(bench, value):
 
 def test_a_result_that_is_too_large_rolls_back(bench):
     result = bench.run(lambda ctx: ctx.store.put(b"k", b"v") or bytes(RESULT_BYTES_MAX + 1))
-    assert isinstance(result, Error)
+    assert isinstance(result, NotOk)
     assert result.code == "result_too_large"
     assert bench.ask(lambda ctx: b"%d" % (ctx.store.get(b"k") is None)) == Ok(b"1")
 
@@ -377,7 +377,7 @@ def test_operations_are_executed_until_their_results_fill_the_budget(bench):
 )
 def test_a_write_outside_the_limits_is_refused(bench, key, value, code):
     result = bench.put(key, value)
-    assert isinstance(result, Error)
+    assert isinstance(result, NotOk)
     assert result.code == code
 
 

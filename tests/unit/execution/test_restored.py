@@ -3,7 +3,7 @@
 import pytest
 
 from bft import kv
-from bft.service.results import Error
+from bft.service.results import NotOk
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
@@ -54,7 +54,7 @@ def test_a_write_on_condition_of_a_lost_revision_is_not_executed(old):
     for relation in "<>":
         operation = kv.encode_txn([kv.Compare.mod_revision(b"k", relation, lost)], write)
         told = "revision 8 is from before the cluster was restored from a backup: read anew"
-        assert new.call(operation) == Error("restored", told)
+        assert new.call(operation) == NotOk("restored", told)
 
 
 def test_two_clusters_restored_from_one_backup_share_no_revision(old):

@@ -5,12 +5,12 @@ import pytest
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import STORE_LIMIT_MAX, Policy
-from bft.service.results import Error
+from bft.service.results import NotOk
 from bft.service.state_machine import STORE_BYTES_MAX
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
-NO_SPACE = Error("no_space", "the store is full: delete something, or raise its limit in the policy")
+NO_SPACE = NotOk("no_space", "the store is full: delete something, or raise its limit in the policy")
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from bft.execution.replicated_state import _FREE_WORK, ReplicatedState
 from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
 from tests.checkpoints import content_at
@@ -200,7 +200,7 @@ ENDLESS = {
 def test_an_operation_of_any_service_that_does_too_much_is_refused_and_changes_nothing(name):
     replica = Replica(Service(ENDLESS[name]))
     results = replica.execute([b""])
-    assert decode_result(results[0]) == Error("too_much_work", "one operation reads or writes too much: divide it")
+    assert decode_result(results[0]) == NotOk("too_much_work", "one operation reads or writes too much: divide it")
     replica.state.checkpoint(1)
     assert not any(key.startswith(application_key(b"")) for key in content_at(replica.state, 1))
 
@@ -215,7 +215,7 @@ def test_a_query_that_does_too_much_is_refused_and_the_next_one_is_not_charged_f
     replica = Replica(service)
     for _ in range(2):
         answer = decode_result(replica.state.query(b"", client=bytes(32), client_name="mallory"))
-        assert answer == Error("too_much_work", "one operation reads or writes too much: divide it")
+        assert answer == NotOk("too_much_work", "one operation reads or writes too much: divide it")
     service.do = count(1, lambda ctx, i: ctx.store.get(b"k"))
     assert decode_result(replica.state.query(b"", client=bytes(32), client_name="ada")) == Ok(b"done")
 

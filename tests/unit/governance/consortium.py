@@ -31,7 +31,7 @@ from bft.proofs.changes import Change, approved_change
 from bft.protocol.messages import Authenticated, Batch, Evidence, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service import StateMachine
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from bft.state.system_records import SystemRecord
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, der_of_pem
@@ -131,7 +131,7 @@ def approved(command: bytes, domain: Domain, *members: str, kind: CommandKind = 
     return proposal
 
 
-def code(result: Ok | Error | PendingCommand) -> str:
+def code(result: Ok | NotOk | PendingCommand) -> str:
     """The code of an error, or of a proposal's outcome; "" for success, and "open" for a proposal without outcome."""
     if isinstance(result, PendingCommand):
         return code(decode_result(result.outcome)) if result.outcome else "open"
@@ -192,10 +192,10 @@ class Cluster:
         (outcome,) = self.execute(self.request(name, *operations, kind=kind)).outcomes
         return outcome
 
-    def call(self, name: str, *operations: bytes, kind: RequestKind = RequestKind.APPLICATION) -> Ok | Error:
+    def call(self, name: str, *operations: bytes, kind: RequestKind = RequestKind.APPLICATION) -> Ok | NotOk:
         """The last result, or the status of a request that was not executed."""
         outcome = self.order(name, *operations, kind=kind)
-        return decode_result(outcome.results[-1]) if outcome.results else Error(outcome.status.name, "")
+        return decode_result(outcome.results[-1]) if outcome.results else NotOk(outcome.status.name, "")
 
     def trail(self, after: int = 0) -> AuditAnswer:
         told = self.call(f"{prefix_of(self.config.members[0].name)}admin", after.to_bytes(8), kind=RequestKind.AUDIT)
@@ -204,7 +204,7 @@ class Cluster:
 
     # --- proposals
 
-    def decide(self, member: str, *words: str | bytes | int) -> PendingCommand | Error:
+    def decide(self, member: str, *words: str | bytes | int) -> PendingCommand | NotOk:
         result = self.call(f"{prefix_of(member)}admin", encode_decision(*words), kind=RequestKind.PROPOSAL)
         return PendingCommand.decode(result.value) if isinstance(result, Ok) else result
 
@@ -217,7 +217,7 @@ class Cluster:
         signature = approval(key or draft.proposer, draft, self.config.domain)
         return "propose", int(draft.kind), draft.command, draft.since_ns, draft.until_ns, signature
 
-    def submit(self, draft: PendingCommand, key: str | None = None) -> PendingCommand | Error:
+    def submit(self, draft: PendingCommand, key: str | None = None) -> PendingCommand | NotOk:
         return self.decide(draft.proposer, *self.proposing(draft, key))
 
     def propose(self, member: str, kind: CommandKind, command: bytes) -> PendingCommand:
@@ -225,13 +225,13 @@ class Cluster:
         assert isinstance(proposal, PendingCommand), proposal
         return proposal
 
-    def approve(self, member: str, proposal: PendingCommand, key: str | None = None) -> PendingCommand | Error:
+    def approve(self, member: str, proposal: PendingCommand, key: str | None = None) -> PendingCommand | NotOk:
         return self.decide(member, "approve", proposal.digest, approval(key or member, proposal, self.config.domain))
 
-    def withdraw(self, member: str, proposal: PendingCommand, key: str | None = None) -> PendingCommand | Error:
+    def withdraw(self, member: str, proposal: PendingCommand, key: str | None = None) -> PendingCommand | NotOk:
         return self.decide(member, "withdraw", proposal.digest, withdrawal(key or member, proposal, self.config.domain))
 
-    def agree(self, kind: CommandKind, command: bytes, *, by: str = "") -> PendingCommand | Error:
+    def agree(self, kind: CommandKind, command: bytes, *, by: str = "") -> PendingCommand | NotOk:
         """The member `by` and the first members by name propose and approve, as many as the threshold demands."""
         names = sorted([member.name for member in self.config.members], key=lambda name: name != by)
         first, *others = names[: self.config.threshold]

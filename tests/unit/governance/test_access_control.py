@@ -41,7 +41,7 @@ from bft.kv import (
 )
 from bft.protocol.messages import RequestKind
 from bft.service import Context, ReadStore, StateMachine
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from bft_crypto.certificates import InvalidCertificate, verify_certificate
 from tests.unit.governance.consortium import Cluster, certificate, code, revocations, serial_of
 
@@ -196,7 +196,7 @@ def test_each_way_to_the_data_is_open_to_those_with_the_right_alone(
     kind = RequestKind.AUDIT if way == "audit trail" else RequestKind.APPLICATION
     result = asked.call(name, ORDERED.get(way, b"open"), kind=kind)
     assert isinstance(result, Ok) == (way in ALLOWED[name]), result
-    if isinstance(result, Error):
+    if isinstance(result, NotOk):
         assert result.code == ("UNKNOWN_SESSION" if name in ("barred", "expired") else "permission_denied")
         assert dict(asked.state._store.application.range()) == before
 
@@ -222,9 +222,9 @@ def test_a_refusal_names_the_right_that_is_missing(cluster: Cluster) -> None:
         (encode_range(b"a", b"pay0"), "read the keys from 'a' to 'pay0'"),
         (encode_range(b"", b"a"), "read the keys from '' to 'a'"),
     ):
-        assert cluster.call("nobody", operation) == Error("permission_denied", f"nobody has no right to {missing}")
+        assert cluster.call("nobody", operation) == NotOk("permission_denied", f"nobody has no right to {missing}")
     (long,) = [cluster.call("nobody", encode_get(b"\0" * 2048))]
-    assert isinstance(long, Error)
+    assert isinstance(long, NotOk)
     assert long.message.endswith("\\x00'...") or len(long.message) == 256
 
 
@@ -273,7 +273,7 @@ def test_a_refused_lease_does_not_tell_which_keys_it_has(cluster: Cluster) -> No
     cluster.call("neighbour", encode_put(b"orders/secret", b"", lease=9))
     for operation in (encode_lease_status(9), encode_put(MINE, b"", lease=9)):
         refusal = cluster.call("owner", operation)
-        assert isinstance(refusal, Error)
+        assert isinstance(refusal, NotOk)
         assert "secret" not in refusal.message
 
 
@@ -306,7 +306,7 @@ def test_a_role_is_nobodys_while_access_control_is_disabled() -> None:
     """Otherwise a forgotten `access_control = true` would open everything that a service protects by a role."""
     till = Cluster.of_one(Till)
     till.change_policy(*RULES[:-1])
-    assert till.call("owner", b"open") == Error(
+    assert till.call("owner", b"open") == NotOk(
         "permission_denied", "this takes the role clerk, and access control is disabled"
     )
 

@@ -3,7 +3,7 @@
 import pytest
 
 from bft import kv
-from bft.service.results import Error, Ok
+from bft.service.results import NotOk, Ok
 from tests.unit.governance.consortium import Cluster, code
 from tests.unit.governance.test_access_control import with_rights
 from tests.unit.kv.kv_client import Client
@@ -31,7 +31,7 @@ def test_no_other_name_attaches_a_key_to_a_lease(cluster, name):
         kv.encode_txn([kv.Compare.exists(FOREIGN)], [], [kv.Delete(LOCK), kv.Put(FOREIGN, b"", lease=7)]),
         kv.encode_txn([], [kv.Txn([], [kv.Put(FOREIGN, b"", lease=7)])]),
     ):
-        assert cluster.call(name, attach) == Error("permission_denied", f"lease 7 belongs to another name than {name}")
+        assert cluster.call(name, attach) == NotOk("permission_denied", f"lease 7 belongs to another name than {name}")
     assert [code(cluster.call("owner", operation)) for operation in (RENEW, REVOKE)] == ["", ""]
 
 
@@ -72,7 +72,7 @@ def test_the_clients_of_a_name_have_so_many_leases_and_get_another_when_one_is_r
     for lease, ttl in ((1, 100), (2, 100), (3, 5)):
         client.grant(lease, ttl)
     refused = client.call(kv.encode_lease_grant(4, 5))
-    assert refused == Error("too_many_leases", "ada has 3 leases, and may have 3: revoke some")
+    assert refused == NotOk("too_many_leases", "ada has 3 leases, and may have 3: revoke some")
     assert client.code(kv.encode_lease_status(4)) == "no_lease"
     client.value(kv.encode_lease_keep_alive(1))
     client.revoke(2)

@@ -6,7 +6,7 @@ import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 
@@ -30,11 +30,11 @@ def test_what_goes_past_a_quota_is_refused_with_usage_and_limit_and_leaves_nothi
     for number in (2, 3):
         client.put(b"north/%d" % number, bytes(10))
     before = client.range().items
-    assert client.call(kv.encode_put(b"north/4", b"")) == Error(
+    assert client.call(kv.encode_put(b"north/4", b"")) == NotOk(
         "quota_exceeded", "the quota of 'north/' is 3 keys, and this would make it 4"
     )
     size = 4 * (KEY_COSTS + 17)
-    assert client.call(kv.encode_put(b"north/1", bytes(KEY_COSTS + 17 + 12))) == Error(
+    assert client.call(kv.encode_put(b"north/1", bytes(KEY_COSTS + 17 + 12))) == NotOk(
         "quota_exceeded", f"the quota of 'north/' is {size} bytes, and this would make it {size + 2}"
     )
     assert client.code(kv.encode_txn([], [kv.Put(b"south", b""), kv.Put(b"north/4", b"")])) == "quota_exceeded"
@@ -98,7 +98,7 @@ def test_the_usage_is_what_a_replica_counts_that_fetches_the_state(seed):
             [put, kv.Delete(keys[1])] if chance.random() < 0.7 else [kv.Delete(keys[1]), put, put]
         )
         client.time_ns += chance.randrange(2 * SECOND)
-        refused += isinstance(client.call(kv.encode_txn([], parts)), Error)
+        refused += isinstance(client.call(kv.encode_txn([], parts)), NotOk)
     assert refused
     present = len(client.range().items)
     client.state.checkpoint(client.seq)

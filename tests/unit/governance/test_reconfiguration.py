@@ -27,7 +27,7 @@ from bft.protocol.messages import (
     StateChunk,
 )
 from bft.protocol.parameters import Beginning
-from bft.service.results import Error, decode_result
+from bft.service.results import NotOk, decode_result
 from bft.sim.symbolic import SymbolicAdmission, symbolic_change, symbolic_proposal
 from bft.state.system_records import SystemRecord
 from tests.paper.stage import TENANT, Stage, executed, sent
@@ -122,7 +122,7 @@ def test_an_epoch_has_one_successor(stage: Stage) -> None:
     stage.order(2, change())
     (again,) = outcomes(stage.order(3, change(2, CHANGE + b"another")))
     refused = decode_result(again.results[0])
-    assert isinstance(refused, Error)
+    assert isinstance(refused, NotOk)
     assert refused.code == "changing"
     assert recorded(stage) == (4, CHANGE)
 
@@ -137,7 +137,7 @@ def test_a_replica_that_adopts_the_last_checkpoint_knows_that_the_epoch_is_over(
 def test_an_impossible_change_does_not_end_the_epoch(stage: Stage) -> None:
     (outcome,) = outcomes(stage.order(2, change(command=b"impossible")))
     refused = decode_result(outcome.results[0])
-    assert isinstance(refused, Error)
+    assert isinstance(refused, NotOk)
     assert refused.code == "bad_change"
     stage.order(3, put(2))
     stage.order(4, put(3))

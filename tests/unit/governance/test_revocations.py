@@ -12,7 +12,7 @@ from bft.governance.revocations import Revocations
 from bft.kv import KeyValue, encode_get
 from bft.proofs.changes import Change
 from bft.protocol.messages import GENESIS, Authenticated, Outcome, ReplyStatus, Request, RequestKind
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from bft.sim.symbolic import SymbolicAdmission, symbolic_revocations
 from bft_crypto.certificates import Certificate
 from tests.paper.stage import TENANT, Stage, executor_of
@@ -119,7 +119,7 @@ def test_a_list_with_a_higher_number_lets_no_revoked_client_in_again(stage: Stag
 @pytest.mark.parametrize("garbage", [b"", b"garbage", bytes(100_000)], ids=["empty", "short", "long"])
 def test_a_list_that_the_ca_did_not_sign_revokes_nobody(stage: Stage, garbage: bytes) -> None:
     (found,) = order(stage, 2, revoke(1, garbage))
-    assert isinstance(decode_result(found.results[0]), Error)
+    assert isinstance(decode_result(found.results[0]), NotOk)
     assert revoked_at(stage.replica) == {}
 
 

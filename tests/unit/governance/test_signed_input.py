@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.ops.descriptions import summary
 from bft.protocol.messages import RequestKind
-from bft.service.results import Error
+from bft.service.results import NotOk
 from bft_crypto import asn1
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import InvalidCertificate, Role, der_of_pem, read_authority, verify_issued
@@ -205,7 +205,7 @@ def with_twin() -> Cluster:
     return cluster
 
 
-def decided(kind: CommandKind, command: bytes) -> PendingCommand | Error:
+def decided(kind: CommandKind, command: bytes) -> PendingCommand | NotOk:
     """The end of a command that all members sign.  A replica that loads the state in between goes on alike."""
     cluster = with_twin()
     proposal = cluster.submit(cluster.draft("north", kind, command))

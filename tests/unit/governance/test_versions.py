@@ -21,7 +21,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import SECOND
 from bft.service import Context, StateMachine
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from bft.sim.symbolic import symbolic_proposal
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.paper.stage import TENANT, Stage, rejections, sent
@@ -76,7 +76,7 @@ def codes(found: list[Outcome]) -> list[str]:
     return [code(PendingCommand.decode(each.value) if isinstance(each, Ok) else each) for each in results(found)]
 
 
-def results(found: list[Outcome]) -> list[Ok | Error]:
+def results(found: list[Outcome]) -> list[Ok | NotOk]:
     return [decode_result(outcome.results[0]) for outcome in found]
 
 

@@ -7,7 +7,7 @@ from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy, Rule
 from bft.service import CLOCK_ERROR_NS
-from bft.service.results import Error, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result
 from bft.state.store import application_key
 from tests.checkpoints import content_at
 
@@ -23,7 +23,7 @@ class Client:
         self.seq = 0
         self.time_ns = 1000 * SECOND
 
-    def call(self, operation: bytes) -> Ok | Error:
+    def call(self, operation: bytes) -> Ok | NotOk:
         self.seq += 1
         self.time_ns += 1
         return decode_result(
@@ -47,7 +47,7 @@ class Client:
                 return
         raise AssertionError("something stays due for ever")
 
-    def batch(self, operations: Sequence[bytes], name: str | None = None) -> tuple[list[Ok | Error], int]:
+    def batch(self, operations: Sequence[bytes], name: str | None = None) -> tuple[list[Ok | NotOk], int]:
         """Execute a batch of one request; see `request`."""
         with self.open_batch():
             return self.request(operations, name)
@@ -60,7 +60,7 @@ class Client:
         yield
         self.state.finish_batch()
 
-    def request(self, operations: Sequence[bytes], name: str | None = None) -> tuple[list[Ok | Error], int]:
+    def request(self, operations: Sequence[bytes], name: str | None = None) -> tuple[list[Ok | NotOk], int]:
         """Execute a request in the open batch; return the results, and the work that the request is charged."""
         results, work = self.state.apply_all(
             operations,
@@ -75,7 +75,7 @@ class Client:
     def work(self, operations: Sequence[bytes], name: str | None = None) -> int:
         """As `batch`, for operations that have to succeed; return the work."""
         results, work = self.batch(operations, name)
-        assert [result for result in results if isinstance(result, Error)] == []
+        assert [result for result in results if isinstance(result, NotOk)] == []
         return work
 
     def change_policy(self, *added: Rule, without: Rule | None = None) -> None:
@@ -107,10 +107,10 @@ class Client:
 
     def code(self, operation: bytes) -> str:
         result = self.call(operation)
-        assert isinstance(result, Error)
+        assert isinstance(result, NotOk)
         return result.code
 
-    def query(self, operation: bytes) -> Ok | Error:
+    def query(self, operation: bytes) -> Ok | NotOk:
         return decode_result(self.state.query(operation, client=bytes(32), client_name=self.name))
 
     def answer(self, operation: bytes) -> bytes:

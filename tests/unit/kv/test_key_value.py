@@ -9,7 +9,7 @@ from bft import kv
 from bft.kv.records import SHORT_VALUE_BYTES_MAX
 from bft.kv.types import last_position
 from bft.kv.writes import ALARMS_MAX
-from bft.service.results import Error
+from bft.service.results import NotOk
 from tests.unit.kv.kv_client import Client
 
 
@@ -181,7 +181,7 @@ def test_a_query_answers_as_the_ordered_read_does(client, operation):
 )
 def test_a_write_is_no_query(client, operation):
     result = client.query(operation)
-    assert isinstance(result, Error)
+    assert isinstance(result, NotOk)
     assert result.code == "bad_operation"
     assert client.get(b"k") is None
 
@@ -285,7 +285,7 @@ def test_no_hostile_value_in_any_field_makes_the_service_fail(valid):
             else:
                 client.work([kv.encode_lease_grant(7, 5), *[kv.encode_put(b"k", bytes(500), lease=7)] * 2])
         client.query(msgpack.packb(fields))
-        if not isinstance(client.call(msgpack.packb(fields)), Error):
+        if not isinstance(client.call(msgpack.packb(fields)), NotOk):
             client.wait(400)  # what was taken has to expire and age without a failure too
             client = None
         assert bugs == [], fields
@@ -294,16 +294,15 @@ def test_no_hostile_value_in_any_field_makes_the_service_fail(valid):
 @pytest.mark.parametrize(
     "encode",
     [
-        lambda: kv.encode_put("k", b"v"),  # type: ignore[arg-type]
-        lambda: kv.encode_put(b"k", "v"),  # type: ignore[arg-type]
-        lambda: kv.encode_get("k"),  # type: ignore[arg-type]
-        lambda: kv.encode_txn([kv.Compare.value(b"k", "==", "v")], [kv.Get(b"k")]),  # type: ignore[arg-type]
-        lambda: kv.encode_txn([], [], [kv.Put(b"k", "v")]),  # type: ignore[arg-type]
+        lambda text: kv.encode_put(text, text),
+        lambda text: kv.encode_cas(text, text, text),
+        lambda text: kv.encode_range(text * 3000, text * 3000),  # a bound is cut after so many bytes, not characters
+        lambda text: kv.encode_txn([kv.Compare.value(text, "==", text), kv.Compare.exists(text).as_prefix()]),
+        lambda text: kv.encode_txn([], [kv.Put(text, text), kv.Get(text)], [kv.Txn(then=[kv.DeleteRange(text, text)])]),
     ],
 )
-def test_text_in_place_of_bytes_is_refused_before_it_is_sent(encode):
-    with pytest.raises(TypeError, match=r"bytes, not str: .*encode"):
-        encode()
+def test_a_string_stands_for_its_utf8(encode):
+    assert encode("é") == encode("é".encode())
 
 
 @pytest.mark.parametrize("key", [b"", bytes(kv.KEY_BYTES_MAX + 1)])

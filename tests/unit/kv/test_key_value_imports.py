@@ -4,7 +4,7 @@ import pytest
 
 from bft import kv
 from bft.kv.records import HEAD
-from bft.service.results import Error
+from bft.service.results import NotOk
 from bft.testing import ServiceHarness
 from tests.unit.kv.kv_client import Client
 
@@ -85,7 +85,7 @@ def test_an_imported_lease_belongs_to_the_named_holder_and_expires(imported):
 def test_nothing_else_is_served_during_an_import(client, operation):
     client.work([BEGIN, KEYS])
     assert client.code(operation) == "importing"
-    assert isinstance(client.query(operation), Error)
+    assert isinstance(client.query(operation), NotOk)
 
 
 def test_nothing_expires_during_an_import(client):

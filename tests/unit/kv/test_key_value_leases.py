@@ -6,7 +6,7 @@ from bft import kv
 from bft.kv import EventKind
 from bft.kv.records import HEAD
 from bft.kv.types import TTL_NS_MAX
-from bft.service.results import Error
+from bft.service.results import NotOk
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, SECOND, Client
 
 
@@ -141,7 +141,7 @@ def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_on
     assert revoked.more
     assert 100 < revoked.deleted < count
     assert kv.decode_status(client.answer(kv.encode_status())).keys == count + 1 - revoked.deleted
-    assert client.query(kv.encode_lease_status(7)) == Error("no_lease", "there is no lease 7, or it is over")
+    assert client.query(kv.encode_lease_status(7)) == NotOk("no_lease", "there is no lease 7, or it is over")
     if is_repeated:
         assert not client.revoke(7).more
     else:

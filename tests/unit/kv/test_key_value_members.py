@@ -6,7 +6,7 @@ from bft import kv
 from bft.kv import history_writer
 from bft.kv.records import UNCOUNTED
 from bft.scheduling.cost import SMALL
-from bft.service.results import Error, Ok
+from bft.service.results import NotOk, Ok
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
 
 HISTORY_BYTES = 100_000
@@ -33,7 +33,7 @@ def history_bytes(client: Client) -> int:
 
 def test_a_member_with_many_names_has_the_leases_of_one_tenant_and_takes_none_from_another_member(client):
     results = [client.batch([kv.encode_lease_grant(1 + at, 60)], name)[0][0] for at, name in enumerate(NORTH)]
-    assert set(results[3:]) == {Error("too_many_leases", "north/ has 3 leases, and may have 3: revoke some")}
+    assert set(results[3:]) == {NotOk("too_many_leases", "north/ has 3 leases, and may have 3: revoke some")}
     assert client.state.nearly_full == [("north/", "leases", 3, 3)]
     client.grant(100, 60)
 

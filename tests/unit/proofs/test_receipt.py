@@ -21,7 +21,7 @@ from bft.proofs.envelope import FILE_BYTES_MAX, FORMAT_VERSION, Provenance
 from bft.proofs.receipt import Receipt, Voucher, make_receipt
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.service.results import Error, Ok, encode_error, encode_ok
+from bft.service.results import NotOk, Ok, encode_error, encode_ok
 from bft_crypto.digests import tagged
 from tests.unit.client.world import KEY, NAME, SESSION, TIME_NS, cluster_of, outcome_of, signed_request
 from tests.unit.proofs.receipts import CLUSTER, EPOCHS, badly_signed, receipt_of, signed_reply, vouched
@@ -59,7 +59,7 @@ def test_a_receipt_tells_a_query_from_a_call():
 
 def test_a_receipt_of_a_refused_operation_tells_the_error():
     receipt = receipt_of(results=(encode_error("bad_key", "too long"),))
-    assert receipt.verify(CLUSTER).result == Error("bad_key", "too long")
+    assert receipt.verify(CLUSTER).result == NotOk("bad_key", "too long")
 
 
 def test_each_operation_of_a_bundle_has_a_receipt_of_its_own():

@@ -29,6 +29,7 @@ class ExitCode(IntEnum):
     DIVERGED = 9  # a replica computes another state than the quorum does, also after a repair
     OUTDATED = 10  # a replica does not know the execution version that the cluster has agreed on: upgrade the replica
     REMOVED = 11  # a replica is no longer a member of the cluster
+    SERVICE = 12  # the service's code stopped a replica, or gave other results in a replay
 
 
 class InvalidMessage(Exception):
@@ -123,6 +124,12 @@ class DivergedError(BftError):
     """The replica's state differs from the certified state, and a repair does not help."""
 
     exit_code = ExitCode.DIVERGED
+
+
+class ServiceError(BftError):
+    """The service's code stopped the replica, or would change what the replica has acknowledged."""
+
+    exit_code = ExitCode.SERVICE
 
 
 class Outdated(BftError):

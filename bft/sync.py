@@ -14,8 +14,9 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from datetime import timedelta
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, overload
 
 from bft.client import (
@@ -33,8 +34,10 @@ from bft.client import (
 )
 from bft.client import connect as connect_async
 from bft.kv import RANGE_LIMIT_MAX
+from bft.service.typed import Service, stand_in
 
 T = TypeVar("T")
+S = TypeVar("S", bound=Service)
 P = ParamSpec("P")
 
 __all__ = ["SyncClient", "SyncReceiptClient", "connect"]
@@ -94,6 +97,21 @@ class SyncReceiptClient:
     range = _blocking_with_receipt(ReceiptClient.range)
     cas = _blocking_with_receipt(ReceiptClient.cas)
     txn = _blocking_with_receipt(ReceiptClient.txn)
+
+
+class _BlockingOperation:
+    """See `bft.service.typed.BlockingOperation`."""
+
+    def __init__(self, remote: Any, run: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
+        self._remote = remote
+        self._run = run
+        self.encode = remote.encode
+
+    def __call__(self, /, *arguments: Any, **named: Any) -> Any:
+        return self._run(self._remote(*arguments, **named))
+
+    def with_receipt(self, /, *arguments: Any, **named: Any) -> Any:
+        return self._run(self._remote.with_receipt(*arguments, **named))
 
 
 class SyncClient:
@@ -158,6 +176,20 @@ class SyncClient:
     def with_receipt(self) -> SyncReceiptClient:
         """As `bft.Client.with_receipt`."""
         return SyncReceiptClient(self._client.with_receipt, self._run)
+
+    def service(self, service: type[S], *, timeout: float | timedelta | None = None) -> type[S]:
+        """As `bft.Client.service`; each operation waits for its result."""
+        remote = vars(self._client.service(service, timeout=timeout))
+
+        def subscribe(name: str, key: str | None = None, *, offset: int | None = None) -> Iterator[object]:
+            return self._iterate(remote[name].subscribe(key, offset=offset))
+
+        typed: type[S] = stand_in(
+            service,
+            lambda operation: _BlockingOperation(remote[operation.name], self._run),
+            lambda topic: SimpleNamespace(subscribe=partial(subscribe, topic.name)),
+        )
+        return typed
 
     def status(self) -> ClientStatus:
         return self._run(self._status())

@@ -1,24 +1,29 @@
-"""`bft call`, `bft query` and `bft subscribe`: the commands for any service, with operations given as bytes."""
+"""`bft call`, `bft query` and `bft subscribe`: the commands for any service."""
 
 import base64
 import json
 import sys
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from bft.cli.calls import F, as_bytes, as_line, client_options, operation_options, operation_result
 from bft.cli.options import OperandCommand
 from bft.cli.output import examples, print_json
-from bft.ops.escaping import field
+from bft.ops.escaping import field, plain
+
+if TYPE_CHECKING:
+    from bft.client import Client, KeyValueClient, Read, Result
+
+_ONE_OPERATION: Final = "give one of OPERATION, --hex DIGITS and --file FILE"
 
 
 def _bytes_options(command: F) -> F:
     """Add the ways to give an operation and to print the result."""
     options = (
-        click.argument("text", required=False),
-        click.option("--hex", "hexadecimal", metavar="DIGITS", help="The operation in hexadecimal."),
+        click.argument("words", metavar="[OPERATION] [NAME=VALUE]...", nargs=-1),
+        click.option("--hex", "hexadecimal", metavar="DIGITS", help="The operation's bytes in hexadecimal."),
         click.option("--file", "path", metavar="FILE", help="A file that holds the operation; - for stdin."),
         click.option("--print-hex", is_flag=True, help="Print the result in hexadecimal."),
         operation_options,
@@ -31,38 +36,93 @@ def _bytes_options(command: F) -> F:
 @click.command(
     cls=OperandCommand,
     epilog=examples(
-        "bft call increment --cluster mycluster",
+        "bft call pay to=south amount=30 reference=invoice-17 --cluster mycluster",
+        "bft call --cluster mycluster",
         "bft call --hex 9202c40178 --print-hex",
         "bft call --file operation.bin --receipt operation.receipt > result.bin",
         "... | bft call --file -",
     ),
 )
 @_bytes_options
-def call(
-    text: str | None, *, hexadecimal: str | None, path: str | None, print_hex: bool, as_json: bool, **where: Any
-) -> None:
-    """Have the cluster's service execute an operation, given as TEXT, with --hex or with --file, and print the result.
+def call(**options: Any) -> None:
+    """Have the cluster's service execute an operation, and print the result. Exits with 1 if the service refuses.
 
-    The result is printed unchanged, with a line feed if stdout is a terminal. Exits with 1 if the service refuses.
+    A typed service takes an operation's name and its arguments; a list or a record is written as JSON, and so is the
+    result. Without OPERATION the command lists the operations. Any other service takes OPERATION as bytes, and its
+    result is printed unchanged, with a line feed if stdout is a terminal.
     """
-    operation = _operation(text, hexadecimal, path)
-    with operation_result(where, lambda client: client.call(operation)) as result:
-        _print_result(result.value, result.seq, print_hex=print_hex, as_json=as_json)
+    _execute(is_query=False, **options)
 
 
-@click.command(cls=OperandCommand, epilog=examples('bft query "balance north" --cluster mycluster'))
+@click.command(cls=OperandCommand, epilog=examples("bft query balance member=north --cluster mycluster"))
 @_bytes_options
-def query(
-    text: str | None, *, hexadecimal: str | None, path: str | None, print_hex: bool, as_json: bool, **where: Any
-) -> None:
+def query(**options: Any) -> None:
     """Have the cluster's service answer a read, given and printed as with `bft call`.
 
-    The answer includes every call that has returned. The service's `query` answers, so nothing is written. The read is
-    ordered if the replicas do not agree in time, and for --receipt.
+    The answer includes every call that has returned. A query cannot write. It is ordered if the replicas do not agree
+    in time, and for --receipt.
     """
-    operation = _operation(text, hexadecimal, path)
-    with operation_result(where, lambda client: client.query(operation), is_read=True) as read:
-        _print_result(read.value, read.seq, print_hex=print_hex, as_json=as_json)
+    _execute(is_query=True, **options)
+
+
+def _execute(
+    *,
+    words: tuple[str, ...],
+    hexadecimal: str | None,
+    path: str | None,
+    is_query: bool,
+    print_hex: bool,
+    as_json: bool,
+    **where: Any,
+) -> None:
+    if bool(words) + (hexadecimal is not None) + (path is not None) > 1:
+        raise click.UsageError(_ONE_OPERATION)
+    operation, is_typed = _given_bytes(hexadecimal, path), False
+
+    async def prepare(client: "Client") -> None:
+        nonlocal operation, is_typed
+        if operation is None:
+            operation, is_typed = await _encoded(client, words)
+
+    async def send(client: "KeyValueClient") -> "Read | Result":
+        return await (client.query if is_query else client.call)(operation or b"")
+
+    with operation_result(where, send, is_read=is_query, prepare=prepare) as result:
+        if as_json:
+            typed = {"result": json.loads(result.value)} if is_typed else {}
+            print_json(typed | {"result_base64": base64.b64encode(result.value).decode(), "seq": result.seq})
+        elif print_hex:
+            click.echo(result.value.hex())
+        elif not is_typed:
+            click.echo(result.value, nl=sys.stdout.isatty())
+        elif result.value != b"null" or is_query:
+            click.echo(_printable_json(result.value))
+
+
+async def _encoded(client: "Client", words: tuple[str, ...]) -> tuple[bytes, bool]:
+    """The operation that the words stand for, and whether the service is typed."""
+    from bft.ops.interface import interface_of
+    from bft.service.loader import KEY_VALUE
+
+    interface = None if client.cluster.service == KEY_VALUE else await interface_of(client)
+    if interface is None:
+        if len(words) != 1:
+            raise click.UsageError(
+                f"the service is not typed and takes one word, if need be in quotes: {_ONE_OPERATION}"
+            )
+        return as_bytes(words[0]), False
+    if words:
+        return interface.encode_words(words[0], list(words[1:])), True
+    for name, signature in interface.operations.items():
+        click.echo(plain(f"bft {'query' if signature.query else 'call'} {interface.usage(name)}"))
+        if signature.description:
+            click.echo(f"    {plain(signature.description.splitlines()[0])}")
+    raise click.exceptions.Exit
+
+
+def _printable_json(value: bytes) -> str:
+    """The same JSON value, with escapes for the characters that could control a terminal."""
+    return "".join([c if c.isprintable() else json.dumps(c)[1:-1] for c in value.decode(errors="replace")])
 
 
 @click.command(
@@ -100,20 +160,7 @@ def subscribe(prefix: str, *, offset: int | None, count: int | None, as_json: bo
             raise click.UsageError(str(error)) from error
 
 
-def _print_result(value: bytes, seq: int, *, print_hex: bool, as_json: bool) -> None:
-    if as_json:
-        print_json({"result_base64": base64.b64encode(value).decode(), "seq": seq})
-    elif print_hex:
-        click.echo(value.hex())
-    else:
-        click.echo(value, nl=sys.stdout.isatty())
-
-
-def _operation(text: str | None, hexadecimal: str | None, path: str | None) -> bytes:
-    if [text, hexadecimal, path].count(None) != 2:
-        raise click.UsageError("give one of TEXT, --hex DIGITS and --file FILE")
-    if text is not None:
-        return as_bytes(text)
+def _given_bytes(hexadecimal: str | None, path: str | None) -> bytes | None:
     if hexadecimal is not None:
         try:
             return bytes.fromhex(hexadecimal)
@@ -123,4 +170,4 @@ def _operation(text: str | None, hexadecimal: str | None, path: str | None) -> b
         return sys.stdin.buffer.read()
     from bft.config import read_file
 
-    return read_file(Path(path or ""))
+    return None if path is None else read_file(Path(path))

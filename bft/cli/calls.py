@@ -13,7 +13,7 @@ from bft.errors import BftError
 from bft.ops.escaping import field, plain
 
 if TYPE_CHECKING:
-    from bft.client import Entry, KeyValueClient
+    from bft.client import Client, Entry, KeyValueClient
     from bft.ops.approvals import Administrator
 
 T = TypeVar("T")
@@ -119,21 +119,29 @@ def proposal_options(command: F) -> F:
 
 @contextmanager
 def operation_result(
-    where: dict[str, Any], call_with: "Callable[[KeyValueClient], Awaitable[T]]", *, is_read: bool = False
+    where: dict[str, Any],
+    call_with: "Callable[[KeyValueClient], Awaitable[T]]",
+    *,
+    is_read: bool = False,
+    prepare: "Callable[[Client], Awaitable[None]] | None" = None,
 ) -> Iterator[T]:
-    """Connect, run the operation and close; yields the result.
+    """Connect, `prepare`, run the operation and close; yields the result.
 
     A read opens no session unless it has to be ordered, as for a receipt.
     A receipt that cannot be obtained or saved is an error, but only after the caller has printed the result.
     """
-    answer, failure = _run_operation(where, call_with, session=not is_read or where["receipt"] is not None)
+    answer, failure = _run_operation(where, call_with, prepare, session=not is_read or where["receipt"] is not None)
     yield answer
     if failure is not None:
         raise failure
 
 
 def _run_operation(
-    where: dict[str, Any], call_with: "Callable[[KeyValueClient], Awaitable[T]]", *, session: bool
+    where: dict[str, Any],
+    call_with: "Callable[[KeyValueClient], Awaitable[T]]",
+    prepare: "Callable[[Client], Awaitable[None]] | None",
+    *,
+    session: bool,
 ) -> tuple[T, BftError | OSError | None]:
     import asyncio
 
@@ -146,6 +154,8 @@ def _run_operation(
     async def ask() -> tuple[T, BftError | OSError | None]:
         path, identity, timeout = where["cluster"], where["identity"], where["timeout"]
         async with connect(path, identity=identity, timeout=timeout, session=session) as client:
+            if prepare is not None:
+                await prepare(client)
             try:
                 if receipt is None:
                     return await call_with(client), None

@@ -200,6 +200,36 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
         raise
 
 
+@cluster.command(epilog=examples("bft cluster resume mycluster --accept-results", "bft cluster resume mycluster"))
+@cluster_directory
+@as_administrator
+@click.option(
+    "--accept-results",
+    is_flag=True,
+    help="First restart the replicas in DIR with the corrected service, although it changes earlier results.",
+)
+@click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the cluster.")
+def resume(directory: Path, *, identity: str, accept_results: bool, timeout: float) -> None:
+    """End the halt of a cluster whose replicas have come to differ, once the service is corrected.
+
+    Waits until a quorum of replicas has the same state, and then has your member's replicas vote for that state. Every
+    member runs the command. If the correction does not help, nothing is spent: correct the service again, and repeat.
+    For replicas that `up` did not start, use `bft replica accept-results`, restart them, and leave the option out.
+    """
+    from bft.ops import halt
+    from bft.ops.lifecycle import ReplicaStopped
+    from bft.ops.observation import open_present
+
+    cluster = open_present(directory, identity)
+    try:
+        if accept_results:
+            halt.restart_accepting(cluster, timeout_s=timeout, report=click.echo)
+    except ReplicaStopped as error:
+        _show_log(error)
+        raise
+    halt.resume(cluster, identity=identity, timeout_s=timeout, report=click.echo)
+
+
 @cluster.command(epilog=examples("bft cluster down mycluster"))
 @cluster_directory
 @click.option("--replica", type=click.IntRange(0), help="Only this replica.")
@@ -440,16 +470,22 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
 
     Run the command after the new version is installed everywhere: until then new replicas execute as the old replicas
     do. The cluster keeps serving meanwhile. There is no way back to the old version.
+
+    For a service of your own the upgrade names the digest of the code that the replicas run. The command also has the
+    members approve a patch that changes the code and not the version.
     """
     from bft.ops.observation import check_certificate, observe, open_present
-    from bft.ops.upgrade import claimed_versions, upgrade_cluster
+    from bft.ops.upgrade import claimed_code, claimed_versions, upgrade_cluster
 
     cluster = open_present(directory, identity)
     seen = observe(cluster)
     check_certificate(cluster, seen)
     print_table(
-        ("replica#", "executes by", "knows"),
-        [(str(o.id), *(map(str, claimed_versions(o)) if o.reachable else ("", "no answer"))) for o in seen],
+        ("replica#", "executes by", "knows", "code"),
+        [
+            (str(o.id), *(map(str, claimed_versions(o)) if o.reachable else ("", "no answer")), claimed_code(o)[:12])
+            for o in seen
+        ],
     )
     upgrade_cluster(cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo)
 

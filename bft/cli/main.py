@@ -56,7 +56,8 @@ Exit codes:
   3  a setting is wrong            8  a proof does not hold
   4  file, port or permission      9  a replica's state is not the quorum's
   130  interrupted                10  a replica is too old for the cluster
-  11  a replica was replaced or removed
+                                  11  a replica was replaced or removed
+                                  12  the service stopped a replica
 """
 
 

@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from bft.cli.calls import as_line
 from bft.cli.options import PATH, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.errors import OtherFormat, VerificationFailed
+from bft.service.canonical import readable_call
 from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
@@ -65,6 +67,8 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     said = _shown(result.value) if isinstance(result, Ok) else f"error {result.code}: {_plain(result.message)}"
     signers = ", ".join(map(str, verified.signers))
     asked = _operation_text(verified.operation) if config.service == KEY_VALUE else _shown(verified.operation)
+    if (call := readable_call(verified.operation)) is not None:
+        asked, said = _cut(call), _cut(as_line(result.value)) if isinstance(result, Ok) else said
     click.echo(
         f"valid: replicas {signers} of {short_id(verified.cluster)} signed this, at least one of them a correct one"
     )
@@ -148,6 +152,7 @@ def document(verified: "Verified") -> dict[str, Any]:
         "position": verified.position,
         "operation_base64": base64.b64encode(verified.operation).decode(),
         "is_query": verified.is_query,
+        "call": readable_call(verified.operation),
         "result_base64": base64.b64encode(result.value).decode() if isinstance(result, Ok) else None,
         "error": None if isinstance(result, Ok) else {"code": result.code, "message": result.message},
         "seq": verified.seq,

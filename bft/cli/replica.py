@@ -60,3 +60,18 @@ def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
     for finding in findings:
         click.echo(f"{finding.part}: {'sound' if finding.sound else 'damaged'}: {finding.text}")
     click.echo(conclusion)
+
+
+@replica.command("accept-results", epilog=examples("bft replica accept-results mycluster/replica-0"))
+@click.argument("directory", metavar="DIR", type=PATH)
+def accept_results(directory: Path) -> None:
+    """Let the stopped replica in DIR start once although its service now gives other results than before.
+
+    A start executes the requests since the last checkpoint again, and is refused if one of them returns or writes
+    something else. Accept that to correct a service whose replicas have come to differ. If a quorum of replicas does
+    so, results that clients were given no longer hold; a replica that differs alone fetches the others' state.
+    """
+    from bft.ops.repair import accept_results as accept
+
+    accept(directory)
+    click.echo("the earlier results are given up: start the replica")

@@ -102,8 +102,13 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
 
 async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity) -> Any:
     """The status of a replica, as parsed JSON. Raises BadResponse, InvalidMessage, ValueError or OSError."""
+    return await ask_for_json(config, replica, identity, Inspect(0))
+
+
+async def ask_for_json(config: ClusterConfig, replica: int, identity: ClientIdentity, question: FrameMessage) -> Any:
+    """The parsed answer to a question that an INSPECTION answers.  Raises as `inspect` does."""
     async with connected(config, replica, identity) as connection:
-        kind, body = await connection.ask(Inspect(0))
+        kind, body = await connection.ask(question)
     if kind != MessageType.INSPECTION:
         raise BadResponse("answered something else")
     document = decode_body(kind, body, Limits.of(config.parameters)).unverified.status

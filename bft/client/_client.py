@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import Final, Literal, Self, overload
+from typing import Final, Literal, Self, TypeVar, overload
 
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
@@ -22,6 +22,7 @@ from bft.client._settings import ClientSettings
 from bft.client._stale_reads import ProofCheck, Stored
 from bft.client._status import ClientStatus
 from bft.client._tracing import has_provider, traced, tracer
+from bft.client._typed import RemoteOperation, RemoteTopic
 from bft.client._vouchers import Vouchers
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.config import ClusterConfig
@@ -31,9 +32,12 @@ from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.protocol.messages import RequestKind
 from bft.service.events import TOPIC_BYTES_MAX, Offset, ServiceEvent
 from bft.service.results import Ok, decode_result
+from bft.service.typed import Service, stand_in
 
 _SPANS: Final = {RequestKind.APPLICATION: "bft.call", RequestKind.QUERY: "bft.query"}
 _POSITION_MAX: Final = (1 << 64) - 1
+
+S = TypeVar("S", bound=Service)
 
 
 def connect(
@@ -177,6 +181,21 @@ class Client(KeyValueClient):
             raise RuntimeError("a client serves the event loop that opened it: open another, or use bft.sync.connect")
         self._connection.check_open()
         return loop
+
+    def service(self, service: type[S], *, timeout: float | timedelta | None = None) -> S:
+        """The cluster's typed service: each of its operations is a coroutine, and each topic has `subscribe`.
+
+        Example::
+
+            ledger = client.service(Ledger)
+            payment = await ledger.pay(to="south", amount=30, reference="invoice-17")
+            payment, receipt = await ledger.pay.with_receipt(to="south", amount=5, reference="invoice-18")
+
+        ``timeout`` is for each call.  An operation raises the errors of `call`; ApplicationError has the code
+        ``bad_argument`` for an argument that does not have its declared type.
+        """
+        typed: S = stand_in(service, partial(RemoteOperation, self, timeout), partial(RemoteTopic, self))
+        return typed
 
     @property
     def cluster(self) -> ClusterConfig:

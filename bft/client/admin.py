@@ -8,7 +8,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from bft.client._admin_connection import AccessDenied, BadResponse, connected, inspect
+from bft.client._admin_connection import AccessDenied, BadResponse, ask_for_json, connected, inspect
 from bft.client._client import Client
 from bft.client._discovery import discover
 from bft.client._receipts import Prover, WithReceipt
@@ -23,7 +23,7 @@ from bft.protocol.messages import RequestKind
 from bft_crypto.key_files import SigningKey
 from bft_crypto.signatures import MemberStatement
 
-__all__ = ["AccessDenied", "Admin", "BadResponse", "StateReader", "connected", "discover", "inspect"]
+__all__ = ["AccessDenied", "Admin", "BadResponse", "StateReader", "ask_for_json", "connected", "discover", "inspect"]
 
 VALID_NS: Final = 7 * 86_400 * 10**9
 

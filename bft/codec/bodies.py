@@ -23,6 +23,7 @@ from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
 from bft.codec.transport_messages import (
     Defragment,
     EpochProofs,
+    Examine,
     Heartbeat,
     Hello,
     Inspect,
@@ -32,6 +33,7 @@ from bft.codec.transport_messages import (
     Query,
     QueryAnswer,
     Replies,
+    Resume,
     Watch,
     WatchAnswer,
     WatchProgress,
@@ -389,6 +391,8 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.PROOF: _flat(ProofAnswer, nonce=natural, proof=_bytes(REPLY)),
     MessageType.INSPECT: _flat(Inspect, nonce=natural),
     MessageType.DEFRAGMENT: _flat(Defragment, nonce=natural),
+    MessageType.EXAMINE: _flat(Examine, nonce=natural, seq=natural, key=_bytes(PROVE_KEY + 1)),
+    MessageType.RESUME: _flat(Resume, nonce=natural, root=_bytes(32)),
     MessageType.INSPECTION: _flat(Inspection, nonce=natural, status=_bytes(REPLY)),
     MessageType.EPOCH_PROOFS: _flat(EpochProofs, proofs=_bytes(EPOCH_PROOFS)),
 }

@@ -8,6 +8,7 @@ from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.transport_messages import (
     Defragment,
     EpochProofs,
+    Examine,
     Heartbeat,
     Hello,
     Inspect,
@@ -17,6 +18,7 @@ from bft.codec.transport_messages import (
     Query,
     QueryAnswer,
     Replies,
+    Resume,
     Watch,
     WatchAnswer,
     WatchProgress,
@@ -64,6 +66,8 @@ FrameMessage: TypeAlias = (
     | Inspect
     | Inspection
     | Defragment
+    | Examine
+    | Resume
     | EpochProofs
 )
 
@@ -162,6 +166,8 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     ProofAnswer: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),
     Inspect: (MessageType.INSPECT, lambda m: (m.nonce,)),
     Defragment: (MessageType.DEFRAGMENT, lambda m: (m.nonce,)),
+    Examine: (MessageType.EXAMINE, lambda m: (m.nonce, m.seq, m.key)),
+    Resume: (MessageType.RESUME, lambda m: (m.nonce, m.root)),
     Inspection: (MessageType.INSPECTION, lambda m: (m.nonce, m.status)),
     EpochProofs: (MessageType.EPOCH_PROOFS, lambda m: (m.proofs,)),
 }

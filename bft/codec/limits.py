@@ -147,6 +147,8 @@ class Limits:
                     MessageType.FETCH_STATE: framed[MessageType.FETCH_STATE],  # of administrators
                     MessageType.INSPECT: 1 + INTEGER + 2,  # likewise
                     MessageType.DEFRAGMENT: 1 + INTEGER + 2,
+                    MessageType.EXAMINE: 1 + 2 * INTEGER + HEAD + PROVE_KEY + 3,
+                    MessageType.RESUME: 1 + INTEGER + HEAD + DIGEST + 2,
                 }
             ),
             sdk=MappingProxyType(

@@ -108,6 +108,21 @@ class Defragment(Struct, frozen=True):
     nonce: int
 
 
+class Examine(Struct, frozen=True):
+    """EXAMINE: an administrator asks what a replica's recent batches returned and wrote; answered by an INSPECTION."""
+
+    nonce: int
+    seq: int  # the batch whose steps are wanted; 0: a digest of each batch
+    key: bytes  # of the tree, whose value is wanted too; empty: none
+
+
+class Resume(Struct, frozen=True):
+    """RESUME: an administrator ends a halt at its own member's replica (`Checkpoints.release`); answered as INSPECT."""
+
+    nonce: int
+    root: bytes
+
+
 class Inspection(Struct, frozen=True):
     """INSPECTION: answers INSPECT by the document that the administrators' port has at /status; not signed."""
 

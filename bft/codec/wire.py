@@ -61,6 +61,8 @@ class MessageType(IntEnum):
     HEARTBEAT = 58
     DEFRAGMENT = 59
     WATCH_PROGRESS = 60
+    EXAMINE = 61
+    RESUME = 62
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

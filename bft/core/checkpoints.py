@@ -31,6 +31,7 @@ class Checkpoints:
         self._withdrawn: set[Seq] = set()  # own votes that may be for a wrong state: not repeated
         self._fetched: Seq = 0  # the local state there came from peers and is not on disk yet; 0: no such state
         self._forgotten: Seq = 0  # an own vote up to here may have been dropped, so the replica votes no more there
+        self._released: tuple[Seq, Digest] | None = None  # see `release`
         self.stable = CheckpointCertificate((), context.parameters.begins)  # the highest proven
 
     @property
@@ -65,7 +66,22 @@ class Checkpoints:
         return unvoted
 
     def _may_vote(self, seq: Seq) -> bool:
-        return not self._fetched and seq > max(self.stable.seq, self._forgotten)
+        is_reserved = seq == self._high_watermark and (seq, self._roots[seq]) != self._released
+        return not (self._fetched or is_reserved) and seq > max(self.stable.seq, self._forgotten)
+
+    @property
+    def _high_watermark(self) -> Seq:
+        return self.stable.seq + self._context.parameters.window
+
+    def release(self, root: Digest) -> None:
+        """Allow the vote at the high watermark, if the local state there has this root.
+
+        Deviation (§4.3): that vote waits until an earlier checkpoint is stable, which with at most f faults always
+        happens.  If the service is not deterministic, none becomes stable, and the cluster halts at the watermark with
+        one checkpoint that no replica has voted on.  Once the corrected code gives a quorum one state there, the
+        operators release the vote.  So the window never grows, and the amnesia guard's bound holds as it is.
+        """
+        self._released = self._high_watermark, root
 
     def fetched(self, seq: Seq) -> None:
         """The state at ``seq`` came from peers: vote for no later checkpoint before that state is on disk.

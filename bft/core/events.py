@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from bft.protocol.messages import Authenticated, ClientKey, PeerMessage, ReplicaId, Request, Seq
+from bft.protocol.messages import Authenticated, ClientKey, Digest, PeerMessage, ReplicaId, Request, Seq
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskUse
 
@@ -83,6 +83,12 @@ class TransferLeadership(Struct, frozen=True, gc=False):
     """A planned stop waits while ``Replica.blocks_shutdown`` is true: another replica has to lead."""
 
 
+class ReleaseCheckpoint(Struct, frozen=True, gc=False):
+    """The replica's operator ends a halt: vote for the state at the high watermark, if it has this root."""
+
+    root: Digest
+
+
 class Connected(Struct, frozen=True, gc=False):
     """Connections to and from the peer exist now: a query reaches the peer, and the answer comes back."""
 
@@ -97,6 +103,7 @@ Event: TypeAlias = (
     | SnapshotSaved
     | StateDamaged
     | TransferLeadership
+    | ReleaseCheckpoint
     | Connected
     | ClientGone
     | Throttled

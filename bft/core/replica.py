@@ -27,6 +27,7 @@ from bft.core.events import (
     Event,
     Instant,
     Received,
+    ReleaseCheckpoint,
     SnapshotSaved,
     Start,
     StateDamaged,
@@ -87,7 +88,6 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import MS, Parameters
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import TRANSIENT_BYTES, DiskGuard, DiskUse
-from bft_crypto.digests import sha256
 
 _AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits for an earlier batch is not looked at more often
 _DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
@@ -239,7 +239,7 @@ class Replica:
         held = (*self._ordering.log.bodies, *self._execution.archive, *self._view_changes.fetched.values())
         return list(dict.fromkeys(held))
 
-    def _consume(self, event: Event) -> None:  # noqa: C901 (one case an event)
+    def _consume(self, event: Event) -> None:  # noqa: C901, PLR0912 (one case an event)
         self._discount_pause()
         self._clock.on_event(event.sender if isinstance(event, Received) else None)
         match event:
@@ -263,6 +263,9 @@ class Replica:
                 self._begin_repair(self.stable.root)
             case TransferLeadership():
                 self._leadership_transfer.begin()
+            case ReleaseCheckpoint(root):
+                self._checkpoints.release(root)
+                self._vote_for_checkpoints()
             case Connected(peer):
                 self._amnesia.on_connected(peer)
             case Start(nonce, amnesiac):
@@ -538,6 +541,7 @@ class Replica:
         """A proven stable checkpoint: early messages may now lie between the watermarks."""
         self._adopt_stable(certificate)
         self._release_early()
+        self._vote_for_checkpoints()
 
     def _adopt_stable(self, certificate: CheckpointCertificate) -> None:
         """Move the watermarks, even before the replica has executed that far; catch-up brings the missing batches."""
@@ -553,9 +557,13 @@ class Replica:
     def _on_saved(self, seq: Seq) -> None:
         self._checkpoints.saved(seq)
         self._leadership_transfer.on_saved(seq)
+        self._vote_for_checkpoints()
+        self._truncate_wal()
+
+    def _vote_for_checkpoints(self) -> None:
+        """Cast the checkpoint votes that had to wait."""
         for voted in () if self._context.recovering else self._checkpoints.resume_signing():
             self._check_stable(voted)
-        self._truncate_wal()
 
     def _truncate_wal(self) -> None:
         if (seq := self._checkpoints.truncatable()) is not None:
@@ -926,6 +934,7 @@ class Replica:
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
         self._context.broadcast(self._status())
         self._release_ahead()
+        self._vote_for_checkpoints()
         self._amnesia.ask()
         self._view_changes.reconsider()
         self._retarget()
@@ -1036,9 +1045,9 @@ class Replica:
         """A hash of the state after ``last_executed``; the cost grows with the changes since the last call."""
         return self._executor.root()
 
-    def execution_digest(self) -> Digest:
-        """A hash of the state, and of the early replies to the next batch.  A faithful replay gives the same hash."""
-        return sha256(b"".join([self.state_root, *[outcome.leaf for outcome in self._early_replies.promised()]]))
+    def repeat_early_replies(self) -> None:
+        """After a replay: dry-run the next batch if it is prepared, because a client may hold its early replies."""
+        self._early_replies.promised()
 
     @property
     def transferring(self) -> bool:

@@ -14,7 +14,7 @@ from typing import Final
 
 from bft.kv.types import prefix_end
 from bft.messagepack import pack_strict, typed_reader
-from bft.service import DENIED, ApplicationError, Changes, Context, Poll, Quiet, ReadContext, StateMachine
+from bft.service import DENIED, ApplicationError, Context, ReadContext, StateMachine
 from bft.service.events import (
     DATA_BYTES_MAX,
     PAGE_EVENTS_MAX,
@@ -26,6 +26,7 @@ from bft.service.events import (
     encode_answer,
 )
 from bft.service.grants import shown
+from bft.service.store_hooks import Changes, Poll, Quiet
 from bft.state.keyspace import KeySpace
 
 # --- the keys; a key never holds a topic, because a proof of absence shows the neighbouring keys
@@ -127,7 +128,7 @@ class EventLog:
         self.load()
 
     def nearly_full(self, version: int) -> Iterator[tuple[str, str, int, int]]:
-        """As `StateMachine.nearly_full`: the tenants that hold more than half of the allowed bytes."""
+        """As `StoreHooks.nearly_full`: the tenants that hold more than half of the allowed bytes."""
         bytes_max = self._service.event_retention(version).tenant_bytes_max
         for key, value in self._keys.range(_HELD):
             if 2 * (held := int.from_bytes(value)) > bytes_max:
@@ -142,7 +143,7 @@ class EventLog:
     # --- subscribers
 
     def poll(self, context: ReadContext, question: bytes, since: int, *, next_offset: int) -> Poll:
-        """Answer an encoded `Subscription`, as `StateMachine.poll` answers an operation.  Raises ApplicationError."""
+        """Answer an encoded `Subscription`, as `StoreHooks.poll` answers an operation.  Raises ApplicationError."""
         asked = Subscription.decode(question)
         if self._service.may_subscribe(context, asked.topic_prefix) is not True:
             topics = f"the topics that begin with {shown(asked.topic_prefix)}" if asked.topic_prefix else "all topics"
@@ -167,7 +168,7 @@ class EventLog:
         return Poll(encode_answer(EventPage(tuple(events), following)), quiet)
 
     def topics(self, since: int, *, next_offset: int) -> Changes | None:
-        """As `StateMachine.changes`: the topics of the events from `since` on."""
+        """As `StoreHooks.changes`: the topics of the events from `since` on."""
         if not int.from_bytes(self._keys.get(_FLOOR) or b"") <= since <= next_offset:
             return None
         topics: list[tuple[int, bytes]] = []

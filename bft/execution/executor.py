@@ -12,6 +12,7 @@ from bft.core.ports import Disposition, ExecutedBatch, Upgrade
 from bft.execution.convictions import Convictions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import RECORDED_BYTES_MAX, Session, Sessions, seq_position
+from bft.execution.trace import Tracer
 from bft.governance.admin_commands import AdminCommands, BatchTime
 from bft.governance.ports import Admission, CertifiedClient
 from bft.protocol.messages import (
@@ -56,6 +57,12 @@ class BatchExecutor:
         self._work = 0  # of the latest request
         self._disk_costs: list[tuple[Authenticated[Request], DiskCost]] | None = None  # of the batch, if wanted
         self._logged_bytes = 0  # of requests and results, since the last checkpoint
+        self._tracer: Tracer | None = None
+
+    def trace(self, tracer: Tracer) -> None:
+        """From now on let `tracer` see what each request returns and writes."""
+        self._tracer = tracer
+        self.state.trace_writes(tracer.written)
 
     def execute(self, batch: Batch, *, with_disk_costs: bool = False) -> ExecutedBatch:
         """Execute the batch that committed at ``last_executed + 1``.
@@ -68,6 +75,8 @@ class BatchExecutor:
         self.time_ns, self.wall_ns = self._times_of(batch)
         self.last_executed = seq
         self.state.pass_time(seq=seq, time_ns=self.time_ns)
+        if tracer := self._tracer:
+            tracer.end_step()
         self._disk_costs = [] if with_disk_costs else None
         self._logged_bytes += batch.size
         executed: list[Authenticated[Request]] = []
@@ -81,7 +90,7 @@ class BatchExecutor:
             spent[tenant] = spent.get(tenant, 0) + declared
             if budget <= 0 and spent[tenant] > SMALL:
                 continue
-            self._work = 0
+            self._work, self.state.request_number = 0, request.message.number
             outcome, fresh = self._execute_request(request, session, position=position, only_small=budget <= 0)
             surplus = cost.surplus(declared, work=self._work, result_bytes=outcome.result_bytes if outcome else 0)
             spent[tenant] += surplus
@@ -92,12 +101,16 @@ class BatchExecutor:
                 executed.append(request)
                 outcomes.append(outcome)
                 operations += fresh
+                if tracer:
+                    tracer.end_step(request, outcome)
         convicted = tuple(
             evidence.accused
             for evidence in batch.evidence
             if self.convictions.record(evidence, seq=seq, records=self.state.records)
         )
         self.state.finish_batch()
+        if tracer:
+            tracer.end_batch(seq, batch.digest)
         if self.sessions.recorded_bytes > RECORDED_BYTES_MAX:
             self._flush()
             self.state.commit_records()
@@ -131,6 +144,7 @@ class BatchExecutor:
             if session.judge(m, limits.session_window) is not Disposition.FRESH:
                 break
             session.mark(m.number, m.acked)
+            state.request_number = m.number
             results, work = state.apply_all(
                 m.operations,
                 client=m.client,
@@ -150,6 +164,8 @@ class BatchExecutor:
             outcomes.append(
                 Outcome(m.client, m.session, m.number, request.digest, seq, status, (*results,), session.name, wall_ns)
             )
+        if self._tracer:
+            self._tracer.foretell(seq, batch.digest, zip(batch.requests, outcomes, strict=False))
         return tuple(outcomes)
 
     def foresee(self, request: Authenticated[Request]) -> DiskCost | None:
@@ -161,7 +177,7 @@ class BatchExecutor:
         if session is None:
             return None
         state = self.state.scratch()
-        before = state.tally
+        before, state.request_number = state.tally, m.number
         if m.kind in SERVICE_KINDS:
             results, _ = state.apply_all(
                 m.operations,
@@ -186,8 +202,8 @@ class BatchExecutor:
     def upgrade_in(self, request: Request) -> Upgrade | None:
         """The verdict on the request's upgrade; None for any other request.
 
-        An upgrade takes a quorum of replicas that know the next version, because no other replica votes for the
-        upgrade. So two groups of replicas never execute by different rules, and no upgrade leaves a cluster that cannot
+        An upgrade takes a quorum of replicas that run its code and know its version, because no other replica votes for
+        it.  So two groups of replicas never execute by different rules, and no upgrade leaves a cluster that cannot
         run.  A replica takes an upgrade only from an authorised client, because the upgrade costs a view while the
         primary knows the version and a quorum does not.
         """

@@ -7,18 +7,23 @@ from copy import copy
 from functools import partial
 from hashlib import sha256
 from itertools import accumulate, chain, islice
-from typing import Final, NamedTuple, Self
+from operator import call
+from typing import Any, Final, NamedTuple, Self
 
+from bft.execution.activity import Activity, Occasion
+from bft.execution.call_stack import DEPTH_MAX, UncountedStore, uncounted, within_depth
 from bft.execution.event_log import EventLog
+from bft.execution.trace import Write
 from bft.governance.policy import Policy
-from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
+from bft.governance.versions import FIRST, NEWEST, UnknownVersion, UpgradeCommand, Versions
 from bft.messagepack import bytes_of
-from bft.service import ApplicationError, Changes, Context, Grants, Poll, ReadContext, StateMachine
+from bft.service import ApplicationError, Context, Grants, ReadContext, ReadWriteStore, Service, StateMachine
 from bft.service.grants import shown
 from bft.service.results import encode_error, encode_ok
-from bft.service.state_machine import OPERATION_WORK_MAX
+from bft.service.state_machine import OPERATION_WORK_MAX, ReadView
+from bft.service.store_hooks import Changes, Poll, StoreHooks
+from bft.service.typed import DESCRIBE
 from bft.state.blocks import BlockStore, StateDamage
-from bft.state.keyspace import ReadView
 from bft.state.nodes import HASH_BYTES
 from bft.state.quotas import Limits, Usage
 from bft.state.scrub import Scrub
@@ -34,6 +39,13 @@ _FREE_WORK: Final = 5120  # an operation
 # Without the exception's class, because the class that a bug raises depends on libraries and on Python's version.
 _INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
 _NO_SPACE: Final = encode_error("no_space", "the store is full: delete something, or raise its limit in the policy")
+_TOO_DEEP: Final = encode_error(
+    "too_deep", f"the service recursed more than {DEPTH_MAX} calls deep: nest the input less"
+)
+_FAILED: Final = object()
+_DUE_WORK: Final = 1 << 20  # in one batch, after which `on_due` is not called again
+_TIMER_PAUSES_S: Final = (1, 2, 4, 8, 15, 30, 60)  # after the first, second, ... failure in a row
+_TIMER_PAUSE: Final = struct.Struct(">BQ")  # those failures, and the end of the pause
 _POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
 _RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_offsets`
 _RESTORED_APART: Final = 10**9  # offsets, at least
@@ -106,16 +118,23 @@ class ReplicatedState:
     def __init__(self, service: StateMachine) -> None:
         # Gets the exceptions of the service, which clients are not told.
         self.on_bug: Callable[[BaseException], None] = lambda _: None
+        # Is told before the service's code runs, and gets None afterwards unless the replica has to stop.
+        self.on_activity: Callable[[Activity | None], None] = lambda _: None
+        self.request_number = 0  # of the request that is executed next, for `on_activity`
         # Exceptions that signals cause in this process.  None in a replica, whose event loop takes the signals.
         self.interrupts: tuple[type[BaseException], ...] = ()
         self._service: Final = service
-        self._store = Store(service.uncounted)
+        self._hooks: Final = service if isinstance(service, StoreHooks) else StoreHooks()
+        self._has_hooks: Final = isinstance(service, StoreHooks)
+        self._store = Store(self._hooks.uncounted)
         self.records = SystemRecords(self._store.system)
         self._events = EventLog(service, self._store.events)
+        self._enter: Final[Callable[..., Any]] = call if self._has_hooks else within_depth
+        self._lend_store()
         self.known_versions = Versions(NEWEST, service.version)  # by this code
+        self.code = ""  # the digest of the service's code, unless the service is built in
         self.versions = self.known_versions  # in force; as configured until a state is adopted
         self._pending_versions: Versions | None = None  # in force after this batch
-        self._read_view = ReadView(self._store.application)
         self._operations = 0
         self._lost_offsets = range(0)
         self._space_at_refusal: int | None = None  # bytes that were left when the store last refused a write
@@ -124,7 +143,19 @@ class ReplicatedState:
         self._last_time_ns = 0
         self._due_ns: int | None = None
         self._due_is_stale = True
+        self._timer_pause = 0, 0  # see `_TIMER_PAUSE`
         self._sync: tuple[int, StateSync] | None = None
+
+    def _lend_store(self) -> None:
+        """Prepare what the service may call."""
+        store = self._store.application
+        self._lent_store: ReadWriteStore = store if self._has_hooks else UncountedStore(store)
+        self._emit = self._events.emit if self._has_hooks else uncounted(self._events.emit)
+        self._read_view = ReadView(self._lent_store)
+
+    def trace_writes(self, written: list[Write]) -> None:
+        """From now on add the service's writes and events to `written`, when they are kept."""
+        self._store.application.written = self._store.events.written = written
 
     # --- execution ------------------------------------------------------------------------------------------------
 
@@ -156,9 +187,12 @@ class ReplicatedState:
         `work_max` is undone and has no result, and ends the request; without `work_max` there is at least one result.
         With `is_query` the operations go to the service's `query`: they change nothing and use up no offset.
 
-        Raises nothing that an operation can cause.  MemoryError and RecursionError come from the host's condition:
-        other replicas may have continued, so this replica has to stop in order not to diverge.
+        Raises nothing that an operation can cause.  MemoryError comes from the host's condition: other replicas may
+        have continued, so this replica has to stop in order not to diverge.
         """
+        occasion: Occasion = "query" if is_query else "call"
+        first = operations[0] if operations else b""
+        self.on_activity(Activity(occasion, seq, client_name, self.request_number, first, len(operations)))
         self._last_seq = seq
         self._last_time_ns = time_ns
         self._due_is_stale = True
@@ -166,7 +200,7 @@ class ReplicatedState:
         grants = self.policy.of(client_name)
         results: list[bytes] = []
         work = 0
-        together = len(operations) > 1 and not is_query  # one operation gains nothing by it
+        together = len(operations) > 1 and self._has_hooks and not is_query  # one operation gains nothing by it
         store.work_max = work_max or OPERATION_WORK_MAX
         while budget > 0 and len(results) < len(operations):
             context = self._context(client, client_name, grants)
@@ -201,15 +235,16 @@ class ReplicatedState:
             work += counted
             budget -= max(len(result), counted)
         store.work_max = OPERATION_WORK_MAX
+        self.on_activity(None)
         return results, work
 
     def scratch(self) -> Self:
         """A copy for a dry run: good for `apply_all` alone, whose changes reach neither this state nor the disk."""
         scratch: Self = copy(self)
         scratch._store = self._store.scratch()
-        scratch._read_view = ReadView(scratch._store.application)
         scratch.records = SystemRecords(scratch._store.system)
         scratch._events = EventLog(self._service, scratch._store.events)
+        scratch._lend_store()
         scratch.on_bug = lambda _: None  # the execution reports the bug
         return scratch
 
@@ -229,12 +264,15 @@ class ReplicatedState:
         if self._due_is_stale:
             # Otherwise the answer would depend on queries, which replicas do not share.
             self._store.begin_query()
+            self.on_activity(Activity("timer", self._last_seq))
             try:
-                self._due_ns = _checked_time(self._service.due_ns(self._read_view))
+                due_ns = _checked_time(self._enter(self._service.due_ns, self._read_view))
             except BaseException as bug:
                 self._raise_unless_deterministic(bug)
                 self.on_bug(bug)
-                self._due_ns = None
+                due_ns = None
+            self.on_activity(None)
+            self._due_ns = None if due_ns is None else max(due_ns, self._timer_pause[1])
             self._due_is_stale = False
         return self._due_ns
 
@@ -243,24 +281,43 @@ class ReplicatedState:
         self._last_seq, self._last_time_ns = seq, time_ns
         self._events.remove_due(time_ns)
         self._store.begin_batch()
-        if self._service_due_ns is None or self._service_due_ns > time_ns:
-            return
-        store = self._store.application
-        context = self._context(b"", "", None)
+        work = 0
+        for _ in range(self._service.due_calls_max):
+            if work >= _DUE_WORK or self._service_due_ns is None or self._service_due_ns > time_ns:
+                return
+            self._due_is_stale = True
+            has_run = self._without_client(self._service.on_due) is not _FAILED
+            work += self._store.application.work
+            if has_run or self._without_client(self._service.postpone_due) is True:
+                self._pause_timers(0, 0)
+            else:
+                failures = min(self._timer_pause[0] + 1, len(_TIMER_PAUSES_S))
+                self._pause_timers(failures, time_ns + _TIMER_PAUSES_S[failures - 1] * 10**9)
+
+    def _without_client(self, method: Callable[[Context], object]) -> object:
+        """Call a method for timers as an operation of its own; returns its result, or `_FAILED`."""
+        store, context = self._store.application, self._context(b"", "", None)
+        self.on_activity(Activity("timer", self._last_seq))
         self._operations += 1
-        self._due_is_stale = True
         store.begin()
         self._events.begin(context)
         try:
-            self._service.on_due(context)
+            result = self._enter(method, context)
         except BaseException as bug:
             self._raise_unless_deterministic(bug)
             store.rollback()
-            self._events.end(is_kept=False)
             self.on_bug(bug)
-            return
-        store.commit()
-        self._operations += self._events.end(is_kept=True)
+            result = _FAILED
+        else:
+            store.commit()
+        self._operations += self._events.end(is_kept=result is not _FAILED)
+        self.on_activity(None)
+        return result
+
+    def _pause_timers(self, failures: int, until_ns: int) -> None:
+        if self._timer_pause != (failures, until_ns):
+            self._timer_pause = failures, until_ns
+            self.records.put(SystemRecord.TIMER_PAUSE, _TIMER_PAUSE.pack(failures, until_ns) if failures else None)
 
     @property
     def next_offset(self) -> int:
@@ -270,18 +327,18 @@ class ReplicatedState:
     def _context(self, client: bytes, client_name: str, grants: Grants | None) -> Context:
         """The context of the next operation."""
         return Context(
-            store=self._store.application,
+            store=self._lent_store,
             time_ns=self._last_time_ns,
             seq=self._last_seq,
             lost_offsets=self._lost_offsets,
             client=client,
             client_name=client_name,
             grants=grants,
-            grants_of=self.policy.of,
+            grants_of=self.policy.of if self._has_hooks else uncounted(self.policy.of),
             is_full=self._is_full,
             version=self.versions.service,
             offset=self._operations + 1,
-            emit=self._events.emit,
+            emit=self._emit,
         )
 
     def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
@@ -292,7 +349,7 @@ class ReplicatedState:
         store = self._store.application
         store.begin()
         try:
-            results = [_checked(value) for value in self._service.apply_many(context, operations, start)]
+            results = [_checked(value) for value in self._hooks.apply_many(context, operations, start)]
         except BaseException as error:
             self._raise_unless_deterministic(error)
             store.rollback()
@@ -315,7 +372,7 @@ class ReplicatedState:
     def _apply_one(self, context: Context, operation: bytes) -> tuple[bytes, bool]:
         """The encoded result, and whether the operation's changes may be kept."""
         try:
-            result = _checked(self._service.apply(context, operation))
+            result = _checked(self._enter(self._service.apply, context, operation))
         except BaseException as error:
             self._raise_unless_deterministic(error)
             return self._error_result(error), False
@@ -323,15 +380,16 @@ class ReplicatedState:
             return _NO_SPACE, False
         if excess := self._store.application.excess:
             prefix, unit, most, used = excess
-            keys = shown(prefix[len(application_key(self._service.quota_prefix)) :])
+            keys = shown(prefix[len(application_key(self._hooks.quota_prefix)) :])
             text = f"the quota of {keys} is {most} {unit}, and this would make it {used}"
             return encode_error("quota_exceeded", text), False
         return result, True
 
     def _query_one(self, context: Context, operation: bytes) -> tuple[bytes, bool]:
         """As `_apply_one`, for an ordered query.  The work counts as an operation's does, so alike at all replicas."""
+        read_only = self._read_only(context.client, context.client_name)
         try:
-            return _checked(self._service.query(self._read_only(context.client, context.client_name), operation)), False
+            return _checked(self._enter(self._service.query, read_only, operation)), False
         except BaseException as error:
             self._raise_unless_deterministic(error)
             return self._error_result(error), False
@@ -362,14 +420,16 @@ class ReplicatedState:
     def _raise_unless_deterministic(self, error: BaseException) -> None:
         """For a call that decides the state: return only if every replica meets `error` in the same call.
 
-        A fast read decides nothing, so one that runs out of memory or stack need not stop the replica.
+        A fast read decides nothing, so one that runs out of memory need not stop the replica.
         """
         self._raise_unless_service_failed(error)
-        if isinstance(error, MemoryError | RecursionError):
+        if isinstance(error, MemoryError):
             raise error
 
     def _error_result(self, error: BaseException) -> bytes:
         """The encoded result for the service's refusal or bug."""
+        if isinstance(error, RecursionError):
+            return _TOO_DEEP
         if isinstance(error, ApplicationError):
             try:
                 return encode_error(error.code, error.message)
@@ -381,11 +441,21 @@ class ReplicatedState:
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
         """Return the encoded answer to a read of the state after the last executed operation.  Never raises."""
         context = self._read_context(client, client_name)
+        self.on_activity(Activity("query", self._last_seq, client_name, 0, operation, 1))
         try:
-            return _checked(self._service.query(context, operation))
+            result = _checked(
+                self._description() if operation == DESCRIBE else self._enter(self._service.query, context, operation)
+            )
         except BaseException as error:
             self._raise_unless_service_failed(error)
-            return self._error_result(error)
+            result = self._error_result(error)
+        self.on_activity(None)
+        return result
+
+    def _description(self) -> bytes:
+        """With the docstrings, which an ordered query must not show: they may differ between replicas."""
+        service = self._service
+        return service.describe(self.versions.service, documented=True) if isinstance(service, Service) else b"null"
 
     def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
         """Answer reads in order, until the results or the work exhaust `budget`; there is at least one result."""
@@ -398,27 +468,34 @@ class ReplicatedState:
         return results
 
     def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
-        """As `query`, for a client that is willing to wait: see `StateMachine.poll`."""
-        return self._poll(lambda context: self._service.poll(context, operation, since), client, client_name)
+        """As `query`, for a client that is willing to wait: see `StoreHooks.poll`."""
+
+        def ask(context: ReadContext) -> Poll:
+            return self._hooks.poll(context, operation, since) or Poll(self._service.query(context, operation))
+
+        return self._poll(ask, client, client_name, operation)
 
     def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         """As `poll`, for a subscriber of the service's events."""
         ask = partial(self._events.poll, question=question, since=since, next_offset=self.next_offset)
-        return self._poll(ask, client, client_name)
+        return self._poll(ask, client, client_name, question)
 
-    def _poll(self, ask: Callable[[ReadContext], Poll], client: bytes, client_name: str) -> Poll:
+    def _poll(self, ask: Callable[[ReadContext], Poll], client: bytes, client_name: str, question: bytes) -> Poll:
         context = self._read_context(client, client_name)
+        self.on_activity(Activity("query", self._last_seq, client_name, 0, question, 1))
         try:
-            answer, quiet = ask(context)
-            return Poll(_checked(answer), quiet)
+            answer, quiet = self._enter(ask, context)
+            poll = Poll(_checked(answer), quiet)
         except BaseException as error:
             self._raise_unless_service_failed(error)
-            return Poll(self._error_result(error))
+            poll = Poll(self._error_result(error))
+        self.on_activity(None)
+        return poll
 
     def changes(self, since: int) -> Changes | None:
-        """See `StateMachine.changes`."""
+        """See `StoreHooks.changes`."""
         try:
-            return self._service.changes(self._read_context(b"", ""), since)
+            return self._hooks.changes(self._read_context(b"", ""), since)
         except BaseException as bug:
             self._raise_unless_service_failed(bug)
             self.on_bug(bug)
@@ -474,21 +551,28 @@ class ReplicatedState:
         self.versions = versions
         self._require_known_versions()
 
-    def upgrade(self, versions: Versions) -> None:
+    def upgrade(self, command: UpgradeCommand) -> None:
         """Execute by the next versions after this batch, so that older code can still finish the batch.
 
         Raises ApplicationError for a second upgrade in the batch, which would undo the first.
         """
         if self._pending_versions is not None:
             raise ApplicationError("wrong_version", f"the upgrade to {self._pending_versions} came first")
-        self._pending_versions = versions
+        self._pending_versions = command.versions
+        self.records.put(SystemRecord.APPROVED_CODE, command.code.encode() or None)
+
+    @property
+    def approved_code(self) -> str:
+        """The digest of the service's code in the latest upgrade; "" if there was none."""
+        return (self.records.get(SystemRecord.APPROVED_CODE) or b"").decode()
 
     def knows(self, command: bytes) -> bool:
-        """Whether this code could continue after the upgrade; a malformed command changes nothing."""
+        """Whether the upgrade names this very code, and versions that it knows; a malformed command changes nothing."""
         try:
-            return self.known_versions.includes(Versions.parse(command.decode("ascii")))
+            versions, code = UpgradeCommand.decode(command)
         except ValueError:
             return True
+        return self.known_versions.includes(versions) and code == self.code
 
     def finish_batch(self) -> None:
         """End a batch: the service writes what it has deferred, and an upgrade takes effect.  Raises UnknownVersion."""
@@ -496,7 +580,7 @@ class ReplicatedState:
         self._due_is_stale = True
         store.begin()
         store.work_max = sys.maxsize
-        self._service.end_batch(self._context(b"", "", None))
+        self._hooks.end_batch(self._context(b"", "", None))
         self.require_intact()
         store.work_max = OPERATION_WORK_MAX
         store.commit()
@@ -511,22 +595,22 @@ class ReplicatedState:
 
     def _enforce(self, policy: Policy) -> None:
         self.policy = policy
-        base = self._service.quota_prefix
+        base = self._hooks.quota_prefix
         self._store.application.set_quotas({base + prefix: limits for prefix, limits in policy.quotas.items()})
 
     @property
     def quotas(self) -> list[tuple[bytes, Usage, Limits]]:
         """Return prefix, usage and limits of each quota."""
         used = self._store.application.usage()
-        base = self._service.quota_prefix
+        base = self._hooks.quota_prefix
         return [(prefix, used[base + prefix], limits) for prefix, limits in self.policy.quotas.items()]
 
     @property
     def nearly_full(self) -> list[tuple[str, str, int, int]]:
-        """See `StateMachine.nearly_full`; the first hundred."""
+        """See `StoreHooks.nearly_full`; the first hundred."""
         self._store.begin_query()
         try:
-            limits = chain(self._service.nearly_full(self._read_view), self._events.nearly_full(self.versions.service))
+            limits = chain(self._hooks.nearly_full(self._read_view), self._events.nearly_full(self.versions.service))
             return list(islice(limits, _NEARLY_FULL_MAX))
         except BaseException as bug:
             self._raise_unless_service_failed(bug)
@@ -537,6 +621,16 @@ class ReplicatedState:
         """Whether the name may see the whole state, as in a backup or in the hashes of a proof."""
         grants = self.policy.of(client_name)
         return grants is None or grants.may("read", b"", None)
+
+    def may_read(self, tree_key: bytes, *, client_name: str) -> bool:
+        """Whether the policy lets the name see the value under a key of the tree."""
+        grants, key = self.policy.of(client_name), tree_key.removeprefix(application_key(self._hooks.quota_prefix))
+        is_granted = grants is not None and key != tree_key and grants.may("read", key, key + b"\0")
+        return is_granted or self.may_read_all_state(client_name)
+
+    def stored(self, tree_key: bytes) -> bytes | None:
+        """The value under a key of the tree now."""
+        return self._store.get(tree_key)
 
     def provable(self, key: bytes, *, client_name: str) -> bool:
         """Whether a client may have proofs about `key`, which may be any bytes.
@@ -553,9 +647,9 @@ class ReplicatedState:
             return False
 
     def referred_key(self, key: bytes, value: bytes) -> bytes | None:
-        """See `StateMachine.referred_key`."""
+        """See `StoreHooks.referred_key`."""
         try:
-            return self._service.referred_key(key, value)
+            return self._hooks.referred_key(key, value)
         except BaseException as bug:
             self._raise_unless_service_failed(bug)
             return None
@@ -754,6 +848,7 @@ class ReplicatedState:
         space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
         policy = snapshot.get(SystemRecord.POLICY.tree_key())
         long_keys = snapshot.get(SystemRecord.LONG_KEYS.tree_key())
+        pause = snapshot.get(SystemRecord.TIMER_PAUSE.tree_key())
         self._store.load(snapshot, long_keys=int.from_bytes(long_keys or b""))
         self._events.load()
         self._enforce(Policy.decode(policy) if policy else Policy())
@@ -761,6 +856,7 @@ class ReplicatedState:
         self._space_at_refusal = None if space is None else int.from_bytes(space, signed=True)
         self._operations, self._last_seq, self._last_time_ns = position
         self.versions, self._pending_versions = versions, None
+        self._timer_pause = _TIMER_PAUSE.unpack(pause) if pause else (0, 0)
         self._due_is_stale = True
         self._store.pinned[seq] = snapshot
         self._require_known_versions()

@@ -24,7 +24,7 @@ from bft.governance.policy import PolicyChange
 from bft.governance.ports import Admission, CertifiedClient, GovernedState
 from bft.governance.reconfiguration import Reconfiguration
 from bft.governance.revocations import Revocations
-from bft.governance.versions import Versions
+from bft.governance.versions import UpgradeCommand
 from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
 from bft.protocol.messages import Digest, Request, RequestKind, Seq
@@ -166,7 +166,7 @@ class AdminCommands:
         if proposal.kind is CommandKind.POLICY:
             self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
         elif proposal.kind is CommandKind.UPGRADE:
-            self._next_versions(proposal.command)
+            self._next_upgrade(proposal.command)
         elif error := self._admission.change_error(proposal.command, proposal.proposer):
             raise ApplicationError("bad_change", error)
 
@@ -197,15 +197,19 @@ class AdminCommands:
             self._work += _BYTE_WORK * (len(self._state.policy.record) + len(proposal.command))
             self._state.set_policy(self._state.policy.changed(PolicyChange.decode(proposal.command)))
         elif proposal.kind is CommandKind.UPGRADE:
-            self._state.upgrade(self._next_versions(proposal.command))
+            self._state.upgrade(self._next_upgrade(proposal.command))
         else:
             self.reconfiguration.end_epoch(proposal, at.seq)
 
-    def _next_versions(self, command: bytes) -> Versions:
+    def _next_upgrade(self, command: bytes) -> UpgradeCommand:
+        """An upgrade is a step of the versions, or approves other code for the versions in force."""
         try:
-            wanted = Versions.parse(command.decode("ascii"))
+            wanted = UpgradeCommand.decode(command)
         except ValueError:
-            raise ApplicationError("bad_version", 'an upgrade names two versions, such as "1.2"') from None
-        if not wanted.is_next_after(self._state.versions):
-            raise ApplicationError("wrong_version", f"from {self._state.versions} there is no step to {wanted}")
+            text = 'an upgrade names two versions, such as "1.2", and the digest of the code'
+            raise ApplicationError("bad_version", text) from None
+        now = self._state.versions
+        is_patch = wanted.versions == now and wanted.code not in ("", self._state.approved_code)
+        if not (is_patch or wanted.versions.is_next_after(now)):
+            raise ApplicationError("wrong_version", f"from {now} there is no step to {wanted.versions}")
         return wanted

@@ -39,7 +39,7 @@ class CommandKind(IntEnum):
 
     REVOKE = 1  # a member's own list of revoked certificates, which needs no approval
     POLICY = 2  # `bft.governance.policy.PolicyChange`
-    UPGRADE = 3  # the next versions of execution, as "1.2"
+    UPGRADE = 3  # `bft.governance.versions.UpgradeCommand`
     MEMBERS = 4  # `bft.proofs.changes.Change`; ends the epoch
 
 

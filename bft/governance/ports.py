@@ -3,7 +3,7 @@
 from typing import NamedTuple, Protocol
 
 from bft.governance.policy import Policy
-from bft.governance.versions import Versions
+from bft.governance.versions import UpgradeCommand, Versions
 from bft.protocol.messages import ClientKey, Digest
 from bft.state.system_records import SystemRecords
 
@@ -77,6 +77,11 @@ class GovernedState(Protocol):
         """Enforce the policy from the next operation on."""
         ...
 
-    def upgrade(self, versions: Versions) -> None:
+    @property
+    def approved_code(self) -> str:
+        """The digest of the service's code in the latest upgrade."""
+        ...
+
+    def upgrade(self, command: UpgradeCommand) -> None:
         """Execute by the next versions after this batch.  Raises ApplicationError if the batch has an upgrade."""
         ...

@@ -12,6 +12,7 @@ import re
 from typing import Final, NamedTuple, Self
 
 NEWEST: Final = 1  # the newest version of bft's rules that this code knows
+CODE_DIGITS: Final = 40  # so that no author can make two programs with the same digest
 _TEXT: Final = re.compile(r"([1-9][0-9]{0,8})\.([1-9][0-9]{0,8})", re.ASCII)
 
 
@@ -42,6 +43,29 @@ class Versions(NamedTuple):
 
 
 FIRST: Final = Versions(1, 1)
+
+
+class UpgradeCommand(NamedTuple):
+    """What the members approve: versions, and the code that executes them.  Encoded as "1.2" or "1.2 DIGEST"."""
+
+    versions: Versions
+    code: str = ""  # the digest of the service's code; empty for the built-in service
+
+    def encode(self) -> bytes:
+        return f"{self.versions} {self.code}".rstrip().encode()
+
+    @classmethod
+    def decode(cls, command: bytes) -> Self:
+        """Raises ValueError."""
+        versions, blank, code = command.decode("ascii").partition(" ")
+        if blank and not is_code_digest(code):
+            raise ValueError("the digest of the code is malformed")
+        return cls(Versions.parse(versions), code)
+
+
+def is_code_digest(text: str) -> bool:
+    """Whether the text has the form of a digest of a service's code."""
+    return re.fullmatch(f"[0-9a-f]{{{CODE_DIGITS}}}", text) is not None
 
 
 class UnknownVersion(Exception):

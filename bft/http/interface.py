@@ -1,4 +1,4 @@
-"""Answers HTTP requests with calls of the SDK. Operations and results are the bodies, as they are."""
+"""Answers HTTP requests with calls of the SDK. Operations and results are the bodies: JSON, or bytes as they are."""
 
 import asyncio
 import json
@@ -12,15 +12,18 @@ from urllib.parse import parse_qsl
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from bft.client import Client, Progress, Read, Result, WithReceipt
-from bft.errors import BftError, Overloaded
+from bft.client import Client, Progress
+from bft.errors import ApplicationError, BftError, Overloaded
 from bft.gateways.admission import Admission
 from bft.gateways.http1 import write_in_slices
 from bft.gateways.limits import Exhausted, Kind, current
 from bft.gateways.process import GRACE_S, POSITIONS_S
 from bft.http.failures import Failure, bad_request, failure_of, unavailable, unknown_outcome
+from bft.http.openapi import document_of
 from bft.ops.escaping import field
+from bft.ops.interface import Interface, interface_of, parse_json
 from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
+from bft.service.loader import KEY_VALUE
 
 # A call counts from the headers until the caller has taken the response.  The cluster's limits bound its bytes.
 LIMITS: Final = {Kind.CONNECTION: 4096, Kind.CALL: 512}
@@ -38,6 +41,7 @@ _NO_IDEMPOTENCY: Final = (
     "the gateway cannot honour Idempotency-Key, so a repeated request would execute again: drop the header, put the "
     "key into the operation, and let the service refuse a key that it has seen"
 )
+_JSON: Final = "application/json"
 _BYTES: Final = "application/octet-stream"
 
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -49,6 +53,7 @@ class HttpInterface:
     def __init__(self, client: Client, admission: Admission) -> None:
         self._client = client
         self._admission = admission
+        self._interface: Interface | None = None  # of a typed service, as last seen
         self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, and its seconds after `stop`
         self._is_stopping = False
         self._told: dict[int, int] = {}  # by request: the last offset that each subscriber was sent
@@ -65,6 +70,8 @@ class HttpInterface:
         for path, probe in (("/livez", self._livez), ("/readyz", self._readyz)):
             made.router.add_get(path, probe)
             made.router.add_options(path, probe)  # as HAProxy checks by default
+        made.router.add_get("/openapi.json", self._openapi)
+        made.router.add_route("*", "/{operation:(?!(call|query|livez|readyz)$)[A-Za-z0-9_]+}", self._typed)
         return made
 
     async def tell_positions(self) -> None:
@@ -135,37 +142,78 @@ class HttpInterface:
     # --- operations
 
     async def _call(self, request: web.Request) -> web.Response:
-        return await self._execute(request, self._client.call, self._client.with_receipt.call)
+        form, operation = await self._received(request)
+        return await self._execute(operation, form, _BYTES, is_query=False)
 
     async def _query(self, request: web.Request) -> web.Response:
-        return await self._execute(request, self._client.query, self._client.with_receipt.query)
+        form, operation = await self._received(request)
+        return await self._execute(operation, form, _BYTES, is_query=True)
 
-    async def _execute(
-        self,
-        request: web.Request,
-        send: Callable[[bytes], Awaitable[Result | Read]],
-        prove: Callable[[bytes], Awaitable[WithReceipt[Result] | WithReceipt[Read]]],
-    ) -> web.Response:
+    async def _typed(self, request: web.Request) -> web.Response:
+        """What the known interface refuses is tried with the present one, because an upgrade may have added it."""
+        name, known = request.match_info["operation"], self._interface
+        interface = known if known is not None and name in known.operations else await self._fetch_interface()
+        if interface is None or name not in interface.operations:
+            raise web.HTTPMethodNotAllowed(request.method, ["GET"]) if name == "subscribe" else web.HTTPNotFound
+        if request.method != "POST":
+            raise web.HTTPMethodNotAllowed(request.method, ["POST"])
+        form, body = await self._received(request)
+        try:
+            arguments = parse_json(body or b"{}")
+        except ValueError as error:
+            raise bad_request(f"send the arguments as a JSON object: {error}") from error
+        try:
+            operation = interface.encode(name, arguments)
+        except ApplicationError:
+            operation = (await self._fetch_interface() or interface).encode(name, arguments)
+        return await self._execute(operation, form, _JSON, is_query=interface.operations[name].query)
+
+    async def _openapi(self, _: web.Request) -> web.Response:
+        if (interface := await self._fetch_interface()) is None:
+            raise Failure(HTTPStatus.NOT_FOUND, "not_found", "only a typed service has an OpenAPI document")
+        return web.json_response(document_of(interface))
+
+    async def _fetch_interface(self) -> Interface | None:
+        if self._client.cluster.service != KEY_VALUE:
+            try:
+                async with self._until_stopped(0, unavailable(_STOPS)):
+                    self._interface = await interface_of(self._client)
+            except BftError as error:  # the caller's operation was not sent
+                raise unavailable(str(error)) from error
+        return self._interface
+
+    async def _received(self, request: web.Request) -> tuple[str | None, bytes]:
+        """The form of the receipt, if one is wanted, and the body."""
         form = _parameters(request, "receipt").get("receipt")
         if form not in {None, "file", "json"}:
             raise bad_request("write receipt=file or receipt=json")
         if any(name in request.headers for name in _IDEMPOTENCY_KEYS):
             raise bad_request(_NO_IDEMPOTENCY)
         async with self._until_stopped(0, unavailable(_STOPS)):
-            operation = await _body(request)
+            return form, await _body(request)
+
+    async def _execute(self, operation: bytes, form: str | None, content_type: str, *, is_query: bool) -> web.Response:
+        client, proving = self._client, self._client.with_receipt
         async with self._until_stopped(GRACE_S, unknown_outcome(f"{_STOPS}; the operation may have executed")):
             try:
-                result, proof = (await send(operation), None) if form is None else await prove(operation)
+                if form is None:
+                    result, proof = await (client.query if is_query else client.call)(operation), None
+                else:
+                    result, proof = await (proving.query if is_query else proving.call)(operation)
             except ValueError as error:
                 raise Failure(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", str(error)) from error
         headers = {"Bft-Seq": str(result.seq)}
         if proof is None:
-            return web.Response(body=result.value, content_type=_BYTES, headers=headers)
+            return web.Response(body=result.value, content_type=content_type, headers=headers)
         receipt = proof.encode()
         if form == "file":
             return web.Response(body=receipt, content_type=_BYTES, headers=headers)
-        encoded = {"result_base64": b64encode(result.value).decode(), "receipt_base64": b64encode(receipt).decode()}
-        return web.json_response({**encoded, "seq": result.seq}, headers=headers)
+        is_typed = content_type == _JSON
+        value = (
+            {"result": json.loads(result.value)} if is_typed else {"result_base64": b64encode(result.value).decode()}
+        )
+        document = {**value, "receipt_base64": b64encode(receipt).decode(), "seq": result.seq}
+        return web.json_response(document, headers=headers)
 
     # --- events
 
@@ -209,7 +257,7 @@ async def _response(request: web.Request, handler: _Handler) -> web.StreamRespon
     except BftError as error:
         return failure_of(error).response()
     except web.HTTPNotFound:
-        paths = "use POST /call, POST /query, GET /subscribe, GET /livez or GET /readyz"
+        paths = "use a path of GET /openapi.json, or POST /call, POST /query, GET /subscribe, GET /livez or GET /readyz"
         return Failure(HTTPStatus.NOT_FOUND, "not_found", paths).response()
     except web.HTTPMethodNotAllowed as error:
         allowed = error.headers["Allow"]

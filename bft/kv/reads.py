@@ -23,7 +23,8 @@ from bft.kv.types import (
     last_position,
     revision_at,
 )
-from bft.service import OPERATION_WORK_MAX, Changes
+from bft.service import OPERATION_WORK_MAX
+from bft.service.store_hooks import Changes
 
 ITEM_WORK: Final = 256  # for an entry or an event of a result, or a part of a transaction
 _PAGE_WORK_MAX: Final = OPERATION_WORK_MAX // 4

@@ -16,7 +16,8 @@ from bft.kv.records import TABLE, UNCOUNTED, value_key
 from bft.kv.table import Table, end_batch, head_of
 from bft.kv.types import Events, LeaseResult, NewLease
 from bft.messagepack import pack
-from bft.service import ApplicationError, Changes, Context, Poll, Quiet, ReadContext, ReadStore, StateMachine
+from bft.service import ApplicationError, Context, ReadContext, ReadStore, StateMachine
+from bft.service.store_hooks import Changes, Poll, Quiet, StoreHooks
 
 HISTORY_BYTES: Final = 1 << 30
 LEASES_PER_TENANT: Final = 20_000  # 25 MB
@@ -33,14 +34,14 @@ _READS: Final[dict[type, _Handler]] = {
 _IMPORTS: Final = (op.ImportBegin, op.Import, op.ImportEnd)
 
 
-class KeyValue(StateMachine):
+class KeyValue(StoreHooks, StateMachine):
     """The built-in service; all state is in the store.
 
     All tenants together hold about `history_bytes` of history at most, and nothing older than `history_seconds`, unless
     that is 0.  A tenant has at most `leases_per_tenant` leases.  Raises ValueError for invalid options.
     """
 
-    uncounted = UNCOUNTED
+    uncounted: tuple[bytes, ...] = UNCOUNTED
     quota_prefix = TABLE
 
     def __init__(

@@ -91,6 +91,10 @@ class StatusCollector(Collector):
             for value, count in status[name].items():
                 family.add_metric([value], count)
             yield family
+        failures = CounterMetricFamily("bft_service_failures", "Exceptions in the service's code", labels=["occasion"])
+        for each in status["service_failures"]:
+            failures.add_metric([each["occasion"]], each["count"])
+        yield failures
         connected = GaugeMetricFamily("bft_peer_connected", "1 if connected both ways", labels=["peer"])
         dropped = CounterMetricFamily("bft_peer_dropped_frames", "Frames dropped before sending", labels=["peer"])
         for peer in status["peers"]:

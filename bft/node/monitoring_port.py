@@ -24,9 +24,15 @@ class MonitoringServer:
     """Serves the document that `status` returns."""
 
     def __init__(
-        self, address: Address, status: StatusSource, strangers: Strangers, disk_wait_ns: Callable[[], int] = lambda: 0
+        self,
+        address: Address,
+        status: StatusSource,
+        strangers: Strangers,
+        disk_wait_ns: Callable[[], int] = lambda: 0,
+        hang: Callable[[], str] = lambda: "",
     ) -> None:
-        """`disk_wait_ns` is called on another thread, because a write may block the event loop."""
+        """`disk_wait_ns` and `hang` are called on another thread, because a write or the service may block the loop."""
+        self._hang = hang
         self._disk_wait_ns = disk_wait_ns
         self._address = address
         self._status = status
@@ -54,7 +60,9 @@ class MonitoringServer:
 
     def _obstacle(self) -> str:
         wait_s = self._disk_wait_ns() / 1e9
-        return f"waits for its disk: a write has not finished for {wait_s:.0f} s" if wait_s >= PATIENCE_S else ""
+        return (
+            f"waits for its disk: a write has not finished for {wait_s:.0f} s" if wait_s >= PATIENCE_S else self._hang()
+        )
 
     def _on_healthz(self) -> Document:
         """An answer as long as the replica serves, even if the *cluster* makes no progress."""

@@ -11,9 +11,10 @@ from typing import Any, Final, TypeAlias
 
 import structlog
 
-from bft.codec import EpochProofs, Limits, encode_frame
+from bft.codec import EpochProofs, Examine, Limits, encode_frame
 from bft.codec.auth import Authenticator, KeySigner, VerifiedStatements
 from bft.config import ClusterConfig, ReplicaConfig
+from bft.config.runtime import runtime_of
 from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.core.events import DiskMeasured, Event, Received, Start, TransferLeadership
@@ -21,20 +22,21 @@ from bft.core.replica import Replica
 from bft.errors import ConfigurationError
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.trace import Tracer
 from bft.net.network import Network
 from bft.net.schedule import Schedule
 from bft.node.admission import CertificateAdmission
 from bft.node.allocator import FreeMemory
 from bft.node.disk import DataDisk
 from bft.node.disk_keeper import DiskKeeper
+from bft.node.examination import examine
 from bft.node.history import History
 from bft.node.identity import OwnIdentity
 from bft.node.observations import Observations
 from bft.node.phases import Phase
 from bft.node.recovery import recover
-from bft.node.runtime import RuntimeRecord, runtime_of
 from bft.node.scrub import Scrubber
-from bft.node.service_bugs import ServiceBugs
+from bft.node.service_watch import ServiceWatch
 from bft.node.status import StatusReport
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.proofs.state_proof import StateProof
@@ -46,6 +48,7 @@ from bft.service import StateMachine
 from bft.service.loader import ServiceNotFound, load_service
 from bft.state.snapshot import Snapshot
 from bft.storage.directory import DataDirectory, Recovered
+from bft.storage.recent_results import RecentResults
 from bft.storage.wal_format import Identity
 
 
@@ -160,7 +163,11 @@ class Node:
         )
         self._scrubber = Scrubber(self._state, self.data.snapshots)
         runtime = runtime_of(cluster.service)
-        self._runtime_record = None if runtime is None else RuntimeRecord(config.data, runtime, self.core)
+        self._state.code = "" if runtime is None else runtime.code
+        self.watch: Final = ServiceWatch(self._state, None if runtime is None else config.data)
+        place = None if self.data.snapshots is None else config.data
+        self._results = RecentResults(place, cluster.parameters.checkpoint_interval, runtime)
+        self.executor.trace(Tracer(self._results.on_batch, has_details=runtime is not None))
         self._status = StatusReport(
             config=config,
             runtime=runtime,
@@ -174,8 +181,14 @@ class Node:
             signer=signer,
             authenticator=authenticator,
             observations=self._observations,
+            watch=self.watch,
         )
-        self._recover(recovered)
+        try:
+            with self.watch.blaming():
+                self._recover(recovered)
+        except BaseException:
+            self.watch.close()
+            raise
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
         self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
 
@@ -187,8 +200,8 @@ class Node:
         elif recover(config, self.data, recovered, self._state, self.rounds):
             saved, records = self.rounds.saves.durable, recovered.record_count
             _log.info("recovered", snapshot=saved, records=records, last_executed=core.last_executed, view=core.view)
-        if self._runtime_record is not None and recovered is not None and recovered.record_count:
-            self._runtime_record.check_replay()
+        core.repeat_early_replies()
+        self._results.end_replay()
         if self.core.last_executed < config.cluster.parameters.begins.seq:
             self.executor.admin_commands.load()  # an earlier epoch's state says who may see the status
 
@@ -204,9 +217,8 @@ class Node:
         Raises StorageFailure or DataDirectoryError when the replica must stop, StateDamage when the replica must start
         anew, and NextEpoch when a new epoch begins.
         """
-        if self._runtime_record is not None:
-            self._runtime_record.note_start()
-        self.rounds.start(self._start())
+        with self.watch.blaming():
+            self.rounds.start(self._start())
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._schedule.serve())
             tasks.create_task(self._disk.run_commits(self.rounds.saves))
@@ -231,13 +243,10 @@ class Node:
             await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)
         await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)  # the requests that waited here go to the new primary
 
-    def note_planned_stop(self) -> None:
-        """After `run` was cancelled: record the result of execution, for a start under another Python."""
-        if self._runtime_record is not None:
-            self._runtime_record.note_planned_stop()
-
     async def close(self) -> None:
         """Write the pending records, close all connections, release the data directory."""
+        self.watch.close()
+        self._results.close()
         if not self.data.wal.failed.done():
             self.rounds.stop()
             await self._disk.drain()
@@ -254,7 +263,11 @@ class Node:
     def _run_round(self) -> int | None:
         if self.data.wal.failed.done():
             raise self.data.wal.failed.result()
-        due_ns = self.rounds.run()
+        try:
+            due_ns = self.rounds.run()
+        except MemoryError:
+            with self.watch.blaming():
+                raise
         if self.rounds.has_ended and not self._over.done():
             self._advance_epoch()
         return due_ns
@@ -265,6 +278,8 @@ class Node:
             log("disk space", room=self.core.disk.own.name.lower(), **event.use._asdict())
         for effect in effects:
             if type(effect) not in _UNOBSERVED:
+                if type(effect) is fx.Diverged:
+                    self._results.disown()
                 self._observations.note(effect, in_view=self.core.view)
 
     def on_replied(self, seq: Seq) -> None:
@@ -274,6 +289,9 @@ class Node:
         """The replica's status document, for administrators."""
         return self._status.document()
 
+    def examine(self, question: Examine, name: str, *, is_operator: bool) -> dict[str, Any]:
+        return examine(question, self._results, self._state, name, is_operator=is_operator)
+
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return StateProof.of(self.config.cluster, stable, state, key, self._state.referred_key).encode()
 
@@ -281,6 +299,7 @@ class Node:
         self.rounds.outgoing.on_synced(number)
 
     def _on_truncated(self) -> None:
+        self._results.trim(self.rounds.saves.durable)
         self._free_memory.release(
             sum([each.traffic.sent + each.traffic.received for each in self.network.settings.values()])
         )
@@ -355,6 +374,5 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
     except ServiceNotFound as error:
         raise ConfigurationError(f"cluster.toml: {error}") from error
     state = make_state(service)
-    state.on_bug = ServiceBugs()
     state.set_policy(cluster.policy)
     return state

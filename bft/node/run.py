@@ -28,6 +28,7 @@ from bft.node.identity import OwnIdentity
 from bft.node.monitoring_port import MonitoringServer
 from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory
 from bft.node.non_member import NonMember
+from bft.node.service_watch import STACK_SIGNAL
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.state.blocks import StateDamage
 from bft.storage.directory import note_lost
@@ -65,6 +66,7 @@ def run(
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     collect_in_small_steps()
     _report_crashes(config.data)
+    faulthandler.register(STACK_SIGNAL, all_threads=False)
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(serve(config, make_replica=make_replica, make_state=make_state))
@@ -161,7 +163,13 @@ async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> 
 async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
     """Serve until told to stop.  Raises also NextEpoch."""
     config = node.config
-    admin = MonitoringServer(config.listen_admin, node.status, node.network.strangers, lambda: node.data.wal.waiting_ns)
+    admin = MonitoringServer(
+        config.listen_admin,
+        node.status,
+        node.network.strangers,
+        lambda: node.data.wal.waiting_ns,
+        lambda: node.watch.hang,
+    )
     collecting = asyncio.ensure_future(_collect_earlier_node(config))
     try:
         node.bind()
@@ -176,7 +184,6 @@ async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
             epoch=config.cluster.epoch,
         )
         await _until(stop, node)
-        node.note_planned_stop()
     finally:
         collecting.cancel()
         await admin.stop()
@@ -229,6 +236,11 @@ def _outdated(error: UnknownVersion) -> Outdated:
 
 
 def _fail(error: BftError, directory: Path) -> ExitCode:
-    repair = "`bft replica repair"  # storage suggests this command, but knows only the directory of the data
-    sys.stderr.write(f"error: {error}\n".replace(repair, f"{repair} {quote(str(directory))}"))
+    text = f"error: {error}\n"
+    for command in (
+        "`bft replica repair",
+        "`bft replica accept-results",
+    ):  # their callers know only the data's directory
+        text = text.replace(command, f"{command} {quote(str(directory))}")
+    sys.stderr.write(text)
     return error.exit_code

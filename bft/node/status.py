@@ -10,13 +10,14 @@ from bft import __version__
 from bft.codec import encode_body
 from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ReplicaConfig
+from bft.config.runtime import Runtime
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.net.network import Network
 from bft.node.disk_keeper import DiskKeeper
 from bft.node.observations import Observations
-from bft.node.runtime import Runtime
 from bft.node.scrub import Scrubber
+from bft.node.service_watch import ServiceWatch
 from bft.protocol.messages import DiskRoom
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.samples import Standing
@@ -56,6 +57,7 @@ class StatusReport:
     signer: KeySigner
     authenticator: Authenticator
     observations: Observations
+    watch: ServiceWatch
     started_ns: int = field(default_factory=time.monotonic_ns)
 
     def document(self) -> dict[str, Any]:
@@ -72,6 +74,8 @@ class StatusReport:
             "version": __version__,
             "execution": {"active": str(state.versions), "known": str(state.known_versions)},
             "runtime": None if self.runtime is None else self.runtime._asdict(),
+            "approved_code": state.approved_code,
+            "service_failures": self.watch.failures(),
             "pid": os.getpid(),
             "uptime_s": round((time.monotonic_ns() - self.started_ns) / 1e9, 3),
             "time": round(time.time(), 3),

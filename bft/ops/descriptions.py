@@ -9,9 +9,11 @@ from typing import Final
 from bft.config import ClusterConfig
 from bft.config.cards import Card
 from bft.config.policy import key_text, keys_document, size_text
+from bft.config.runtime import code_digest
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import PolicyChange, Rule
+from bft.governance.versions import UpgradeCommand
 from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.ops.founding import risks
@@ -30,7 +32,8 @@ def describe_command(kind: CommandKind, command: bytes) -> list[str]:
     elif kind is CommandKind.MEMBERS:
         lines = _about_members(Change.decode(command))
     elif kind is CommandKind.UPGRADE:
-        lines = [f"execute by version {command.decode('ascii')} from now on"]
+        versions, code = UpgradeCommand.decode(command)
+        lines = [f"execute by version {versions} from now on" + f", with the code {code}" * bool(code)]
     else:
         lines = ["revoke the certificates " + ", ".join([f"{int.from_bytes(each):x}" for each in unpack(command)])]
     return [plain(line) for line in lines]
@@ -134,8 +137,22 @@ def summary(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> s
             lines.append("  effects:   " + f"\n{_INDENT}".join(effects(Change.decode(proposal.command), cluster)))
         except InvalidMessage:  # the epoch has just ended
             lines.append("  effects:   none, because the members have changed")
+    if proposal.kind is CommandKind.UPGRADE and (code := UpgradeCommand.decode(proposal.command).code):
+        lines.append(f"  code:      {_about_code(code, cluster.service)}")
     lines += [f"  approved:  {', '.join(proposal.approvals)}", f"  state:     {state(proposal, time_ns, cluster)}"]
     return "\n".join(lines)
+
+
+def _about_code(code: str, service: str) -> str:
+    """Whether the approver has the very code that the proposal names."""
+    here = code_digest(service)
+    if not here:
+        return f"NOT CHECKED: {service} is not on this machine's PYTHONPATH"
+    return (
+        f"the same as {service} on this machine"
+        if here == code
+        else f"NOT THE SAME as {service} on this machine, {here}"
+    )
 
 
 def moment(time_ns: int) -> str:

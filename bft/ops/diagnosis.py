@@ -1,5 +1,6 @@
 """Diagnoses a cluster's problems, and suggests a remedy for each."""
 
+import asyncio
 import sys
 import sysconfig
 import time
@@ -12,12 +13,12 @@ import google_crc32c
 
 from bft import messagepack
 from bft.core.quorum import Quorums
-from bft.ops import launcher
+from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
-from bft.ops.escaping import plain
+from bft.ops.divergence import explain_divergence
 from bft.ops.health import Verdict, is_stalled, judge, stuck
-from bft.ops.lifecycle import last_message
-from bft.ops.observation import Observation, check_certificate, observe
+from bft.ops.observation import Observation, administrator_of, check_certificate, observe
+from bft.ops.stopped_replicas import explain_silence
 from bft.ops.upgrade import NotYet, next_versions
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
@@ -41,7 +42,8 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *_nearly_full(observations, weak=quorums.weak),
         *_near_quota(observations, weak=quorums.weak),
         *_revocations_differ(cluster, observations, weak=quorums.weak),
-        *_stopped_replicas(cluster, observations),
+        *_divergence(cluster, observations),
+        *explain_silence(cluster, [o.id for o in observations if not o.reachable]),
     ]
     notes = [*_newer_version(observations, quorums), *(_slow_python() if cluster.local else ())]
     return replace(verdict, findings=tuple(findings)), notes
@@ -129,22 +131,10 @@ def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observ
     return [f"the cluster holds another list of revoked certificates than the CA: `{tell}` tells it"]
 
 
-def _stopped_replicas(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[str]:
-    """For each local replica that does not answer: the last log line, and how to start the replica again."""
-    found = []
-    for observation in observations:
-        directory = cluster.replica(observation.id)
-        if observation.reachable or not directory.is_dir():
-            continue
-        lines = launcher.tail(directory / launcher.LOG_FILE, 1)
-        last = last_message(lines)
-        process = launcher.find(directory)
-        state = "does not run" if process is None else "runs"
-        if process is None and not any(line.startswith("error: ") for line in lines):  # killed, or the machine was off
-            state += f": `bft cluster up {quote(str(cluster.directory))} --replica {observation.id}` starts it"
-        if process is not None and launcher.is_stopped(process):
-            state = f"was stopped by a signal: `kill -CONT {process.pid}` lets it go on"
-        found.append(
-            f"replica {observation.id} {state}" + (f"; the last line of its log: {plain(last)}" if last else "")
-        )
-    return found
+def _divergence(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[str]:
+    """Where replicas have executed differently; only an administrator is told."""
+    try:
+        identity = administrator_of(cluster)
+    except BftError:
+        return []
+    return asyncio.run(explain_divergence(cluster.config, identity, [o.id for o in observations if o.reachable]))

@@ -16,7 +16,14 @@ from bft.ops.observation import Observation, check_certificate, denial, observe
 from bft.ops.waits import Overdue, find_overdue
 from bft.protocol.parameters import SECOND, Parameters
 
+UNAPPROVED: Final = "other code than the members approved"
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals from 30 s away; all are asked within a few seconds
+_FAILURE_SHOWN_S: Final = 3600
+_FAILED: Final = {
+    "call": "its client got `internal`; the replica's log has the exception",
+    "query": "its client got `internal`; the replica's log has the exception",
+    "timer": "it is tried again after a growing pause, and so are all later timers unless they are methods with @timer",
+}
 _MANY_REJECTIONS: Final = 100  # a second; every view change causes a few
 
 
@@ -81,6 +88,8 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         *_recovering(reachable),
         *_behind(reachable, quorums),
         *_runtimes(reachable),
+        *_unapproved(reachable, quorums),
+        *_failures(reachable, quorums),
         *_states(reachable, quorums),
         *_convicted(reachable),
         *_waiting(overdue, parameters),
@@ -176,7 +185,7 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
     if len(below_high_watermark) < quorums.quorum:
         return (
             f"makes no progress until a checkpoint is stable: {parameters.window} batches came after the last one; if "
-            "it stays so, docs/coding/own-services.md has the way out"
+            "it stays so, correct what `bft doctor` names, and then `bft cluster resume --accept-results`"
         )
     return ""
 
@@ -290,6 +299,43 @@ def _runtimes(reachable: Sequence[Observation]) -> list[str]:
     return found
 
 
+def approved_code(observations: Sequence[Observation], quorums: Quorums) -> str:
+    """The digest of the code in the latest upgrade, if f+1 replicas name the same; otherwise ""."""
+    said = Counter([code for o in observations if (code := o.get("approved_code"))])
+    return next((str(code) for code, count in said.most_common(1) if count >= quorums.weak), "")
+
+
+def _unapproved(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
+    approved = approved_code(reachable, quorums)
+    others = [o.id for o in reachable if approved and (o.get("runtime") or {}).get("code") != approved]
+    if not others:
+        return []
+    who = f"replicas {_listed(others)} run" if len(others) > 1 else f"replica {others[0]} runs"
+    way_out = "install that code, or approve theirs with `bft cluster upgrade`"
+    return [f"{who} {UNAPPROVED}, which is {_quoted(approved)}: {way_out}"]
+
+
+def _failures(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
+    """Exceptions in the service during the last hour.  Only the replica that a client chose may see one in a query."""
+    found = []
+    for occasion, effect in _FAILED.items():
+        reports = {
+            o.id: each
+            for o in reachable
+            for each in o.get("service_failures") or ()
+            if each["occasion"] == occasion and each["count"] and each["age_s"] < _FAILURE_SHOWN_S
+        }
+        if reports:
+            counts = sorted([each["count"] for each in reports.values()], reverse=True)
+            count = counts[quorums.f] if len(counts) > quorums.f else counts[-1]
+            latest = Counter([each["latest"] for each in reports.values()]).most_common(1)[0][0]
+            found.append(
+                f"the service failed in a {occasion} {f'{count} times' if count > 1 else 'once'}, by the word of "
+                f"replica{'s' * (len(reports) > 1)} {_listed(list(reports))}; last {_quoted(latest)}: {effect}"
+            )
+    return found
+
+
 def _states(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
     """Different states after the same batches.  More than f replicas that differ mean that the service is at fault."""
     holders: dict[int, dict[str, list[int]]] = {}
@@ -303,11 +349,7 @@ def _states(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
         differing = sum(map(len, roots.values())) - max(map(len, roots.values()))
         found.append(
             f"replicas report different states after batch {seq}: {told}"
-            + (
-                "; is the service's code the same everywhere, and deterministic? See docs/coding/own-services.md"
-                if differing > quorums.f
-                else ""
-            )
+            + ("; `bft doctor` names the request and the keys" if differing > quorums.f else "")
         )
     return found
 

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 2.0
 _CONNECTION_TIMEOUT_S: Final = 4.0  # includes the TLS handshake, and queueing behind other clients
 _ANSWER_BYTES_MAX: Final = 8 << 20
-_REASON_BYTES_MAX: Final = 100
+_REASON_BYTES_MAX: Final = 400
 _DISK_HANGS_MS: Final = 2000  # the default request timeout
 _REFUSED: Final = "connection refused"
 
@@ -85,6 +85,7 @@ class Observation:
             "stable_root": stable.get("root"),
             "state_root": self.get("state_root"),
             "runtime": self.get("runtime"),
+            "service_failures": self.get("service_failures"),
             "store": self.get("store"),
             "recovery_state": self.get("recovery_state"),
             "disk_hangs": self.disk_hangs,
@@ -181,6 +182,11 @@ def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observat
         f"only an administrator sees how a cluster is, and {cluster.directory / CLIENTS} has no administrator's "
         "certificate: `bft ca issue DIR NAME --admin` makes one where the CA's key is"
     )
+
+
+def administrator_of(cluster: ClusterDirectory) -> "ClientIdentity":
+    """The identity as which the replicas are asked.  Raises BftError."""
+    return _Administrator(cluster).identity
 
 
 def denial(observations: Sequence[Observation]) -> str:
@@ -298,7 +304,7 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
             )
         status = read_status(document, n=len(config.replicas))
     except OSError as error:
-        return unreachable((error.strerror or str(error) or "no answer").lower())
+        return unreachable((error.strerror or "").lower() or str(error) or "no answer")
     except ValueError as error:
         return unreachable(f"what answers there is no replica's status: {error}")
     except BftError as error:

@@ -5,11 +5,12 @@ from typing import NamedTuple
 
 from bft.codec import Limits
 from bft.config import load_replica
-from bft.errors import ForeignDataError
+from bft.errors import ForeignDataError, StorageFailure
 from bft.ops.launcher import replica_environment
 from bft.proofs.epochs import in_present_epoch
 from bft.storage import repair
 from bft.storage.directory import DirectoryLock
+from bft.storage.recent_results import forget_results
 from bft.storage.wal_format import Identity
 
 
@@ -47,3 +48,15 @@ def repair_replica(directory: Path, *, force: bool = False, delete: bool = False
     kept = "was deleted" if delete else f"is in {aside}"
     conclusion = f"what was here {kept}; start the replica: it joins again from its peers"
     return RepairResult(findings, None if delete else aside, conclusion)
+
+
+def accept_results(directory: Path) -> None:
+    """Let the next start of the stopped replica accept other results in its replay.  Raises BftError."""
+    data = load_replica(directory, replica_environment()).data
+    lock = DirectoryLock.acquire(data)
+    try:
+        forget_results(data)
+    except OSError as error:
+        raise StorageFailure.of_file(data, error) from error
+    finally:
+        lock.release()

@@ -158,6 +158,7 @@ _ACCUSATION: Final[dict[str, Reader]] = {"accused": _natural, "frame": _whole_te
 _PEER: Final[dict[str, Reader]] = {"id": _natural, "connected": _flag, "error": _text}
 _TRANSFER: Final[dict[str, Reader]] = {"nodes_received": _natural, "bytes_received": _natural, "bytes_per_s": _seconds}
 _QUOTA: Final[dict[str, Reader]] = {"scope": _text, "unit": _text, "used": _natural, "limit": _natural}
+_FAILURES: Final[dict[str, Reader]] = {"occasion": _name, "count": _natural, "latest": _text, "age_s": _natural}
 _PROPOSAL: Final[dict[str, Reader]] = {
     "digest": _text,
     "kind": _text,
@@ -174,6 +175,8 @@ _STATUS: Final[dict[str, Reader]] = {
         "pid": _natural,
         "execution": _object({"active": _versions, "known": _versions}),
         "runtime": _object({"python": _text, "code": _text}),
+        "approved_code": _text,
+        "service_failures": _list(_object(_FAILURES), at_most=8),
         "time": _seconds,
         "view": _natural,
         "primary": _natural,

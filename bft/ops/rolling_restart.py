@@ -7,7 +7,7 @@ from typing import Any, Final
 from bft.errors import EnvironmentFailure
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
-from bft.ops.health import describe
+from bft.ops.health import UNAPPROVED, describe
 from bft.ops.lifecycle import NotReady, check_alive, check_settings, log_tail, start, still_waiting
 from bft.ops.observation import observe
 from bft.ops.progress import Report, ignore
@@ -82,7 +82,7 @@ def _restart_one(
         why = still_waiting([observations[replica]], others, {replica: launch}).get(replica, "")
         condition = describe(cluster, observations)
         new = [finding for finding in condition["findings"] if finding not in before["findings"]]
-        why = why or next((finding for finding in new if finding.startswith(f"replica {replica} ")), "")
+        why = why or next((finding for finding in new if _is_obstacle(finding, replica)), "")
         if not why and condition["tolerates"] >= before["tolerates"]:
             report(f"replica {replica} votes again, {time.monotonic() - began:.1f} s later")
             return
@@ -93,6 +93,11 @@ def _restart_one(
                 log_tail=log_tail(cluster, replica, launch),
             )
         time.sleep(_POLL_S)
+
+
+def _is_obstacle(finding: str, replica: int) -> bool:
+    """New code is approved only once the replicas run it."""
+    return finding.startswith(f"replica {replica} ") and UNAPPROVED not in finding
 
 
 def _trouble(condition: dict[str, Any]) -> str:

@@ -2,15 +2,17 @@
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final, TypeVar
 
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ExitCode
 from bft.governance.pending_commands import CommandKind
-from bft.governance.versions import FIRST, Versions
+from bft.governance.versions import FIRST, UpgradeCommand, Versions, is_code_digest
 from bft.ops.approvals import Administrator
 from bft.ops.directory import ClusterDirectory
+from bft.ops.health import approved_code
 from bft.ops.observation import Observation, observe
 from bft.ops.progress import Report, ignore
 
@@ -38,17 +40,42 @@ def upgrade_cluster(
     The replicas in `without` are not waited for.  Raises NotYet or another BftError.
     """
     quorums = Quorums.of(len(cluster.config.replicas))
-    wanted = next_versions(observations, quorums, without=without)
+    wanted = next_upgrade(observations, quorums, without=without)
     if wanted is None:
         report("nothing to do: the replicas know no newer version")
     while wanted is not None:
         _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report)
         observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
-        report(f"all replicas that answer execute by version {wanted}")
-        wanted = next_versions(observations, quorums, without=without)
+        with_code = f", with the code {wanted.code}" * bool(wanted.code)
+        report(f"all replicas that answer execute by version {wanted.versions}{with_code}")
+        wanted = next_upgrade(observations, quorums, without=without)
     for o in observations:
         if not o.reachable:
             report(f"replica {o.id} does not answer: it needs the new version too")
+
+
+def next_upgrade(
+    observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
+) -> UpgradeCommand | None:
+    """The next versions with the code that the replicas run; None if both are in force.  Raises NotYet."""
+    versions = next_versions(observations, quorums, without=without)
+    excused = {*without, *[proof.accused for o in observations for proof in o.proofs]}
+    codes = {o.id: claimed_code(o) for o in observations if o.reachable}
+    code, count = Counter(codes.values()).most_common(1)[0]
+    if count < quorums.quorum or any(codes[replica] != code for replica in codes.keys() - excused):
+        raise NotYet(
+            "nothing was changed: the replicas run different code, which `bft cluster status` shows: install the same "
+            "everywhere, and restart with `bft cluster restart`; --without N does not wait for a faulty one"
+        )
+    if versions is None and code == approved_code(observations, quorums):
+        return None
+    return UpgradeCommand(versions or versions_in_force(observations, quorums), code)
+
+
+def claimed_code(observation: Observation) -> str:
+    """The digest of the code that a replica says it runs; "" for the built-in service."""
+    code: str = (observation.get("runtime") or {}).get("code", "")
+    return code if is_code_digest(code) else ""
 
 
 def next_versions(
@@ -97,27 +124,34 @@ def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
     return (FIRST, FIRST) if claimed is None else (claimed["active"], claimed["known"])
 
 
-def _submit(cluster: ClusterDirectory, identity: str, wanted: Versions, *, timeout_s: float, report: Report) -> None:
+def _submit(
+    cluster: ClusterDirectory, identity: str, wanted: UpgradeCommand, *, timeout_s: float, report: Report
+) -> None:
     async def send() -> None:
         async with Administrator.open(cluster.directory, identity=identity, timeout_s=timeout_s, report=report) as own:
-            await own.enact(CommandKind.UPGRADE, str(wanted).encode())
+            await own.enact(CommandKind.UPGRADE, wanted.encode())
 
     asyncio.run(send())
 
 
 def _wait(
-    cluster: ClusterDirectory, wanted: Versions, *, without: Collection[int], timeout_s: float
+    cluster: ClusterDirectory, wanted: UpgradeCommand, *, without: Collection[int], timeout_s: float
 ) -> Sequence[Observation]:
     """Return when the replicas that answer have executed past the admin command."""
     until = time.monotonic() + timeout_s
     while True:
         observations = observe(cluster)
-        behind = [o.id for o in observations if o.reachable and o.id not in without and claimed_versions(o)[0] < wanted]
+        behind = [o.id for o in observations if o.reachable and o.id not in without and _is_before(o, wanted)]
         if not behind:
             return observations
         if time.monotonic() > until:
             raise NotYet(
-                f"the admin command to execute by version {wanted} was applied, but replica "
+                f"the admin command to execute by version {wanted.versions} was applied, but replica "
                 f"{', '.join(map(str, behind))} has not come so far: `bft doctor` says more"
             )
         time.sleep(_POLL_S)
+
+
+def _is_before(observation: Observation, wanted: UpgradeCommand) -> bool:
+    active, approved = claimed_versions(observation)[0], observation.get("approved_code") or ""
+    return active < wanted.versions or (active == wanted.versions and approved != wanted.code)

@@ -6,11 +6,12 @@ answered in its tenant's turns.
 
 import json
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
-from bft.codec import Defragment, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Watch
+from bft.codec import Defragment, Examine, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Resume, Watch
 from bft.core.effects import Rejection
-from bft.core.events import Instant
+from bft.core.events import Event, Instant, ReleaseCheckpoint
 from bft.core.replica import Replica
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import FetchState, Refusal, Seq
@@ -38,6 +39,7 @@ class Answers:
         accounts: Accounts,
         outgoing: Outgoing,
         process: Process,
+        post: Callable[[Event], None],
     ) -> None:
         self._core = core
         self._state = state
@@ -45,6 +47,7 @@ class Answers:
         self._accounts = accounts
         self._outgoing = outgoing
         self._process = process
+        self._post = post
         self.waiting: Final[dict[Connection, deque[tuple[Seq, Query]]]] = {}  # each with the batch that it waits for
         self.watches: Final = Watches(core, state, accounts=accounts, outgoing=outgoing)
         self._announced: Seq | None = None  # the last executed batch at the last `announce`; None: not readable
@@ -63,16 +66,29 @@ class Answers:
                 self._outgoing.answer(connection, ProofAnswer(nonce, self._proof(connection, key)))
             case Inspect(nonce):
                 self._inspect(connection, nonce)
-            # A copy of the state takes the disk's space and time, so no member decides that for another.
-            case Defragment(nonce) if connection.remote.subject.member == self._process.member:
-                self._process.defragment()
-                self._inspect(connection, nonce)
-            case Defragment():
-                self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.OTHER_MEMBER))
+            case Examine(nonce):
+                subject = connection.remote.subject
+                found = self._process.examine(
+                    question, subject.name, is_operator=subject.member == self._process.member
+                )
+                self._outgoing.answer_at_once(connection, Inspection(nonce, json.dumps(found).encode()))
+            case Defragment() | Resume():
+                self._operate(connection, question)
             case FetchState() if self._state.may_read_all_state(connection.remote.subject.name):
                 self._outgoing.answer_at_once(connection, self._core.read_state(question, now))
             case FetchState():
                 self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_RIGHT))
+
+    def _operate(self, connection: Connection, order: Defragment | Resume) -> None:
+        """No member decides for another: a copy takes the disk's space and time, and a released vote is spent."""
+        if connection.remote.subject.member != self._process.member:
+            self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.OTHER_MEMBER))
+            return
+        if isinstance(order, Resume):
+            self._post(ReleaseCheckpoint(order.root))
+        else:
+            self._process.defragment()
+        self._inspect(connection, order.nonce)
 
     def _inspect(self, connection: Connection, nonce: int) -> None:
         """Answer at once, because the disk that the round waits for may be the problem."""

@@ -4,7 +4,7 @@ from collections import Counter
 from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
 
-from bft.codec import Defragment, Inspect, MessageType, Prove, Query, Watch
+from bft.codec import Defragment, Examine, Inspect, MessageType, Prove, Query, Resume, Watch
 from bft.core.events import ClientRequest, Received
 from bft.core.replica import Replica
 from bft.errors import InvalidMessage, rejection_reason
@@ -36,12 +36,14 @@ _ADMIN_ONLY: Final[dict[int, str]] = {
     MessageType.INSPECT: "reads the status",
     MessageType.FETCH_STATE: "reads the whole state",
     MessageType.DEFRAGMENT: "defragments",
+    MessageType.EXAMINE: "examines the execution",
+    MessageType.RESUME: "ends a halt",
 }
 _QUESTIONS: Final = frozenset({MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, *_ADMIN_ONLY})
 _LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
 _NAMES: Final = {int(kind): kind.name for kind in MessageType}
 
-Question: TypeAlias = Query | Watch | Prove | Inspect | Defragment | FetchState
+Question: TypeAlias = Query | Watch | Prove | Inspect | Defragment | Examine | Resume | FetchState
 
 
 class Gate:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from bft.codec import FrameMessage
+from bft.codec import Examine, FrameMessage
 from bft.core.effects import Effect, Record
 from bft.core.events import Event
 from bft.protocol.messages import (
@@ -158,6 +158,10 @@ class Process(Protocol):
 
     def status(self) -> Any:
         """The status for administrators, fit for JSON."""
+        ...
+
+    def examine(self, question: Examine, name: str, *, is_operator: bool) -> Any:
+        """The answer for the administrator `name`, fit for JSON.  `is_operator`: it belongs to the replica's member."""
         ...
 
     def defragment(self) -> None:

@@ -59,7 +59,13 @@ class Rounds:
         self.outgoing: Final = Outgoing(self.connections, ports)
         self.saves: Final = Saves(state, ports, self.post)
         self.answers: Final = Answers(
-            core, state, parameters, accounts=self.accounts, outgoing=self.outgoing, process=ports.process
+            core,
+            state,
+            parameters,
+            accounts=self.accounts,
+            outgoing=self.outgoing,
+            process=ports.process,
+            post=self.post,
         )
         self._turns = Turns(self.accounts, self.shares, self.outgoing, ports.clock, self)
 

@@ -23,8 +23,9 @@ from bft.protocol.parameters import SECOND
 from bft.range_index import RangeIndex
 from bft.rounds.accounts import WAITING, Accounts, Connection
 from bft.rounds.outgoing import Outgoing
-from bft.service import DENIED, Changes, Quiet
+from bft.service import DENIED
 from bft.service.results import encode_error, has_code
+from bft.service.store_hooks import Changes, Quiet
 
 PROGRESS_NS: Final = SECOND  # at least, between two WATCH_PROGRESS of a connection
 RECHECKED_MAX: Final = 4  # of a connection's quiet subscriptions, with each WATCH_PROGRESS

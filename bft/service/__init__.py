@@ -1,20 +1,17 @@
 """Everything that the author of a replicated service imports; `bft.testing` has the tools for the tests."""
 
+from msgspec import Meta
+
 from bft.errors import ApplicationError
 from bft.protocol.parameters import CLOCK_ERROR_NS
 from bft.service.events import EventRetention, Offset, ServiceEvent
 from bft.service.grants import DENIED, ROOT, Access, Grants
-from bft.service.state_machine import (
-    OPERATION_WORK_MAX,
-    Changes,
-    Context,
-    Poll,
-    Quiet,
-    ReadContext,
-    ReadStore,
-    ReadWriteStore,
-    StateMachine,
-)
+from bft.service.schema import Record, since
+from bft.service.state_machine import OPERATION_WORK_MAX, Context, ReadContext, ReadStore, ReadWriteStore, StateMachine
+from bft.service.tables import Table
+from bft.service.timers import Timer, timer
+from bft.service.topics import Topic, TopicEvent
+from bft.service.typed import Service, operation, query
 from bft_crypto.names import tenant_of
 
 __all__ = [
@@ -24,17 +21,25 @@ __all__ = [
     "ROOT",
     "Access",
     "ApplicationError",
-    "Changes",
     "Context",
     "EventRetention",
     "Grants",
+    "Meta",
     "Offset",
-    "Poll",
-    "Quiet",
     "ReadContext",
     "ReadStore",
     "ReadWriteStore",
+    "Record",
+    "Service",
     "ServiceEvent",
     "StateMachine",
+    "Table",
+    "Timer",
+    "Topic",
+    "TopicEvent",
+    "operation",
+    "query",
+    "since",
     "tenant_of",
+    "timer",
 ]

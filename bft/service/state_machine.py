@@ -5,15 +5,15 @@ keeps nothing between calls except in the store, and reads no clock, randomness 
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
 from bft.errors import ApplicationError
 from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
-from bft_crypto.names import tenant_of
+from bft_crypto.names import member_of, tenant_of
 
 OPERATION_WORK_MAX: Final = 32 << 20  #: the most work of one operation or query; see `ReadStore`
 STORE_BYTES_MAX: Final = 2 << 30  # of a service's data, unless cluster.toml or an administrator says otherwise
@@ -71,7 +71,7 @@ class ReadWriteStore(ReadStore, Protocol):
     def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
         """Write `value`.  For the store's limit and for quotas the value counts as `counts_as` bytes, if given.
 
-        So a record can stand for data that the service keeps under a prefix in `StateMachine.uncounted`.
+        So a record can stand for data that the service keeps under a prefix in `StoreHooks.uncounted`.
         """
         ...
 
@@ -80,12 +80,31 @@ class ReadWriteStore(ReadStore, Protocol):
         ...
 
     def defer(self, note: object, size: int) -> None:
-        """Leave a note for `StateMachine.end_batch`, which is going to write about `size` bytes for it.
+        """Leave a note for `StoreHooks.end_batch`, which is going to write about `size` bytes for it.
 
         The operation pays for those bytes.  The note is dropped if the operation is undone, and must not change once
         the operation has returned.
         """
         ...
+
+
+class ReadView:
+    """A read-only view of a key space: the store that a query gets."""
+
+    __slots__ = ("_store", "charge", "count", "deferred", "get", "peek", "range")
+
+    def __init__(self, store: ReadStore) -> None:
+        self._store: Final = store
+        self.charge: Final = store.charge
+        self.count: Final = store.count
+        self.deferred: Final = store.deferred
+        self.get: Final = store.get
+        self.peek: Final = store.peek
+        self.range: Final = store.range
+
+    @property
+    def work(self) -> int:
+        return self._store.work
 
 
 class ReadContext(Struct, frozen=True, kw_only=True):
@@ -113,6 +132,11 @@ class ReadContext(Struct, frozen=True, kw_only=True):
         """
         return tenant_of(self.client_name)
 
+    @property
+    def member(self) -> str:
+        """The member whose CA certified the client: `north` for `north/alice`, and `owner` for a plain name."""
+        return member_of(self.client_name)
+
     def require(self, role: str) -> None:
         """Refuse the operation unless the client has `role`, by ApplicationError `permission_denied`.
 
@@ -134,28 +158,10 @@ class Context(ReadContext, frozen=True, kw_only=True):
     emit: Emit  #: `emit(topic, data)`: an event for subscribers, which is rolled back with the operation
     grants_of: Callable[[str], Grants | None]  #: as `grants`, of any certified name: `on_due` has no client
 
-
-class Quiet(NamedTuple):
-    """A watch has no news until one of the keys start <= key < end changes."""
-
-    start: bytes
-    end: bytes | None
-    next: int  #: the revision of the next change of any key
-
-
-class Poll(NamedTuple):
-    """The answer to a watch now and, if that is no news, what the watch waits for."""
-
-    answer: bytes
-    quiet: Quiet | None = None
-
-
-class Changes(NamedTuple):
-    """The keys that changed from some revision on, and before revision `next`."""
-
-    keys: Sequence[tuple[int, bytes]]  #: revision and key, in the order of the revisions
-    next: int
-    has_more: bool  #: there may be later changes already
+    def read_only(self) -> ReadContext:
+        """The context of a query in the same state."""
+        shared = {name: getattr(self, name) for name in ReadContext.__struct_fields__}
+        return ReadContext(**shared | {"store": ReadView(self.store)})
 
 
 class StateMachine(ABC):
@@ -172,11 +178,8 @@ class StateMachine(ABC):
     code.
     """
 
-    uncounted: tuple[bytes, ...] = ()
-    """Prefixes of keys that do not count against `store_bytes_max`, because the service bounds their size."""
-
-    quota_prefix: bytes = b""
-    """The prefix, in the store, of the keys that clients name: quotas apply to such keys."""
+    due_calls_max: int = 1
+    """How often `on_due` is called in one batch while something is due and the calls have done little work."""
 
     @abstractmethod
     def apply(self, ctx: Context, operation: bytes) -> bytes:
@@ -184,25 +187,9 @@ class StateMachine(ABC):
 
         A client may send any bytes as `operation`: treat the bytes as hostile.  Raise `ApplicationError` to refuse the
         operation.  Anything else that is raised, also a `BaseException`, is a bug of the service: the writes are rolled
-        back as well, the client gets `internal`, and the replica logs the exception.  `MemoryError` and
-        `RecursionError` depend on the host, not on the operation, and stop the replica.
-        """
-
-    def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
-        """Execute several consecutive operations from `start` on in one call, for speed; return the results.
-
-        Returns none by default; then `apply` executes the operation at `start`.  The results must be the same as if
-        `apply` executed the operations in turn, with offsets from `ctx.offset` on.  If the call raises, `apply`
-        executes the request's remaining operations.  The root depends on which operations are executed together.
-        `ctx.emit` raises here.
-        """
-        return []
-
-    def end_batch(self, ctx: Context) -> None:  # noqa: B027 - most services have nothing to do
-        """Write once what many operations have in common, such as a sum or a log, from `ctx.store.deferred`.
-
-        Called at the end of each batch; `ctx.client` is empty, and `ctx.emit` raises.  No limit on work or space
-        applies.  The operations have their results by now, so an exception stops the replica.
+        back as well, the client gets `internal`, and the replica logs the exception.  An operation that
+        recurses more than 500 calls deep is refused with `too_deep`.  `MemoryError` depends on the host, not on the
+        operation, and stops the replica.
         """
 
     def due_ns(self, store: ReadStore) -> int | None:
@@ -216,6 +203,13 @@ class StateMachine(ABC):
         waits for the work: do a few milliseconds of work at most, and leave the rest for the next call.
         """
 
+    def postpone_due(self, ctx: Context) -> bool:
+        """`on_due` has raised, and was rolled back: move what was due to a later time, and return True.
+
+        By default nothing is moved, and all timers pause: for a second, and after further failures up to a minute.
+        """
+        return False
+
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         """Answer a read; nothing can be written.
 
@@ -223,21 +217,6 @@ class StateMachine(ABC):
         of a batch, before `end_batch`, and an exception counts as in `apply`.
         """
         raise ApplicationError("no_queries", "this service answers no queries")
-
-    def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll:
-        """Answer a watch, which is known to have no news before revision `since`; 0 for a new watch.
-
-        If the result has `quiet`, the replica keeps the watch instead of answering.  It polls again when `changes`
-        names one of those keys, or the policy has changed.
-        """
-        return Poll(self.query(ctx, operation))
-
-    def changes(self, ctx: ReadContext, since: int) -> Changes | None:
-        """The keys that changed from revision `since` on; None if that is not known, and all watches have to be polled.
-
-        Called after each batch while a watch is quiet.  No tenant pays for the work, and `ctx.client` is empty.
-        """
-        return None
 
     def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
         """Whether the client may see all events whose topic begins with `topic_prefix`, which may be any bytes.
@@ -251,13 +230,6 @@ class StateMachine(ABC):
         """The retention of the events that are emitted under this `version` of the service's rules."""
         return EventRetention()
 
-    def nearly_full(self, store: ReadStore) -> Iterable[tuple[str, str, int, int]]:
-        """For operators: the service's own limits that are half used up.
-
-        Yields the tenant or prefix that has the limit, the unit, how many are used, and how many there may be.
-        """
-        return ()
-
     def provable(self, key: bytes) -> bool:
         """Whether every client may have the stored value of `key`, with a proof; by default no client may.
 
@@ -266,7 +238,3 @@ class StateMachine(ABC):
         client that may not read all keys gets no proof anyway.
         """
         return False
-
-    def referred_key(self, key: bytes, value: bytes) -> bytes | None:
-        """The key of a record that the record under a provable `key` refers to: a proof then shows both records."""
-        return None

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from bft.codec import Examine
 from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record
 from bft.core.events import Event, Start, StateDamaged, TransferLeadership
 from bft.core.replica import Replica
@@ -349,6 +350,9 @@ class Host:
         """No simulated client asks for the status, a defragmentation or a proof."""
 
     defragment = status
+
+    def examine(self, question: Examine, name: str, *, is_operator: bool) -> None:
+        """No simulated client is a doctor."""
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return b""

@@ -13,7 +13,6 @@ from bft.governance.versions import FIRST, Versions
 from bft.invariants import invariant
 from bft.kv import KeyValue
 from bft.protocol.messages import Seq
-from bft.service import StateMachine
 from bft.service.results import encode_ok
 from bft.sim import ballast
 from bft.sim.disk import SavedState
@@ -39,7 +38,7 @@ class ObservedState(ReplicatedState):
 
     def __init__(self, policy: Policy, *, old_code: bool, has_ballast: bool) -> None:
         options = ballast.SHORT_HISTORY if has_ballast else {}
-        service: StateMachine = (KeyValue if old_code else _NextKeyValue)(**options)
+        service = (KeyValue if old_code else _NextKeyValue)(**options)
         service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
         super().__init__(service)
         self.interrupts = (KeyboardInterrupt,)

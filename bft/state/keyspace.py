@@ -8,7 +8,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, Self
 
-from bft.service import ApplicationError, ReadStore
+from bft.service import ApplicationError
 from bft.state.nodes import Node
 from bft.state.overlay import Overlay
 from bft.state.path_work import PaidNodes
@@ -59,6 +59,7 @@ class KeySpace:
         self.key_credit = 0
         self.deferred: list[Any] = []  # in this batch
         self.deferred_bytes = 0
+        self.written: list[tuple[bytes, _Record]] | None = None  # `commit` adds its writes
         self._before = 0, 0, 0, 0  # the current operation: those four, with the list's length
         self._quotas: Quotas | None = None  # of prefixed keys
         outermost = {
@@ -254,8 +255,10 @@ class KeySpace:
 
     def commit(self) -> None:
         """Close the operation, and give the writes to the tree.  Raises StorageFailure if the disk fails."""
-        tree = self._tree
-        for key, (value, size) in sorted(self._changed.items()):
+        tree, writes = self._tree, sorted(self._changed.items())
+        if self.written is not None:
+            self.written += writes
+        for key, (value, size) in writes:
             if value is None:
                 tree.delete(key)
             else:
@@ -308,7 +311,7 @@ class KeySpace:
     def scratch(self, overlay: Overlay) -> Self:
         """A copy whose committed writes stay in the overlay of the tree.  Not during a batch."""
         scratch: Self = copy(self)
-        scratch._tree, scratch._was_too_much, scratch.deferred = overlay, False, []
+        scratch._tree, scratch._was_too_much, scratch.deferred, scratch.written = overlay, False, [], None
         scratch._quotas = None if self._quotas is None else self._quotas.copy()
         scratch._close()
         return scratch
@@ -346,22 +349,3 @@ def _end_of(prefix: bytes) -> bytes:
     """The first key after all keys with the prefix, which begins with a key space's prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,))
-
-
-class ReadView:
-    """A read-only view of a key space: the store that a query gets."""
-
-    __slots__ = ("_store", "charge", "count", "deferred", "get", "peek", "range")
-
-    def __init__(self, store: ReadStore) -> None:
-        self._store: Final = store
-        self.charge: Final = store.charge
-        self.count: Final = store.count
-        self.deferred: Final = store.deferred
-        self.get: Final = store.get
-        self.peek: Final = store.peek
-        self.range: Final = store.range
-
-    @property
-    def work(self) -> int:
-        return self._store.work

@@ -72,6 +72,10 @@ class Store:
         scratch.begin_batch()
         return scratch
 
+    def get(self, tree_key: bytes) -> bytes | None:
+        """The value that the working tree has under a key with its prefix."""
+        return self._tree.get(tree_key)
+
     # --- work
 
     def begin_batch(self) -> None:

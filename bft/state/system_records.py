@@ -23,6 +23,7 @@ class SystemRecord(Enum):
     SPACE_AT_REFUSAL = b"execution/full", _KEPT  # see `Context.is_full`
     LOST_OFFSETS = b"execution/restored", _KEPT  # see `Context.lost_offsets`
     LONG_KEYS = b"execution/long-keys", _KEPT  # see `Store.long_keys`
+    TIMER_PAUSE = b"execution/timer-pause", _DROPPED  # after `StateMachine.on_due` has failed
     WALL_CLOCK = b"clock", _KEPT
     AGREED_CLOCK = b"agreed-clock", _KEPT
     SESSION = b"session/", _DROPPED  # a session's id is a position in the old cluster's history
@@ -33,6 +34,7 @@ class SystemRecord(Enum):
     # --- governance
     POLICY = b"policy", _KEPT
     PENDING_COMMAND = b"proposal/", _DROPPED  # an approval is signed for one cluster
+    APPROVED_CODE = b"approved-code", _KEPT  # the digest in the latest upgrade
     AUDIT_TRAIL = b"audit/", _KEPT
     REVOCATIONS = b"revocations/", _KEPT  # a member may keep its CA
     NEXT_EPOCH = b"next-epoch", _DROPPED  # the new cluster begins with epoch 0

@@ -27,7 +27,8 @@ from bft.service.loader import load_service, parts_of
 from bft.state.store import application_key
 from bft.testing.harness import grant
 
-_CLIENTS = 3  # the clients send the operations in turn
+_CLIENTS = ("client-0", "client-1", "client-2")
+_Senders = dict[str, list[str]]  # the roles of each client
 _EPOCH_NS = 1_800_000_000 * 10**9
 _BATCH = 4  # operations at one sequence number and agreed time
 _SHOWN_BYTES = 80
@@ -61,6 +62,7 @@ def check_determinism(
     service: type[StateMachine] | str,
     operations: Sequence[bytes],
     *,
+    clients: Sequence[str] = _CLIENTS,
     roles: Sequence[str] = (),
     pythons: Sequence[str | Path] = (),
 ) -> bytes:
@@ -69,7 +71,8 @@ def check_determinism(
     The conditions differ in the hash seed, the time zone, and restarts of the service between operations.
 
     Each condition runs in a separate process and empty directory.  ``service`` is a class that can be imported, or the
-    name "package.module:Class".  The clients have the given ``roles``.  Each of ``pythons`` is one more condition: the
+    name "package.module:Class".  The ``clients`` send the operations in turn, and have the given ``roles``; for a typed
+    service an operation is ``Ledger.pay.encode(...)``.  Each of ``pythons`` is one more condition: the
     command or path of another interpreter, in whose environment bft is installed.  Raises NotDeterministic, and
     ValueError when the service cannot be found or run.
 
@@ -78,13 +81,14 @@ def check_determinism(
     32
     """
     name = service if isinstance(service, str) else _name_of(service)
+    senders = {client: list(roles) for client in clients}
     reference, *others = (*CONDITIONS, *map(_under, pythons))
-    expected = _execute(name, operations, roles, reference)
+    expected = _execute(name, operations, senders, reference)
     for condition in others:
-        found = _execute(name, operations, roles, condition)
+        found = _execute(name, operations, senders, condition)
         for number, (first, second) in enumerate(zip(expected, found, strict=True)):
             if first != second:
-                raise NotDeterministic(_difference(name, operations[: number + 1], roles, reference, condition))
+                raise NotDeterministic(_difference(name, operations[: number + 1], senders, reference, condition))
     return bytes(expected[-1][1]) if expected else b""
 
 
@@ -114,10 +118,10 @@ def _name_of(service: type[StateMachine]) -> str:
 
 
 def _execute(
-    name: str, operations: Sequence[bytes], roles: Sequence[str], condition: Condition, *, items: bool = False
+    name: str, operations: Sequence[bytes], senders: _Senders, condition: Condition, *, items: bool = False
 ) -> Any:
     """One (result's hash, root) an operation; with `items` the last result and the whole state instead."""
-    task = pack_strict([name, list(operations), list(roles), condition.restart_every, items])
+    task = pack_strict([name, list(operations), senders, condition.restart_every, items])
     environment = os.environ | {
         "PYTHONHASHSEED": condition.hash_seed,
         "TZ": condition.time_zone,
@@ -137,12 +141,10 @@ def _execute(
     return unpack(done.stdout)
 
 
-def _difference(
-    name: str, operations: Sequence[bytes], roles: Sequence[str], first: Condition, second: Condition
-) -> str:
+def _difference(name: str, operations: Sequence[bytes], senders: _Senders, first: Condition, second: Condition) -> str:
     """Describe the difference after the last operation; executes again, for a small report instead of all states."""
     (result, state), (other_result, other_state) = (
-        _execute(name, operations, roles, condition, items=True) for condition in (first, second)
+        _execute(name, operations, senders, condition, items=True) for condition in (first, second)
     )
     where = f"{name} is not deterministic: operation {len(operations) - 1}, {_short(operations[-1])},"
     if result != other_result:
@@ -164,14 +166,14 @@ def _short(value: bytes | None) -> str:
     return repr(value) if len(value) <= _SHOWN_BYTES else f"{value[:_SHOWN_BYTES]!r}... ({len(value)} bytes)"
 
 
-def _run(name: str, operations: Sequence[bytes], roles: Sequence[str], restart_every: int, *, items: bool) -> Any:
+def _run(name: str, operations: Sequence[bytes], senders: _Senders, restart_every: int, *, items: bool) -> Any:
     importlib.import_module(parts_of(name)[0])  # once: each incarnation below begins with the freshly imported module
     length = restart_every or max(len(operations), 1)
     trail: list[Any] = []
     result, blocks, records = b"", None, []
     for first in range(0, len(operations), length):
         some = operations[first : first + length]
-        steps, result, blocks, records = _in_a_process(name, some, roles, first, blocks)
+        steps, result, blocks, records = _in_a_process(name, some, senders, first, blocks)
         trail += steps
     return [result, records] if items else trail
 
@@ -192,25 +194,25 @@ def _in_a_process(*task: Any) -> Any:
 
 
 def _run_incarnation(
-    name: str, operations: Sequence[bytes], roles: Sequence[str], first: int, held: list[Any] | None
+    name: str, operations: Sequence[bytes], senders: _Senders, first: int, held: list[Any] | None
 ) -> tuple[list[Any], bytes, list[bytes], list[Any]]:
     """Run a replica from start to stop, with nothing but the store's blocks; return trail, result, blocks, records."""
     state = ReplicatedState(load_service(name))
     if held is not None:
         state.restore(0, held)
     else:
-        for role in roles:
-            for client in range(_CLIENTS):
-                grant(state, f"client-{client}", role)
+        for client, roles in senders.items():
+            for role in roles:
+                grant(state, client, role)
     trail = []
     result = b""
     for number, operation in enumerate(operations, first):
         seq = number // _BATCH + 1
-        client = number % _CLIENTS
+        client = list(senders)[number % len(senders)]
         result = state.apply(
             operation,
-            client=sha256(b"client %d" % client).digest(),
-            client_name=f"client-{client}",
+            client=sha256(client.encode()).digest(),
+            client_name=client,
             seq=seq,
             time_ns=_EPOCH_NS + seq * 10**9,
         )
@@ -224,6 +226,6 @@ def _run_incarnation(
 def main() -> None:
     """Execute the task on standard input; the answer goes to standard output, whatever the service prints."""
     answer, sys.stdout = sys.stdout.buffer, sys.stderr
-    name, operations, roles, restart_every, items = unpack(sys.stdin.buffer.read())
-    answer.write(pack_strict(_run(name, operations, roles, restart_every, items=items)))
+    name, operations, senders, restart_every, items = unpack(sys.stdin.buffer.read())
+    answer.write(pack_strict(_run(name, operations, senders, restart_every, items=items)))
     answer.flush()

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, Final, NoReturn, TypeVar
 
 from bft.errors import ApplicationError
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy, Rule
 from bft.kv import as_bytes
-from bft.service import ROOT, ServiceEvent, StateMachine
+from bft.service import ROOT, Service, ServiceEvent, StateMachine, Topic
 from bft.service.events import EventsGone, Subscription, decode_answer
 from bft.service.results import Ok, decode_result
+from bft.service.typed import Operation, stand_in
+
+S = TypeVar("S", bound=Service)
 
 SECOND: Final = 10**9
 _IDLE_BATCH_GAP_NS: Final = SECOND // 40  # as in an idle cluster
@@ -43,6 +49,19 @@ class ServiceHarness:
     @version.setter
     def version(self, version: int) -> None:
         self._state.versions = self._state.versions._replace(service=version)
+
+    def service(self, service: type[S], *, client: str = "alice") -> type[S]:
+        """The typed service as `client` sees it, like `bft.sync`'s.  A subscription ends with the last event so far."""
+
+        def subscribe(topic: Topic[Any], key: str | None = None, *, offset: int = 1) -> Iterator[object]:
+            return map(topic.decode, self.subscribe(topic.prefix(key), offset=offset, client=client))
+
+        typed: type[S] = stand_in(
+            service,
+            lambda each: _Operation(each, partial(self.query if each.is_query else self.call, client=client)),
+            lambda topic: SimpleNamespace(subscribe=partial(subscribe, topic)),
+        )
+        return typed
 
     def call(self, operation: bytes, *, client: str = "alice") -> bytes:
         """The result of an ordered operation.
@@ -103,6 +122,21 @@ class ServiceHarness:
         if isinstance(result, Ok):
             return result.value
         raise _refusal(result.code, result.message)
+
+
+class _Operation:
+    """See `bft.service.typed.BlockingOperation`."""
+
+    def __init__(self, operation: Operation[Any, ..., Any], send: Callable[[bytes], bytes]) -> None:
+        self._operation = operation
+        self._send = send
+        self.encode = operation.encode
+
+    def __call__(self, /, *arguments: Any, **named: Any) -> Any:
+        return self._operation.decode(self._send(self.encode(*arguments, **named)))
+
+    def with_receipt(self, /, *_: Any, **__: Any) -> NoReturn:
+        raise TypeError("a receipt takes a cluster: the harness has no replicas that could sign it")
 
 
 def _refusal(code: str, message: str) -> ApplicationError:

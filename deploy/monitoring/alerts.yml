@@ -50,6 +50,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The quota of {{ $labels.unit }} of {{ $labels.scope }} is nearly used up. Delete something there, or raise the quota with `bft policy apply`."
+      - alert: BftServiceFails
+        expr: >
+          sum by (occasion) (increase(bft_service_failures_total[30m]) > bool 0)
+          > scalar(floor((count(up{job="bft"}) - 1) / 3))
+        labels: {severity: warning}
+        annotations:
+          summary: "The service's code raises an exception in a {{ $labels.occasion }}; `bft doctor` names the line."
       - alert: BftReplicaDown
         expr: up{job="bft"} == 0
         for: 1m

@@ -181,6 +181,8 @@ def _wire(h: History) -> Named:
         codec.ProofAnswer(9, b"proof"),
         codec.Inspect(9),
         codec.Defragment(9),
+        codec.Examine(9, 70, b"key"),
+        codec.Resume(9, bytes(range(32))),
         codec.Inspection(9, b"{}"),
         codec.EpochProofs(b"proofs"),
         codec.Heartbeat(),

@@ -140,7 +140,7 @@ async def test_three_phase_commit_splits_where_the_cluster_does_not(world: World
 async def test_the_counter_of_the_readme_counts_on_a_real_cluster(tmp_path: Path) -> None:
     make_cluster(tmp_path, service="counter:Counter", durability="os")
     async with running_cluster(tmp_path), bft.connect(tmp_path, identity="test") as client:
-        assert await counter.add(client, 40) == 40
-        assert await counter.add(client, 2) == 42
+        assert await counter.count_visit(client) == 1
+        assert await client.service(counter.Counter).add("visits", 41) == 42
         with pytest.raises(bft.ApplicationError):
             await client.call(b"two")

@@ -12,8 +12,9 @@ import pytest
 import bft
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.service import Poll, StateMachine
+from bft.service import StateMachine
 from bft.service.results import Ok, decode_result, encode_error, encode_ok
+from bft.service.store_hooks import Poll
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.test_sdk_nodes import client_of
 

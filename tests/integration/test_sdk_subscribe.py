@@ -10,9 +10,10 @@ import bft
 from bft.cli import main
 from bft.client import _watch
 from bft.execution.replicated_state import ReplicatedState
-from bft.service import Offset, Poll, ServiceEvent
+from bft.service import Offset, ServiceEvent
 from bft.service.events import EventPage, Subscription, encode_answer
 from bft.service.results import encode_ok
+from bft.service.store_hooks import Poll
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster
 from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread

@@ -1247,14 +1247,14 @@ MUTANTS = (
     Mutant(
         "replicas take new rules in the middle of a batch",
         _STATE,
-        "self._pending_versions = versions\n",
-        "self.versions = versions\n",
+        "self._pending_versions = command.versions\n",
+        "self.versions = command.versions\n",
     ),
     Mutant(
         "an upgrade skips a version",
         _ADMIN_COMMANDS,
-        "if not wanted.is_next_after(self._state.versions):",
-        "if wanted <= self._state.versions:",
+        "wanted.versions.is_next_after(now)):",
+        "wanted.versions > now):",
     ),
     Mutant(
         "a replica goes on by rules that it does not know",
@@ -1489,8 +1489,8 @@ MUTANTS = (
     Mutant(
         "state: an operation's writes reach the tree in any order",
         _KEY_SPACE,
-        "sorted(self._changed.items()):",
-        "list(self._changed.items()):",
+        "self._tree, sorted(self._changed.items())",
+        "self._tree, list(self._changed.items())",
     ),
     Mutant("state: a proof may have any value", _MERKLE_PROOF, " and sha256(rest[0]).digest() == first.value_hash", ""),
     Mutant("state: any two keys prove absence between them", _MERKLE_PROOF, " and _are_neighbours(first, second)", ""),
@@ -2065,7 +2065,7 @@ MUTANTS = (
     Mutant(
         "a query's dry run misses the writes before it",
         "bft/execution/replicated_state.py",
-        "        scratch._read_view = ReadView(scratch._store.application)\n",
+        "        scratch._lend_store()\n",
         "",
     ),
     # --- disk space

@@ -12,7 +12,8 @@ from bft.core.replica import Replica
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Authenticated, Batch, Evidence, Prepare, ReplicaId
 from bft.protocol.parameters import Parameters
-from bft.service import Poll, StateMachine
+from bft.service import StateMachine
+from bft.service.store_hooks import Poll
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.conspiracy import Conspiracy

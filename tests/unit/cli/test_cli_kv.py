@@ -120,7 +120,7 @@ def test_a_transaction_that_makes_no_sense_is_one_line(bft, cluster, options, sa
 
 @pytest.mark.parametrize(
     ("options", "code"),
-    [((), 2), (("a", "--hex", "00"), 2), (("--hex", "0"), 2), (("--file", "/nowhere/at/all"), 4), (("a",), 7)],
+    [((), 7), (("a", "--hex", "00"), 2), (("--hex", "0"), 2), (("--file", "/nowhere/at/all"), 4), (("a",), 7)],
 )
 def test_a_call_that_cannot_be_made_is_one_line(bft, cluster, options, code):
     result = bft("call", *options, "--cluster", cluster, "--timeout", "0.05")  # too short for a line about waiting

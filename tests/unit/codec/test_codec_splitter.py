@@ -68,6 +68,8 @@ def test_clients_get_through_only_what_clients_and_administrators_send():
         MessageType.FETCH_STATE,
         MessageType.INSPECT,
         MessageType.DEFRAGMENT,
+        MessageType.EXAMINE,
+        MessageType.RESUME,
     }
     assert "type 18" in refusal(STATUS, LIMITS.client)
 

@@ -12,6 +12,7 @@ from bft.protocol.messages import (
     GENESIS,
     NULL_DIGEST,
     Authenticated,
+    Checkpoint,
     CheckpointCertificate,
     Commit,
     NewView,
@@ -23,7 +24,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import MS
 from bft.storage.records import encode_record
-from tests.paper.stage import Stage
+from tests.paper.stage import Stage, sent
 
 NONCE = 7
 L = 8  # window of the stage
@@ -455,4 +456,8 @@ def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its
     for peer in (0, 2):
         change = ViewChange(4, CheckpointCertificate(votes), prepared, peer)
         new += stage.receive(peer, stage.signers[peer].sign(change))
-    assert said(new) == ["Checkpoint", "Checkpoint", "ViewChange"]
+    assert said(new) == ["Checkpoint", "ViewChange"]
+    (vote,) = sent(new, Checkpoint)
+    for peer in (0, 2):
+        new = stage.receive(peer, stage.checkpoint(peer, seq=vote.seq, root=vote.root))
+    assert [checkpoint.seq for checkpoint in sent(new, Checkpoint)] == [4 + L]

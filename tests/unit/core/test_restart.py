@@ -4,6 +4,7 @@ from bft.core import effects
 from bft.core.events import ClientRequest, SnapshotSaved, Start
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import seq_position
+from bft.execution.trace import BatchTrace, Tracer, first_difference
 from bft.protocol.messages import (
     Batch,
     Checkpoint,
@@ -45,13 +46,12 @@ def test_the_digest_of_execution_shows_a_replay_that_would_break_an_early_reply(
     batch = Batch(backup.now.wall_ns, (backup.request(1, session=seq_position(1, 0)),))
     backup.receive(0, backup.proposal(seq=2, batch=batch))
     backup.receive(2, backup.prepare(2, seq=2, digest=batch.digest))
-    root, digest = backup.replica.state_root, backup.replica.execution_digest()
-    backup.restart()
-    assert backup.replica.execution_digest() == digest
-    service.answer = b"yes"
-    backup.restart()
-    assert backup.replica.state_root == root
-    assert backup.replica.execution_digest() != digest
+    traces: list[BatchTrace] = []
+    for service.answer in (b"no", b"no", b"yes"):
+        backup.restart()
+        backup.executor.trace(Tracer(traces.append, has_details=False))
+        backup.replica.repeat_early_replies()
+    assert [first_difference(traces[0], trace) is None for trace in traces] == [True, True, False]
 
 
 def test_a_checkpoint_passed_in_recovery_gets_its_vote() -> None:
@@ -99,7 +99,7 @@ def test_a_snapshot_without_its_own_certificate_does_not_allow_truncation() -> N
     backup = Stage(n=4, me=1)
     for seq in range(1, 9):
         backup.commit_batch(seq)
-    roots = {c.seq: c.root for c in sent(backup.effects, Checkpoint)}
+    roots = {e.seq: e.root for e in backup.effects if isinstance(e, effects.SaveSnapshot)}
     happened = backup.step(SnapshotSaved(4))
     votes = tuple(backup.checkpoint(r, seq=8, root=roots[8]) for r in (0, 2, 3))
     happened += backup.receive(0, StableCheckpoint(CheckpointCertificate(votes)))

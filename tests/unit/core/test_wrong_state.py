@@ -3,7 +3,7 @@
 from typing import Any
 
 from bft.core import effects
-from bft.core.events import StateDamaged
+from bft.core.events import ReleaseCheckpoint, StateDamaged
 from bft.protocol.messages import (
     GENESIS,
     Batch,
@@ -157,6 +157,7 @@ def test_a_repaired_replica_never_votes_for_a_second_root_of_one_checkpoint():
     """The first vote is out already, so a second vote would be evidence against the replica."""
     pair = Pair()
     pair.order(2, 8, wrong_at=4)
+    pair.wrong.step(ReleaseCheckpoint(pair.wrong.replica.state_root))  # 8 is the high watermark
     said = [c.seq for c in sent(pair.wrong.effects, Checkpoint)]
     assert said == [4, 8]
     pair.honest.receive(0, pair.certificate(4))
@@ -208,7 +209,7 @@ def test_an_old_vote_is_not_cast_again_for_another_root():
     happened += pair.serve(happened)
     assert executed(happened) == list(range(5, 25))
     said = set(sent(pair.wrong.effects, Checkpoint))
-    assert sorted(checkpoint.seq for checkpoint in said) == [4, 8, 12, 16, 20, 24]
+    assert sorted(checkpoint.seq for checkpoint in said) == [4, 8, 16, 20, 24]  # 12 is the high watermark
 
 
 def test_a_replica_that_diverges_again_soon_has_to_stop():

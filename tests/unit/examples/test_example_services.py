@@ -17,15 +17,8 @@ def refusal(harness: ServiceHarness, operation: bytes, *, client: str = "alice")
 
 
 def test_a_counter_adds_what_each_operation_names() -> None:
-    harness = ServiceHarness(Counter())
-    assert [harness.call(b"2"), harness.call(b"40"), harness.call(b"-1")] == [b"2", b"42", b"41"]
-
-
-def test_an_operation_that_is_no_number_changes_no_counter() -> None:
-    harness = ServiceHarness(Counter())
-    harness.call(b"7")
-    assert refusal(harness, b"seven") == "internal"
-    assert harness.call(b"0") == b"7"
+    counter = ServiceHarness(Counter()).service(Counter)
+    assert [counter.add("a", 2), counter.add("a", 40), counter.add("b"), counter.total("a")] == [2, 42, 1, 42]
 
 
 def test_a_held_lock_is_had_by_nobody_else() -> None:
@@ -75,7 +68,7 @@ def test_a_guarded_resource_refuses_a_holder_that_slept_through_its_expiry() -> 
 @pytest.mark.parametrize(
     ("service", "operations"),
     [
-        (Counter, [b"1", b"2", b"three", b"-4"]),
+        (Counter, [Counter.add.encode("a"), Counter.add.encode("a", -4), b"three"]),
         (Locks, [b"acquire a 5", b"acquire a 5", b"acquire b 1", b"release a 1", b"holder a", b"acquire a 7"]),
     ],
 )

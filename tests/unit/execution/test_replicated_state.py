@@ -18,6 +18,7 @@ from bft.execution.replicated_state import RESULT_BYTES_MAX, ReplicatedState
 from bft.kv import KeyValue, encode_put
 from bft.service import ApplicationError, Context, ReadContext, StateMachine
 from bft.service.results import NotOk, Ok, decode_result, encode_error, encode_ok
+from bft.service.store_hooks import StoreHooks
 from bft.state.blocks import StateDamage
 from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from bft.state.merkle_proof import prove, verify_proof
@@ -33,7 +34,7 @@ LONG = b"long" * 200  # a value with a block of its own
 INTERNAL = NotOk("internal", "the service failed: the log of a replica says where")
 
 
-class Scripted(StateMachine):
+class Scripted(StoreHooks, StateMachine):
     """Runs what a test hands it: `operation` names a function of the context."""
 
     def __init__(self) -> None:
@@ -49,7 +50,7 @@ class Scripted(StateMachine):
         return cast("bytes", self.functions[operation](ctx))
 
 
-class Bare(StateMachine):
+class Bare(StoreHooks, StateMachine):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         return b""
 
@@ -275,11 +276,11 @@ def test_a_key_about_which_the_service_fails_is_not_provable(bench, monkeypatch)
     assert not bench.state.provable(b"\xff", client_name="ada")
 
 
-@pytest.mark.parametrize("error", [MemoryError, RecursionError])
 @pytest.mark.parametrize("method", WRITES)
-def test_an_error_of_the_host_stops_the_replica(method, error):
-    with pytest.raises(error):
-        write(with_method(method, raising(error())))
+def test_a_lack_of_memory_stops_the_replica(method):
+    """Other replicas may have had enough."""
+    with pytest.raises(MemoryError):
+        write(with_method(method, raising(MemoryError())))
 
 
 @pytest.mark.parametrize("value", [None, "text", bytearray(b"x"), 7])

@@ -14,6 +14,7 @@ from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
+from bft.service.store_hooks import StoreHooks
 from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
 from tests.checkpoints import content_at
@@ -237,7 +238,7 @@ def test_a_service_that_gives_more_results_than_there_are_operations_gets_them_o
     assert Replica(Generous(lambda ctx: None)).execute([b"", b""]) == [b"\0done"] * 2
 
 
-class Together(Service):
+class Together(StoreHooks, Service):
     """Executes two operations in one call, with the work that the test says."""
 
     def __init__(self, work: int) -> None:

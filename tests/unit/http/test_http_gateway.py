@@ -34,7 +34,7 @@ NEXT_OFFSET = 7
 class FakeClient:
     """Echoes each operation, and gives a subscriber the events and errors in `events`."""
 
-    cluster = SimpleNamespace(parameters=SimpleNamespace(request_bytes_max=BYTES_MAX))
+    cluster = SimpleNamespace(service="bytes:Service", parameters=SimpleNamespace(request_bytes_max=BYTES_MAX))
 
     def __init__(self) -> None:
         self.operations: list[bytes] = []

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from bft.codec import FrameMessage, QueryAnswer, Replies, WatchAnswer, encode_frame
+from bft.codec import Examine, FrameMessage, QueryAnswer, Replies, WatchAnswer, encode_frame
 from bft.core.effects import Effect, Record
 from bft.core.events import Event, Start
 from bft.core.replica import Replica
@@ -176,6 +176,9 @@ class Machine:
 
     def status(self) -> Any:
         return {"well": True}
+
+    def examine(self, question: Examine, name: str, *, is_operator: bool) -> list[object]:
+        return [question.seq, name, is_operator]
 
     def defragment(self) -> None:
         self.disk_calls.append(("defragment", 0))

@@ -1,0 +1,64 @@
+"""The client's side of a typed service: what `Client.service` returns."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from datetime import timedelta
+from typing import Any, Generic, Protocol, TypeVar
+
+from bft.client._receipts import ReceiptClient
+from bft.client._result import Read, Result
+from bft.proofs.receipt import Receipt
+from bft.service.events import ServiceEvent
+from bft.service.topics import Topic, TopicEvent
+from bft.service.typed import Operation
+
+T = TypeVar("T")
+
+
+class _Client(Protocol):
+    """The part of `Client` that is needed here."""
+
+    @property
+    def with_receipt(self) -> ReceiptClient: ...
+
+    async def call(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Result: ...
+
+    async def query(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Read: ...
+
+    def subscribe(self, topic_prefix: bytes, *, offset: int | None = None) -> AsyncGenerator[ServiceEvent, None]: ...
+
+
+class RemoteOperation(Generic[T]):
+    """See `bft.service.typed.BoundOperation`."""
+
+    def __init__(self, client: _Client, timeout: float | timedelta | None, operation: Operation[Any, ..., T]) -> None:
+        self._client = client
+        self._timeout = timeout
+        self._operation = operation
+        self.encode = operation.encode
+
+    async def __call__(self, /, *arguments: Any, **named: Any) -> T:
+        send = self._client.query if self._operation.is_query else self._client.call
+        result = await send(self.encode(*arguments, **named), timeout=self._timeout)
+        return self._operation.decode(result.value)
+
+    async def with_receipt(self, /, *arguments: Any, **named: Any) -> tuple[T, Receipt]:
+        proving = self._client.with_receipt
+        send = proving.query if self._operation.is_query else proving.call
+        result, receipt = await send(self.encode(*arguments, **named), timeout=self._timeout)
+        return self._operation.decode(result.value), receipt
+
+
+class RemoteTopic(Generic[T]):
+    """See `bft.service.Topic`."""
+
+    def __init__(self, client: _Client, topic: Topic[T]) -> None:
+        self._client = client
+        self._topic = topic
+
+    async def subscribe(
+        self, key: str | None = None, *, offset: int | None = None
+    ) -> AsyncGenerator[TopicEvent[T], None]:
+        async with aclosing(self._client.subscribe(self._topic.prefix(key), offset=offset)) as events:
+            async for event in events:
+                yield self._topic.decode(event)

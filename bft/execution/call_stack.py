@@ -1,0 +1,77 @@
+"""Gives a service the same depth of recursion wherever it is called from, so that RecursionError is a refusal.
+
+Python counts the depth from the bottom of the stack, and execution, dry run and replay reach the service at different
+depths.  So the limit is set anew at each entry.  The store's own calls do not count, because their depth depends on the
+caches of one replica.  docs/coding/own-services.md says where the depth still differs.
+"""
+
+from collections.abc import Callable, Iterator
+from sys import getrecursionlimit, setrecursionlimit
+from typing import Any, Final, ParamSpec, TypeVar
+
+from bft.service import ReadWriteStore
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+DEPTH_MAX: Final = 500  # calls of a service within each other
+_STORE_DEPTH: Final = 200  # more than the store ever needs
+
+
+def within_depth(function: Callable[..., T], *arguments: Any) -> T:
+    """Call into a service, which gets RecursionError `DEPTH_MAX` calls below this one."""
+    limit = getrecursionlimit()
+    setrecursionlimit(_depth() + DEPTH_MAX)
+    try:
+        return function(*arguments)
+    finally:
+        setrecursionlimit(limit)
+
+
+def _depth() -> int:
+    """The depth as the interpreter counts it, which on 3.11 includes calls in C.  Only this error tells it."""
+    try:
+        setrecursionlimit(1)
+    except RecursionError as error:  # "cannot set the recursion limit to 1 at the recursion depth 12: ..."
+        return int(error.args[0].partition(":")[0].rpartition(" ")[2])
+    raise AssertionError("no stack is that shallow")
+
+
+def uncounted(function: Callable[P, T]) -> Callable[P, T]:
+    """A function of the framework for a service to call: it raises RecursionError at once, or not at all."""
+
+    def call(*arguments: P.args, **named: P.kwargs) -> T:
+        limit = getrecursionlimit()
+        setrecursionlimit(limit)  # raises now, rather than below, if the service has no depth left
+        setrecursionlimit(limit + _STORE_DEPTH)
+        try:
+            return function(*arguments, **named)
+        finally:
+            setrecursionlimit(limit)
+
+    return call
+
+
+class UncountedStore:
+    """A `ReadWriteStore` whose calls are `uncounted`."""
+
+    def __init__(self, store: ReadWriteStore) -> None:
+        self._store: Final = store
+        self._range: Final = uncounted(store.range)
+        self.deferred: Final = store.deferred
+        self.get: Final = uncounted(store.get)
+        self.peek: Final = uncounted(store.peek)
+        self.count: Final = uncounted(store.count)
+        self.charge: Final = uncounted(store.charge)
+        self.put: Final = uncounted(store.put)
+        self.delete: Final = uncounted(store.delete)
+        self.defer: Final = uncounted(store.defer)
+
+    @property
+    def work(self) -> int:
+        return self._store.work
+
+    def range(
+        self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        return iter(uncounted(self._range(start, end, limit=limit, reverse=reverse).__next__), None)

@@ -1,0 +1,88 @@
+"""The OpenAPI 3.1 document of a typed service behind the gateway."""
+
+from typing import Any, Final
+
+from bft.ops.interface import Interface, Signature
+from bft.service.schema import Schema
+
+_JSON: Final = "application/json"
+_FAILURE: Final[Schema] = {
+    "type": "object",
+    "properties": {
+        "code": {"type": "string"},
+        "message": {"type": "string"},
+        "executed": {"type": "string", "enum": ["no", "maybe", "yes"]},
+    },
+    "required": ["code", "message", "executed"],
+}
+_FAILURES: Final = {
+    "400": "The body is no JSON, or the request is malformed.",
+    "403": "The gateway's client does not have the role.",
+    "404": "The service no longer has the operation.",
+    "408": "The body came too slowly.",
+    "413": "The body is too large.",
+    "422": "An argument is wrong, or the service refused. Nothing was changed.",
+    "502": "The operation was executed, but its result is lost. Do not repeat it.",
+    "503": "The operation was not sent to the cluster. Try again later.",
+    "504": "The operation may have been executed, or may be executed later.",
+}
+
+
+def document_of(interface: Interface) -> dict[str, Any]:
+    """A path for each operation.  Records become components, so that generators give them their names."""
+    components = _Components()
+    paths = {f"/{name}": {"post": _operation(name, each, components)} for name, each in interface.operations.items()}
+    for schema in interface.topics.values():
+        components.extracted(schema)
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": interface.title, "description": interface.description, "version": str(interface.version)},
+        "paths": paths,
+        "components": {"schemas": components.schemas},
+    }
+
+
+class _Components:
+    """The named schemas of a document."""
+
+    def __init__(self) -> None:
+        self.schemas: dict[str, Schema] = {"Failure": _FAILURE}
+
+    def extracted(self, schema: Schema, *, is_closed: bool = False) -> Schema:
+        """The schema with a reference in place of each record.  Arguments are closed: they take no unknown field."""
+        schema = dict(schema)
+        for keyword in schema.keys() & {"items", "additionalProperties"}:
+            schema[keyword] = self.extracted(schema[keyword], is_closed=is_closed)
+        for keyword in schema.keys() & {"anyOf", "prefixItems"}:
+            schema[keyword] = [self.extracted(each, is_closed=is_closed) for each in schema[keyword]]
+        if "properties" not in schema:
+            return schema
+        schema["properties"] = {
+            k: self.extracted(each, is_closed=is_closed) for k, each in schema["properties"].items()
+        }
+        schema |= {"additionalProperties": False} if is_closed else {}
+        schema.pop("default", None)
+        title = "".join([c for c in schema.pop("title", "") if c.isascii() and c.isalnum()]) or "Record"
+        name, number = title, 1
+        while self.schemas.setdefault(name, schema) != schema:
+            name = f"{title}{(number := number + 1)}"
+        return {"$ref": f"#/components/schemas/{name}"}
+
+
+def _operation(name: str, signature: Signature, components: _Components) -> dict[str, Any]:
+    title = f"{name.title().replace('_', '')}Arguments"
+    arguments = components.extracted(signature.arguments | {"title": title}, is_closed=True)
+    failure = {_JSON: {"schema": {"$ref": "#/components/schemas/Failure"}}}
+    notes = ["Only reads."] * signature.query + [f"Takes the role {signature.role}."] * (signature.role is not None)
+    return {
+        "operationId": name,
+        "description": "\n\n".join(filter(None, [signature.description, *notes])),
+        "requestBody": {"required": bool(signature.arguments["required"]), "content": {_JSON: {"schema": arguments}}},
+        "responses": {
+            "200": {
+                "description": "The result.",
+                "content": {_JSON: {"schema": components.extracted(signature.result)}},
+            },
+            **{status: {"description": text, "content": failure} for status, text in _FAILURES.items()},
+        },
+    }

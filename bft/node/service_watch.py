@@ -1,0 +1,170 @@
+"""Tells the operator when the service's code fails, hangs, or stops the replica: for which request, and at which line.
+
+Clients and the replicated state learn nothing of it.
+"""
+
+import os
+import signal
+import sys
+import sysconfig
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import dropwhile
+from pathlib import Path, PurePath
+from traceback import format_exception_only, walk_stack, walk_tb
+from types import FrameType
+from typing import Any, Final, NamedTuple, get_args
+
+import structlog
+from msgspec.structs import replace
+
+from bft.errors import ServiceError
+from bft.execution.activity import Activity, Occasion
+from bft.execution.replicated_state import ReplicatedState
+from bft.execution.trace import OPERATION_BYTES
+from bft.messagepack import pack, typed_reader
+
+STACK_SIGNAL: Final = signal.SIGUSR2  # makes a replica log where it is, even if the service blocks all threads
+EXECUTING: Final = "executing"  # in the data directory: what the service is doing, in case the process ends there
+_RECORD_BYTES: Final = 256  # overwritten in place, so that a full disk does not matter
+_IDLE: Final = bytes(_RECORD_BYTES)
+_LOOK_S: Final = 0.5
+_LOOKS: Final = 6  # so many in a row find a hanging service at the same request; a paused process gets no look
+_TEXT_MAX: Final = 200
+_FRAMES: Final = 4
+_OURS: Final = f"{Path(__file__).parents[1]}{os.sep}"
+_read_record: Final = typed_reader(tuple[Activity, int, bool])
+_log = structlog.get_logger()
+
+
+class LastActivity(NamedTuple):
+    """The content of the file EXECUTING."""
+
+    activity: Activity  # only the first bytes of its operation are true
+    is_repeated: bool  # the process before ended there
+
+
+class ServiceWatch:
+    """Watches the state's calls into the service, until `close`.  Without `data` it only counts the exceptions."""
+
+    def __init__(self, state: ReplicatedState, data: Path | None) -> None:
+        self._activity: Activity | None = None
+        self._counts: Counter[Occasion] = Counter()
+        self._latest: dict[Occasion, tuple[str, float]] = {}  # what failed, and when
+        self._logged: set[str] = set()  # bounded by the lines of the service
+        self._descriptor: int | None = None
+        self._closed = threading.Event()
+        before = None if data is None else last_activity(data)
+        self._ended_in = None if before is None else before.activity
+        self.hang = ""  # where the service hangs; read by another thread
+        state.on_bug, state.on_activity = self._on_bug, self._on_activity
+        if data is not None:
+            with suppress(OSError):  # the replica works without the file
+                self._descriptor = os.open(data / EXECUTING, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+                os.pwrite(self._descriptor, _IDLE, 0)
+            threading.Thread(target=self._look, args=(threading.get_ident(),), name="service", daemon=True).start()
+
+    def close(self) -> None:
+        self._closed.set()
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
+
+    def _on_activity(self, activity: Activity | None) -> None:
+        self._activity = activity
+        if self._descriptor is None:
+            return
+        record = _IDLE
+        if activity is not None:
+            short = replace(activity, operation=activity.operation[:OPERATION_BYTES])
+            payload = pack((short, len(activity.operation), _is_same(activity, self._ended_in)))
+            record = bytes((len(payload),)) + payload
+        with suppress(OSError):
+            os.pwrite(self._descriptor, record, 0)
+
+    # --- exceptions
+
+    def _on_bug(self, bug: BaseException) -> None:
+        """Each place is logged once: otherwise a client could fill the disk with one bad operation."""
+        activity, where = self._activity, _where(walk_tb(bug.__traceback__))
+        occasion: Occasion = "query" if activity is None else activity.occasion
+        during = "a read" if activity is None else activity.describe()
+        self._counts[occasion] += 1
+        self._latest[occasion] = f"{type(bug).__name__} at {where}, in {during}", time.monotonic()
+        if where not in self._logged:
+            self._logged.add(where)
+            text = format_exception_only(bug)[-1].strip()[:_TEXT_MAX]
+            _log.error("the service failed", error=text, where=where, during=during)
+
+    def failures(self) -> list[dict[str, Any]]:
+        """For the status.  It has no exception's text, which may show stored data."""
+        now = time.monotonic()
+        latest = {each: self._latest.get(each, ("", now)) for each in get_args(Occasion)}
+        return [
+            {"occasion": occasion, "count": self._counts[occasion], "latest": text, "age_s": round(now - at)}
+            for occasion, (text, at) in latest.items()
+        ]
+
+    @contextmanager
+    def blaming(self) -> Iterator[None]:
+        """Raise ServiceError in place of a MemoryError in the service."""
+        try:
+            yield
+        except MemoryError as error:
+            if (activity := self._activity) is None:
+                raise
+            raise ServiceError(
+                f"the service ran out of memory at {_where(walk_tb(error.__traceback__))}, in {activity.describe()}; "
+                "every start executes that again, so first let the service refuse it, or give the replica more memory"
+            ) from error
+
+    # --- hanging
+
+    def _look(self, thread: int) -> None:
+        seen, looks = None, 0
+        while not self._closed.wait(_LOOK_S):
+            activity = self._activity
+            seen, looks = activity, looks + 1 if activity is seen else 1
+            if activity is None or looks < _LOOKS:
+                self.hang = ""
+            elif not self.hang:
+                where = _where(reversed(list(walk_stack(sys._current_frames().get(thread)))))  # noqa: SLF001 (documented)
+                self.hang = f"hangs in the service at {where}, in {activity.describe()}"
+                _log.error(f"the replica {self.hang}")
+
+
+def last_activity(data: Path) -> LastActivity | None:
+    """What the service of this data directory is doing, or was doing when the process ended."""
+    try:
+        record = (data / EXECUTING).read_bytes()
+        activity, length, is_repeated = _read_record(record[1 : 1 + record[0]])
+    except (OSError, ValueError, IndexError):
+        return None
+    return LastActivity(replace(activity, operation=activity.operation.ljust(length)), is_repeated)
+
+
+def _is_same(now: Activity, before: Activity | None) -> bool:
+    return before is not None and (now.seq, now.client_name, now.number) == (
+        before.seq,
+        before.client_name,
+        before.number,
+    )
+
+
+def _where(frames: Iterable[tuple[FrameType, int]]) -> str:
+    return place_in([(frame.f_code.co_filename, line) for frame, line in frames])
+
+
+def place_in(stack: list[tuple[str, int]]) -> str:
+    """The last lines of a stack that are the service's own or, if none is, the last lines."""
+    inside = list(dropwhile(lambda each: not each[0].startswith(_OURS), stack))
+    own = [(file, line) for file, line in inside if not file.startswith(_OURS) and not _is_standard(file)]
+    return " > ".join([f"{PurePath(file).name}:{line}" for file, line in (own or stack)[-_FRAMES:]])
+
+
+def _is_standard(file: str) -> bool:
+    """Whether the file belongs to Python's own library, which may have the installed packages below it."""
+    return file.startswith(("<", sysconfig.get_path("stdlib"))) and "-packages" not in file

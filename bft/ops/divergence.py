@@ -1,0 +1,177 @@
+"""Finds where replicas have come to differ: the first request, and the keys with their values.
+
+The replicas' answers to EXAMINE are compared.  Up to f replicas may say anything, so every finding names its sources,
+and blames the service only if more than f replicas differ from the most common answer.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Hashable, Mapping
+from itertools import zip_longest
+from os.path import commonprefix
+from typing import Annotated, Final, TypeVar
+
+import msgspec.json
+from msgspec import Meta, Struct
+
+from bft.client.admin import BadResponse, ask_for_json
+from bft.client.identity import ClientIdentity
+from bft.codec import Examine
+from bft.codec.limits import PROVE_KEY
+from bft.config import ClusterConfig
+from bft.core.quorum import Quorums
+from bft.errors import InvalidMessage
+from bft.ops.escaping import plain
+from bft.service.canonical import readable_call
+from bft.state.store import application_key
+
+T = TypeVar("T", bound=Hashable)
+
+_BATCHES_MAX: Final = 8  # that are looked into
+_KEYS_MAX: Final = 5
+_SHOWN_BYTES: Final = 120
+_ANSWER_S: Final = 4.0
+_Text = Annotated[str, Meta(max_length=64)]
+_Hex = Annotated[str, Meta(pattern=r"\A(?:[0-9a-f]{2})*\Z")]
+_Key = Annotated[str, Meta(pattern=r"\A(?:[0-9a-f]{2})*\Z", max_length=2 * (PROVE_KEY + 1))]
+
+
+class _Step(Struct, frozen=True):
+    """See `bft.node.examination`."""
+
+    results: _Text = ""
+    writes: _Text = ""
+    keys: tuple[tuple[_Text, _Text, _Key], ...] = ()  # digests of the key and of the value, and the key if it is shown
+    client: _Text | None = None
+    number: int = 0
+    operation: _Hex = ""
+
+
+class _Answer(Struct):
+    batches: tuple[tuple[Annotated[int, Meta(gt=0, lt=1 << 62)], _Text], ...] = ()
+    steps: tuple[_Step, ...] = ()
+    is_readable: bool = False
+    value: _Hex | None = None
+
+
+async def explain_divergence(config: ClusterConfig, identity: ClientIdentity, replicas: list[int]) -> list[str]:
+    """Findings about the recent batches that the replicas executed differently; none if they agree."""
+    quorums = Quorums.of(config.parameters.n)
+    asked = _Replicas(config, identity, replicas)
+    digests: dict[int, dict[int, str]] = {}
+    for replica, answer in (await asked.examine()).items():
+        for seq, digest in answer.batches:
+            digests.setdefault(seq, {})[replica] = digest
+    differing = sorted([seq for seq, said in digests.items() if len(set(said.values())) > 1])
+    # So that a faulty replica cannot hide a wrong service behind invented differences.
+    differing = [seq for seq in differing if _dissent(digests[seq]) > quorums.f] or differing
+    findings: list[str] = []
+    keys: dict[str, None] = {}
+    for seq in differing[:_BATCHES_MAX]:
+        answers = {replica: answer.steps for replica, answer in (await asked.examine(seq)).items() if answer.steps}
+        for row in zip_longest(*answers.values(), fillvalue=_Step()):
+            steps = dict(zip(answers, row, strict=True))
+            if not findings and len({(step.results, step.writes) for step in row}) > 1:
+                findings.append(_first_difference(seq, steps, quorums))
+            keys |= dict.fromkeys(_differing_keys(steps))
+    findings += [await asked.describe(bytes.fromhex(key)) for key in list(filter(None, keys))[:_KEYS_MAX]]
+    if "" in keys:
+        findings.append("keys differ whose names only a replica's own member, or a reader of those keys, is told")
+    elif len(keys) > _KEYS_MAX:
+        findings.append(f"at least {len(keys) - _KEYS_MAX} more keys differ")
+    return findings
+
+
+class _Replicas:
+    """The replicas that have answered every question so far."""
+
+    def __init__(self, config: ClusterConfig, identity: ClientIdentity, replicas: list[int]) -> None:
+        self._config = config
+        self._identity = identity
+        self._replicas = replicas
+
+    async def examine(self, seq: int = 0, key: bytes = b"") -> dict[int, _Answer]:
+        answers = await asyncio.gather(*[self._ask(replica, Examine(0, seq, key)) for replica in self._replicas])
+        found = {replica: answer for replica, answer in zip(self._replicas, answers, strict=True) if answer is not None}
+        self._replicas = list(found)
+        return found
+
+    async def _ask(self, replica: int, question: Examine) -> _Answer | None:
+        try:
+            async with asyncio.timeout(_ANSWER_S):
+                return msgspec.convert(await ask_for_json(self._config, replica, self._identity, question), _Answer)
+        except (BadResponse, InvalidMessage, OSError, ValueError):
+            return None
+
+    async def describe(self, key: bytes) -> str:
+        """A finding about a key of the tree that replicas wrote differently."""
+        is_own = key.startswith(application_key(b""))
+        what = f"the key {_text(key[1:])}" if is_own else "an event"
+        answers = await self.examine(key=key)
+        values = {replica: answer.value for replica, answer in answers.items() if answer.is_readable}
+        if not values:
+            return f"{what} differs; the policy does not let this administrator read it"
+        if len(set(values.values())) == 1:
+            return f"{what} was written differently; its beginning, at least, is the same everywhere now"
+        held = {replica: None if value is None else bytes.fromhex(value) for replica, value in values.items()}
+        same = len(commonprefix([value or b"" for value in held.values()]))  # noqa: RUF071 (these are no paths)
+        start = 0 if same < _SHOWN_BYTES * 3 // 4 else same - _SHOWN_BYTES // 2
+
+        def shown(value: bytes | None) -> str:
+            return "nothing" if value is None else "..." * (start > 0) + _text(value[start:])
+
+        return f"{what} differs: {_by_answer(held, shown)}"
+
+
+def _dissent(said: Mapping[int, T]) -> int:
+    """How many replicas differ from the most common answer."""
+    return len(said) - max(Counter(said.values()).values())
+
+
+def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) -> str:
+    names = Counter([(step.client, step.number, step.operation) for step in steps.values() if step.client is not None])
+    client, number, operation = names.most_common(1)[0][0] if names else (None, 0, "")
+    if client is None:
+        what = "a request whose client only a replica's own member is told"
+    else:
+        what = f"request {number} of {plain(client)}" if client else "a timer"
+    if operation:
+        what += f", {(readable_call(bytes.fromhex(operation)) or _text(bytes.fromhex(operation)))[: 2 * _SHOWN_BYTES]}"
+    parts = [part for part in ("results", "writes") if len({getattr(step, part) for step in steps.values()}) > 1]
+    said = {replica: (step.results, step.writes) for replica, step in steps.items()}
+    groups = " / ".join([_listed(group) for group in _groups(said).values()])
+    found = f"the first difference is in batch {seq}: {what}, has different {' and '.join(parts)} at replicas {groups}"
+    if _dissent(said) <= quorums.f:
+        return found
+    return (
+        f"{found}; the service is not deterministic (a clock, randomness, a set, a variable outside the store), or the "
+        "replicas' code or settings differ: correct that, then `bft cluster resume --accept-results`"
+    )
+
+
+def _differing_keys(steps: Mapping[int, _Step]) -> list[str]:
+    """The keys that one request wrote differently, in hexadecimal; "" for a key whose name no replica shows."""
+    written = [{digest: value for digest, value, _ in step.keys} for step in steps.values()]
+    names = {digest: name for step in steps.values() for digest, _, name in step.keys if name}
+    digests = dict.fromkeys([digest for each in written for digest in each])
+    return [names.get(digest, "") for digest in digests if len({each.get(digest) for each in written}) > 1]
+
+
+def _groups(said: Mapping[int, T]) -> dict[T, list[int]]:
+    groups: dict[T, list[int]] = {}
+    for replica, answer in said.items():
+        groups.setdefault(answer, []).append(replica)
+    return groups
+
+
+def _by_answer(said: Mapping[int, T], shown: Callable[[T], str]) -> str:
+    return "; ".join([f"{shown(answer)} at {_listed(group)}" for answer, group in _groups(said).items()])
+
+
+def _listed(replicas: list[int]) -> str:
+    return ", ".join(map(str, replicas))
+
+
+def _text(data: bytes) -> str:
+    """Bytes in quotes, in printable ASCII."""
+    return repr(data[:_SHOWN_BYTES])[1:] + "..." * (len(data) > _SHOWN_BYTES)

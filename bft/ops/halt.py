@@ -1,0 +1,112 @@
+"""Ends a halt: the cluster stands at the high watermark, because no quorum had the same state at any checkpoint.
+
+No replica votes twice on a checkpoint, but every replica holds back its vote on the last one (`Checkpoints.release`).
+Once the corrected service gives a quorum the same state there, each member has its replicas cast that vote.  A vote is
+released only for a root that a quorum reports, so a correction that does not help spends nothing.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from bft.client import connect
+from bft.client.admin import BadResponse, ask_for_json
+from bft.client.identity import ClientIdentity, identity_directory, load_identity
+from bft.codec import Resume
+from bft.core.quorum import Quorums
+from bft.errors import BftError, ConfigurationError, InvalidMessage
+from bft.ops import launcher
+from bft.ops.directory import ClusterDirectory
+from bft.ops.lifecycle import NotReady, check_alive, check_settings, start
+from bft.ops.observation import Observation, check_certificate, observe
+from bft.ops.progress import Report, ignore
+from bft.ops.repair import accept_results
+from bft_crypto.certificates import Role
+
+_POLL_S: Final = 0.3
+_STEP_S: Final = 2.0
+_GRACE_S: Final = 10.0
+_PATIENCE_S: Final = 2.0  # for a checkpoint that has just been taken to become stable
+
+
+def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Report = ignore) -> None:
+    """Restart the local replicas, whatever their replay gives, and wait until they answer.  Raises BftError."""
+    replicas = cluster.select(None)
+    check_settings(cluster, replicas)
+    launcher.stop([cluster.replica(replica) for replica in replicas], grace_s=_GRACE_S)
+    for replica in replicas:
+        accept_results(cluster.replica(replica))
+    launches = {replica: start(cluster, replica) for replica in replicas}
+    until = time.monotonic() + timeout_s
+    while not all(o.reachable for o in observe(cluster, replicas)) and time.monotonic() < until:
+        for replica, launch in launches.items():
+            check_alive(cluster, replica, launch)
+        time.sleep(_POLL_S)
+    for replica in replicas:
+        report(
+            f"replica {replica} has executed the batches since its last checkpoint again, with the code installed now"
+        )
+
+
+def resume(cluster: ClusterDirectory, *, identity: str = "admin", timeout_s: float, report: Report = ignore) -> None:
+    """Return when the cluster has a stable checkpoint again.  Raises NotReady, or another BftError."""
+    who, parameters = load_identity(identity_directory(cluster.directory, identity)), cluster.config.parameters
+    if who.subject.role is not Role.ADMIN:
+        raise ConfigurationError(f"{identity} is a client: name an administrator with --as, or leave the option out")
+    quorums, began, told = Quorums.of(parameters.n), time.monotonic(), ""
+    while True:
+        observations = observe(cluster)
+        check_certificate(cluster, observations)
+        answering = [o for o in observations if o.reachable]
+        stable = _vouched([o.get("stable_checkpoint")["seq"] for o in answering], quorums)
+        (executed, root), agreeing = _commonest_state(answering)
+        if agreeing < quorums.quorum:
+            waiting = (
+                f"{agreeing} of {quorums.n} replicas have the same state, and {quorums.quorum} are needed: install the "
+                "corrected service at all members, and restart with `bft cluster resume --accept-results`"
+            )
+        elif executed < stable + parameters.checkpoint_interval:
+            report(f"the cluster is not halted: checkpoint {stable} is stable")
+            return
+        elif time.monotonic() < began + _PATIENCE_S:
+            waiting = told
+        elif executed < stable + parameters.window:
+            waiting = f"checkpoint {stable + parameters.window} is not reached yet"
+            asyncio.run(_order_batches(cluster, identity, stable + parameters.window - executed))
+        else:
+            waiting = f"{quorums.quorum} replicas have to vote for checkpoint {executed}: each member runs this command"
+            asyncio.run(_release(cluster, who, root))
+        if time.monotonic() > began + timeout_s:
+            raise NotReady(f"the cluster has not resumed: {waiting}", log_tail=())
+        if waiting != told:
+            report(f"waiting: {(told := waiting)}")
+        time.sleep(_POLL_S)
+
+
+def _vouched(claims: list[int], quorums: Quorums) -> int:
+    """The highest number that f + 1 replicas reach."""
+    return sorted(claims, reverse=True)[quorums.f] if len(claims) > quorums.f else 0
+
+
+def _commonest_state(answering: Sequence[Observation]) -> tuple[tuple[int, str], int]:
+    states = Counter([(o.get("last_executed"), o.get("state_root")) for o in answering])
+    return states.most_common(1)[0] if states else ((0, ""), 0)
+
+
+async def _order_batches(cluster: ClusterDirectory, identity: str, count: int) -> None:
+    """Bring the cluster to the watermark now, and not whenever its clients do.  Opening the session is a batch too."""
+    with suppress(BftError):
+        async with connect(cluster.directory, identity=identity, timeout=_STEP_S) as client:
+            for _ in range(count - 1):
+                await client.next_offset()
+
+
+async def _release(cluster: ClusterDirectory, who: ClientIdentity, root: str) -> None:
+    for entry in cluster.config.replicas:
+        if entry.member == who.subject.member:
+            with suppress(BadResponse, InvalidMessage, OSError, ValueError):  # it is asked again
+                async with asyncio.timeout(_STEP_S):
+                    await ask_for_json(cluster.config, entry.id, who, Resume(0, bytes.fromhex(root)))

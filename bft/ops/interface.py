@@ -1,0 +1,114 @@
+"""The operations of a typed service, for callers that do not have its class: the command line and the HTTP gateway."""
+
+import json
+from base64 import b64encode
+from typing import Any
+
+import msgspec.json
+from msgspec import Struct
+
+from bft.client import Client
+from bft.errors import ApplicationError, Timeout
+from bft.service.calls import BAD_ARGUMENT, BAD_OPERATION, encode_call
+from bft.service.canonical import DEPTH_MAX, is_shallow
+from bft.service.schema import Schema, alternatives, shown
+from bft.service.typed import DESCRIBE
+
+
+class Signature(Struct):
+    """An operation; see `Service.describe`."""
+
+    query: bool
+    role: str | None
+    arguments: Schema
+    result: Schema
+    description: str = ""
+
+
+class Interface(Struct):
+    """A typed service in the version that is in force.  A correct replica vouches for it."""
+
+    version: int
+    operations: dict[str, Signature]
+    title: str = "Service"
+    description: str = ""
+    topics: dict[str, Schema] = {}
+
+    def signature(self, name: str) -> Signature:
+        """Raises ApplicationError."""
+        if name not in self.operations:
+            raise ApplicationError(
+                BAD_OPERATION, f"no operation {shown(name)}; the service has {', '.join(self.operations)}"
+            )
+        return self.operations[name]
+
+    def encode(self, name: str, arguments: object) -> bytes:
+        """The call with arguments that are decoded JSON.  Raises ApplicationError."""
+        return encode_call(name, arguments, self.signature(name).arguments)
+
+    def encode_words(self, name: str, words: list[str]) -> bytes:
+        """The call with arguments as a shell gives them: `to=south amount=30`.  Raises ApplicationError."""
+        properties = self.signature(name).arguments["properties"]
+        arguments: dict[str, Any] = {}
+        for word in words:
+            key, equals, text = word.partition("=")
+            if not equals or key in arguments:
+                raise ApplicationError(BAD_ARGUMENT, f"write each argument once, as NAME=VALUE: {self.usage(name)}")
+            arguments[key] = _from_word(text, properties[key]) if key in properties else text
+        return self.encode(name, arguments)
+
+    def usage(self, name: str) -> str:
+        """An operation as it is typed into a shell."""
+        arguments = self.operations[name].arguments
+        words = [
+            f"{key}={_kind(schema)}" if key in arguments["required"] else f"[{key}={_kind(schema)}]"
+            for key, schema in arguments["properties"].items()
+        ]
+        return " ".join([name, *words])
+
+
+async def interface_of(client: Client) -> Interface | None:
+    """The interface of the cluster's service; None if the service is not typed.  Raises BftError."""
+    try:
+        return msgspec.json.decode((await client.query(DESCRIBE)).value, type=Interface)
+    except (ApplicationError, msgspec.DecodeError):  # the query may have been ordered, and have reached such a service
+        return None
+    except Timeout as error:  # of this query, and not of the caller's operation
+        raise Timeout("the cluster does not answer, so the operation was not sent", ambiguous=False) from error
+
+
+def parse_json(text: bytes) -> Any:
+    """JSON in any layout, from a caller.  Raises ValueError, also for a key that stands twice."""
+    if not is_shallow(text):
+        raise ValueError(f"its brackets do not pair up, or have more than {DEPTH_MAX} levels")
+    return json.loads(text.decode(), object_pairs_hook=_without_repeats)
+
+
+def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(found := dict(pairs)) < len(pairs):
+        raise ValueError("an object has a key twice")
+    return found
+
+
+def _from_word(text: str, schema: Schema) -> Any:
+    """A word is JSON if that gives a declared type other than a string.  Otherwise it stands for itself."""
+    members = {each["type"]: each for each in alternatives(schema)}
+    raw = text.encode(errors="surrogateescape")
+    if members.keys() - {"string"}:
+        try:
+            value = parse_json(raw)
+        except ValueError:
+            pass
+        else:
+            name = {type(None): "null", bool: "boolean", int: "integer", list: "array", dict: "object"}.get(type(value))
+            if name in members or "string" not in members:
+                return value
+    return b64encode(raw).decode() if "contentEncoding" in members.get("string", ()) else text
+
+
+def _kind(schema: Schema) -> str:
+    words = {"string": "TEXT", "integer": "NUMBER", "boolean": "true|false", "null": "null"}
+    kinds = [
+        "|".join(map(str, each.get("enum", ()))) or words.get(each["type"], "JSON") for each in alternatives(schema)
+    ]
+    return "|".join(dict.fromkeys(kinds))

@@ -1,0 +1,115 @@
+"""A method of a typed service, and the encoding of a call to it."""
+
+from collections.abc import Callable
+from inspect import Parameter, isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
+from typing import Any, Final, get_type_hints
+
+import msgspec.json
+from msgspec import defstruct
+from msgspec.structs import asdict
+
+from bft.errors import ApplicationError
+from bft.service.canonical import DEPTH_MAX, DIGITS_MAX, SHORT_BYTES, dumps, dumps_in_order, loads, work_of
+from bft.service.schema import Mismatch, Schema, conform, summary_of
+from bft.service.state_machine import ReadContext
+from bft.service.values import Codec
+
+BAD_OPERATION: Final = "bad_operation"
+BAD_ARGUMENT: Final = "bad_argument"
+NO_CALL: Final = (
+    f'a call is ["name",{{arguments}}] in canonical JSON: no blanks, fields in the declared order, at most {DEPTH_MAX} '
+    f"levels, integers of at most {DIGITS_MAX} digits"
+)
+_CHECK_WORK: Final = 8  # times the work of decoding, for `conform`
+_NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+
+
+class Method:
+    """A decorated method.  Usable once the service's class is defined."""
+
+    def __init__(self, function: Callable[..., Any], *, since: int = 1) -> None:
+        self.function: Final = function
+        self.since: Final = since
+        self.__doc__ = function.__doc__
+
+    def declare(self, name: str, where: str) -> None:
+        """Called when the service's class is defined.  Raises TypeError."""
+        function = self.function
+        if iscoroutinefunction(function) or isasyncgenfunction(function) or isgeneratorfunction(function):
+            raise TypeError(f"{where} has to be a plain method: an operation runs to its end without waiting")
+        try:
+            hints = get_type_hints(function, include_extras=True)
+        except NameError as error:
+            raise TypeError(f"{where}: {error}: define the type before the service") from None
+        whole = signature(function)
+        parameters = list(whole.parameters.values())
+        context = hints.get(parameters[1].name, ReadContext) if len(parameters) > 1 else None
+        if not (isinstance(context, type) and issubclass(context, ReadContext)):
+            raise TypeError(f"{where} takes `self`, then `ctx`, then the arguments")
+        self.context_type = context
+        if "return" not in hints or any(p.name not in hints or p.kind not in _NAMED for p in parameters[2:]):
+            raise TypeError(f"{where} needs a name and a type for each argument, and the type of its result")
+        fields: list[Any] = [
+            (p.name, hints[p.name], *([] if p.default is p.empty else [p.default])) for p in parameters[2:]
+        ]
+        arguments = defstruct(name, fields, kw_only=True, forbid_unknown_fields=True)
+        self.name = name
+        self.head = b'["%s"' % name.encode()
+        self.arguments: Codec[Any] = Codec(arguments, where)
+        self.result: Codec[Any] = Codec(hints["return"], f"the result of {where}")
+        self._signature = whole.replace(parameters=parameters[2:])
+        self._decode_call = msgspec.json.Decoder(tuple[str, arguments]).decode  # type: ignore[valid-type]
+
+    @property
+    def newest(self) -> int:
+        """The latest version that has changed the declaration."""
+        return max(self.since, self.arguments.newest, self.result.newest)
+
+    def describe(self, version: int, *, documented: bool) -> Schema:
+        notes = {"description": summary_of(self.function) or ""} if documented else {}
+        arguments = self.arguments.schema(version, documented=documented)
+        return notes | {"arguments": arguments, "result": self.result.schema(version, documented=documented)}
+
+    def given(self, *arguments: Any, **named: Any) -> dict[str, Any]:
+        """The arguments of a Python call as decoded JSON, without the defaults.  Raises TypeError."""
+        given: dict[str, Any] = msgspec.json.decode(dumps(dict(self._signature.bind(*arguments, **named).arguments)))
+        return given
+
+    def arguments_of(self, ctx: ReadContext, call: bytes) -> dict[str, Any]:
+        """The arguments of a call that begins with `head`, which may be any bytes.  Raises ApplicationError.
+
+        Our own check decides.  It is left out for the usual call, on which it cannot disagree with msgspec: a short one
+        in plain ASCII that has every argument and is encoded as we would encode it.
+        """
+        is_plain = len(call) <= SHORT_BYTES and call.isascii() and b"\\" not in call
+        if is_plain and ctx.version >= self.arguments.newest:
+            try:
+                decoded = self._decode_call(call)
+            except (ValueError, ApplicationError, RecursionError):  # msgspec skips an unknown field of any depth
+                pass
+            else:
+                if dumps(decoded) == call:
+                    return asdict(decoded[1])
+        return self._checked_arguments(ctx, call)
+
+    def _checked_arguments(self, ctx: ReadContext, call: bytes) -> dict[str, Any]:
+        if len(call) > SHORT_BYTES:
+            ctx.store.charge(_CHECK_WORK * work_of(call))
+        try:
+            _, given = loads(call)
+        except ValueError:
+            raise ApplicationError(BAD_OPERATION, NO_CALL) from None
+        if encode_call(self.name, given, self.arguments.schema(ctx.version)) != call:
+            raise ApplicationError(BAD_OPERATION, NO_CALL)
+        try:
+            return asdict(self._decode_call(call)[1])
+        except ValueError:  # a record's own `__post_init__`
+            raise ApplicationError(BAD_ARGUMENT, f"{self.name} does not accept these arguments") from None
+
+
+def encode_call(name: str, arguments: object, schema: Schema) -> bytes:
+    """The bytes of a call, from arguments that are decoded JSON.  Raises ApplicationError as a replica would."""
+    try:
+        return dumps_in_order([name, conform(arguments, schema, name)])
+    except Mismatch as mismatch:
+        raise ApplicationError(BAD_ARGUMENT, str(mismatch)) from None

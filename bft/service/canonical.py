@@ -1,0 +1,82 @@
+"""The bytes of a typed service: JSON without blanks, fractions or needless escapes, so that a value has one encoding.
+
+A call is `["pay",{"to":"south","amount":30}]`.  docs/reference/typed-encoding.md has the rules.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec.json
+
+DEPTH_MAX: Final = 16  # of arrays and objects within each other
+DIGITS_MAX: Final = 256
+SHORT_BYTES: Final = 256  # too few for a number that is too long, or for work that is worth counting
+NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # of an operation, a table or a field
+_ITEM_WORK: Final = 64  # to make the Python object for a number, a string or a container
+_NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
+_AS_ARRAYS: Final = bytes.maketrans(b"{}", b"[]")
+_AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+
+dumps: Final[Callable[[object], bytes]] = msgspec.json.Encoder(order="deterministic").encode
+"""Encodes a declared value: a record's fields in their order, and a dict's keys sorted."""
+
+dumps_in_order: Final[Callable[[object], bytes]] = msgspec.json.Encoder().encode
+"""Encodes lists, dicts and scalars as they are."""
+
+
+def loads(data: bytes) -> Any:
+    """The lists, dicts and scalars that `data` encodes.  Raises ValueError unless `dumps_in_order` gives `data` again.
+
+    The limits are checked before a library sees the bytes, so no verdict depends on the library or on the stack.
+    """
+    skeleton = _without_strings(data)
+    if not is_shallow(data) or b"0" * (DIGITS_MAX + 1) in skeleton.translate(_AS_ZEROS):
+        raise ValueError("nested too deeply, or a number is too long")
+    if (
+        skeleton.replace(b"true", b"")
+        .replace(b"false", b"")
+        .replace(b"null", b"")
+        .translate(None, b"[]{}:,-0123456789")
+    ):
+        raise ValueError("a blank, a fraction, or no JSON")
+    value = msgspec.json.decode(data)
+    if dumps_in_order(value) != data:
+        raise ValueError("a needless escape, or a key twice")
+    return value
+
+
+def is_shallow(data: bytes) -> bool:
+    """Whether the brackets of a JSON text pair up within `DEPTH_MAX` levels.  Takes linear time, and no stack."""
+    brackets = _without_strings(data).translate(_AS_ARRAYS, _NO_BRACKETS)
+    for _ in range(DEPTH_MAX):
+        brackets = brackets.replace(b"[]", b"")
+    return not brackets
+
+
+def _without_strings(data: bytes) -> bytes:
+    return b"".join(data.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2])
+
+
+def work_of(data: bytes) -> int:
+    """The work to decode or encode `data`; see `ReadStore.charge`."""
+    return len(data) + _ITEM_WORK * (len(data) - len(data.translate(None, b',["{')))
+
+
+def call_in(operation: bytes) -> tuple[str, dict[str, Any]] | None:
+    """The name and the arguments of a typed call; None for any other bytes."""
+    try:
+        call = loads(operation) if operation.startswith(b'["') else None
+    except ValueError:
+        return None
+    match call:
+        case [str(name), dict(arguments)] if all(map(NAME.fullmatch, (name, *arguments))):
+            return name, arguments
+    return None
+
+
+def readable_call(operation: bytes) -> str | None:
+    """`pay(to='south', amount=30)` for a typed call; None for any other bytes.  Has only printable characters."""
+    if (call := call_in(operation)) is None:
+        return None
+    return f"{call[0]}({', '.join([f'{name}={value!r}' for name, value in call[1].items()])})"

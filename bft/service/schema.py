@@ -1,0 +1,301 @@
+"""The types that a typed service may declare, as JSON Schema, and the check of a value against such a schema.
+
+The schemas and the texts of the check are our own, because they reach clients as results: replicas have to agree on
+them under every version of msgspec and of Python.
+"""
+
+import operator
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from functools import lru_cache
+from inspect import cleandoc
+from typing import Any, Final, TypeAlias
+
+from msgspec import NODEFAULT, Meta, Struct
+from msgspec import inspect as kinds
+
+from bft.service.canonical import DEPTH_MAX, DIGITS_MAX, NAME, dumps, loads
+
+Schema: TypeAlias = dict[str, Any]
+
+_SINCE: Final = "bft.since"
+_LEVELS_MAX: Final = DEPTH_MAX - 2  # a call and its arguments are two more
+_NUMBER_END: Final = 10**DIGITS_MAX
+_SHOWN_MAX: Final = 40
+_BOUNDS: Final = {"gt": "exclusiveMinimum", "ge": "minimum", "lt": "exclusiveMaximum", "le": "maximum"}
+_RELATIONS: Final[dict[str, tuple[Callable[[int, int], bool], str]]] = {
+    "exclusiveMinimum": (operator.gt, "greater than"),
+    "minimum": (operator.ge, "at least"),
+    "exclusiveMaximum": (operator.lt, "less than"),
+    "maximum": (operator.le, "at most"),
+    "multipleOf": (lambda value, factor: value % factor == 0, "a multiple of"),
+}
+_JSON_TYPES: Final[dict[type, str]] = {
+    type(None): "null",
+    bool: "boolean",
+    int: "integer",
+    str: "string",
+    list: "array",
+    dict: "object",
+}
+_WORDS: Final = {
+    "null": "null",
+    "boolean": "true or false",
+    "integer": "an integer",
+    "string": "a string",
+    "array": "an array",
+    "object": "an object",
+}
+_ADVICE: Final[dict[type, str]] = {
+    kinds.FloatType: "a float, whose arithmetic differs between machines: count in cents or another small unit",
+    kinds.DecimalType: "a Decimal, which has many encodings: count in cents or another small unit",
+    kinds.SetType: "a set, whose order differs between processes: use a list or a dict",
+    kinds.FrozenSetType: "a set, whose order differs between processes: use a list or a dict",
+    kinds.AnyType: "Any, or a container without the type of its items, which has no bounded depth: name the type",
+    kinds.DateTimeType: "a datetime, which has many encodings: use an int, such as `ctx.time_ns`",
+}
+_SUPPORTED: Final = (
+    "None, bool, int, str, bytes, Literal, Enum, list, tuple, dict[str, ...], a union, Record or dataclass"
+)
+
+
+class Record(Struct):
+    """The base class for a value with named fields: an argument, a result, a row of a table, or an event.
+
+    It is a `msgspec.Struct`.  Any other Struct, and a dataclass, serves as well.
+    """
+
+
+def since(version: int) -> Meta:
+    """Marks an argument or a field that a later `version` of the service adds: ``Annotated[str, since(2)] = ""``.
+
+    Until that version is in force the field does not exist: callers cannot give it, and it is neither stored nor sent.
+    """
+    return Meta(extra={_SINCE: version})
+
+
+class Mismatch(ValueError):
+    """A value does not fit its schema.  The text says where and why, and is the same at every replica."""
+
+
+# --- from a type to its schema
+
+
+class SchemaWriter:
+    """Writes the schemas of one version of a service.
+
+    Names of classes, docstrings and defaults are only in a `documented` schema, because they may change without a new
+    version.  Raises TypeError for a type that a service may not declare.
+    """
+
+    def __init__(self, version: int, *, documented: bool = False) -> None:
+        self._version = version
+        self._is_documented = documented
+        self.newest = 1  # the latest version that has added a field
+
+    def of(self, declared: object, where: str) -> Schema:
+        try:
+            return self._of(kinds.type_info(declared), where, 0)
+        except NameError as error:
+            raise TypeError(f"{where}: {error}: define the type before the service") from None
+
+    def _of(self, kind: kinds.Type, where: str, level: int) -> Schema:  # noqa: PLR0911 - one case a type
+        if level > _LEVELS_MAX:
+            raise TypeError(f"{where} is recursive, or has more than {_LEVELS_MAX} levels: keep a tree in a Table")
+        match kind:
+            case kinds.Metadata():
+                notes = (kind.extra_json_schema or {}) if self._is_documented else {}
+                return self._of(kind.type, where, level) | {
+                    k: notes[k] for k in ("description", "examples") if k in notes
+                }
+            case kinds.NoneType():
+                return {"type": "null"}
+            case kinds.BoolType():
+                return {"type": "boolean"}
+            case kinds.IntType():
+                bounds = {key: getattr(kind, name) for name, key in _BOUNDS.items()}
+                return _given(type="integer", **bounds, multipleOf=kind.multiple_of)
+            case kinds.StrType():
+                return _given(type="string", minLength=kind.min_length, maxLength=kind.max_length, pattern=kind.pattern)
+            case kinds.BytesType():
+                lengths = {"x-minBytes": kind.min_length, "x-maxBytes": kind.max_length}
+                return _given(type="string", format="byte", contentEncoding="base64", **lengths)
+            case kinds.LiteralType():
+                return _choice(list(kind.values))
+            case kinds.EnumType():
+                return _choice([member.value for member in kind.cls])
+            case kinds.UnionType():
+                return {"anyOf": [self._of(each, where, level) for each in kind.types]}
+        return self._of_container(kind, where, level + 1)
+
+    def _of_container(self, kind: kinds.Type, where: str, level: int) -> Schema:
+        match kind:
+            case kinds.ListType() | kinds.VarTupleType():
+                items = self._of(kind.item_type, where, level)
+                return _given(type="array", items=items, minItems=kind.min_length, maxItems=kind.max_length)
+            case kinds.TupleType():
+                places = [self._of(each, where, level) for each in kind.item_types]
+                return _given(type="array", prefixItems=places or None, minItems=len(places), maxItems=len(places))
+            case kinds.DictType() if (keys := self._of(kind.key_type, where, level)).get("type") == "string":
+                lengths = {"minProperties": kind.min_length, "maxProperties": kind.max_length}
+                values = self._of(kind.value_type, where, level)
+                return _given(type="object", propertyNames=keys, additionalProperties=values, **lengths)
+            case kinds.DataclassType() | kinds.StructType(array_like=False):
+                return self._of_record(kind, where, level)
+        raise TypeError(f"{where} is {_ADVICE.get(type(kind), f'none of {_SUPPORTED}')}")
+
+    def _of_record(self, kind: kinds.StructType | kinds.DataclassType, where: str, level: int) -> Schema:
+        properties: Schema = {}
+        if isinstance(kind, kinds.StructType) and kind.tag_field is not None:
+            properties[kind.tag_field] = _choice([kind.tag])
+        required = list(properties)
+        for field in kind.fields:
+            place = f"{where}.{field.name}"
+            schema = self._of(field.type, place, level)
+            added = (field.type.extra or {}).get(_SINCE, 1) if isinstance(field.type, kinds.Metadata) else 1
+            if added > 1 and field.required:
+                raise TypeError(f"{place} is new in version {added}: give it a default, for older callers and records")
+            if not NAME.fullmatch(field.encode_name):
+                raise TypeError(f"{place}: a name has up to 64 of A-Z a-z 0-9 _")
+            self.newest = max(self.newest, added)
+            if added <= self._version:
+                has_default = self._is_documented and field.default is not NODEFAULT
+                properties[field.encode_name] = schema | (
+                    {"default": loads(dumps(field.default))} if has_default else {}
+                )
+                required += [field.encode_name] * field.required
+        notes = _given(title=kind.cls.__name__, description=summary_of(kind.cls)) if self._is_documented else {}
+        return {"type": "object", **notes, "properties": properties, "required": required}
+
+
+def summary_of(documented: object) -> str | None:
+    """The docstring of a class or function, without indentation."""
+    return cleandoc(documented.__doc__) if documented.__doc__ else None
+
+
+def _given(**keywords: object) -> Schema:
+    return {keyword: value for keyword, value in keywords.items() if value is not None}
+
+
+def _choice(values: list[Any]) -> Schema:
+    values = sorted(values, key=lambda value: (type(value).__name__, value))
+    by_type: list[Schema] = [
+        {"type": name, "enum": found}
+        for kind, name in _JSON_TYPES.items()
+        if (found := [value for value in values if type(value) is kind])
+    ]
+    return by_type[0] if len(by_type) == 1 else {"anyOf": by_type}
+
+
+# --- checking a value
+
+
+def conform(value: Any, schema: Schema, where: str, *, drops_unknown: bool = False) -> Any:
+    """`value`, which is decoded JSON, with the keys of every object in their canonical order.  Raises Mismatch.
+
+    An unknown field is a mismatch: otherwise a receipt could show an argument that the service never saw.
+    """
+    schema = _alternative(value, schema, where)
+    if type(value) is list:
+        _check_length(len(value), schema, "Items", where, "items")
+        places = schema.get("prefixItems")
+        return [
+            conform(item, places[at] if places else schema["items"], f"{where}[{at}]", drops_unknown=drops_unknown)
+            for at, item in enumerate(value)
+        ]
+    if type(value) is dict:
+        parts = _fields(value, schema, where, drops_unknown=drops_unknown)
+        return {key: conform(value[key], *part, drops_unknown=drops_unknown) for key, part in parts.items()}
+    if "enum" in schema and value not in schema["enum"]:
+        raise Mismatch(f"{where} must be one of {', '.join(map(shown, schema['enum']))}")
+    if type(value) is int:
+        _check_integer(value, schema, where)
+    elif type(value) is str:
+        _check_string(value, schema, where)
+    return value
+
+
+def alternatives(schema: Schema) -> list[Schema]:
+    """The schemas of a union's members, or the schema itself."""
+    return [leaf for each in schema["anyOf"] for leaf in alternatives(each)] if "anyOf" in schema else [schema]
+
+
+def _alternative(value: Any, schema: Schema, where: str) -> Schema:
+    """The members of a union differ in their JSON type or, if they are records, in their first field: the tag."""
+    kind = _JSON_TYPES.get(type(value))
+    if kind is not None and schema.get("type") == kind:
+        return schema
+    fitting = [each for each in alternatives(schema) if each["type"] == kind]
+    if not fitting:
+        expected = dict.fromkeys([_WORDS[each["type"]] for each in alternatives(schema)])
+        raise Mismatch(f"{where} must be {' or '.join(expected)}")
+    if len(fitting) == 1:
+        return fitting[0]
+    if kind != "object":  # several literals
+        return {"type": kind, "enum": sorted([choice for each in fitting for choice in each["enum"]])}
+    field = next(iter(fitting[0]["properties"]))
+    tags = [each["properties"][field]["enum"][0] for each in fitting]
+    if value.get(field) not in tags:
+        raise Mismatch(f"{where}.{field} must be one of {', '.join(map(shown, tags))}")
+    return fitting[tags.index(value[field])]
+
+
+def _fields(value: dict[str, Any], schema: Schema, where: str, *, drops_unknown: bool) -> dict[str, tuple[Schema, str]]:
+    """The schema and the place of each key of an object, in the canonical order."""
+    if "properties" not in schema:
+        _check_length(len(value), schema, "Properties", where, "keys")
+        keys = [conform(key, schema["propertyNames"], f"a key of {where}") for key in sorted(value)]
+        return {key: (schema["additionalProperties"], f"{where}[{shown(key)}]") for key in keys}
+    properties = schema["properties"]
+    if not drops_unknown and (unknown := [key for key in value if key not in properties]):
+        raise Mismatch(f"{where} has no {shown(unknown[0])}; it takes {', '.join(properties) or 'nothing'}")
+    if missing := [key for key in schema["required"] if key not in value]:
+        raise Mismatch(f"{where} needs {', '.join(missing)}")
+    return {key: (part, f"{where}.{key}") for key, part in properties.items() if key in value}
+
+
+def _check_integer(value: int, schema: Schema, where: str) -> None:
+    if not -_NUMBER_END < value < _NUMBER_END:
+        raise Mismatch(f"{where} must have at most {DIGITS_MAX} digits")
+    for keyword, bound in schema.items():
+        if keyword in _RELATIONS and not _RELATIONS[keyword][0](value, bound):
+            raise Mismatch(f"{where} must be {_RELATIONS[keyword][1]} {bound}")
+
+
+def _check_string(value: str, schema: Schema, where: str) -> None:
+    try:
+        encoded = value.encode()
+    except UnicodeEncodeError:
+        raise Mismatch(f"{where} must be valid Unicode") from None
+    if "contentEncoding" in schema:
+        try:
+            decoded = b64decode(encoded)
+        except ValueError:
+            decoded = b""
+        if b64encode(decoded) != encoded:
+            raise Mismatch(f"{where} must be base64, with padding")
+        _check_length(len(decoded), schema, "Bytes", where, "bytes")
+    _check_length(len(value), schema, "Length", where, "characters")
+    if "pattern" in schema and not _compiled(schema["pattern"]).search(value):
+        raise Mismatch(f"{where} must match {schema['pattern']}")
+
+
+def _check_length(length: int, schema: Schema, keyword: str, where: str, unit: str) -> None:
+    own = "x-" * (keyword == "Bytes")  # JSON Schema has no keyword for the length of decoded bytes
+    if length < (least := schema.get(f"{own}min{keyword}", 0)):
+        raise Mismatch(f"{where} must have at least {least} {unit}")
+    if length > (most := schema.get(f"{own}max{keyword}", length)):
+        raise Mismatch(f"{where} must have at most {most} {unit}")
+
+
+@lru_cache(maxsize=256)
+def _compiled(pattern: str) -> re.Pattern[str]:
+    r"""A pattern as JSON Schema reads it: `$` does not match before a last line feed, and `\w` and `\d` are ASCII."""
+    strict = re.sub(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|\$", lambda part: r"\Z" if part[0] == "$" else part[0], pattern)
+    return re.compile(strict, re.ASCII)
+
+
+def shown(value: object) -> str:
+    """A name or a choice in a refusal; in ASCII, because Pythons differ on what is printable."""
+    return ascii(value[:_SHOWN_MAX] if isinstance(value, str) else value)

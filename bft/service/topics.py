@@ -1,0 +1,67 @@
+"""A typed service's events: `Topic`."""
+
+from collections.abc import AsyncIterator, Iterator
+from typing import TYPE_CHECKING, Generic, NamedTuple, Protocol, TypeVar, get_args, overload
+
+from bft.service.events import Offset, ServiceEvent
+from bft.service.state_machine import Context
+from bft.service.tables import escaped, unescaped
+from bft.service.values import Codec
+
+T = TypeVar("T")
+
+
+class TopicEvent(NamedTuple, Generic[T]):
+    """An event of a `Topic`.  To resume after it, subscribe from ``offset + 1``."""
+
+    offset: Offset
+    key: str
+    value: T
+
+
+class BlockingTopic(Protocol[T]):
+    """A topic as `bft.sync` and the harness have it."""
+
+    def subscribe(self, key: str | None = None, *, offset: int | None = None) -> Iterator[TopicEvent[T]]: ...
+
+
+class Topic(Generic[T]):
+    """Events of the type T, declared in a service's class: ``entries = Topic[Entry]()``.
+
+    Each event has a key, such as the account that it is about.  A subscriber follows one key, or all.
+    """
+
+    _prefix: bytes
+    values: Codec[T]
+
+    def declare(self, name: str, where: str) -> None:
+        """Called when the service's class is defined.  Raises TypeError."""
+        declared = get_args(getattr(self, "__orig_class__", None))
+        if not declared:
+            raise TypeError(f"{where} needs the type of its events, as in Topic[int]()")
+        self.name, self._prefix = name, name.encode() + b"/"
+        self.values = Codec(declared[0], f"an event of {where}")
+
+    def emit(self, ctx: Context, key: str, value: T) -> None:
+        """Tell the subscribers, if the operation returns.  Raises as `Context.emit` does."""
+        ctx.emit(self.prefix(key), self.values.encode(ctx, value), tenant=ctx.tenant)
+
+    def prefix(self, key: str | None = None) -> bytes:
+        """What `may_subscribe` is asked for a subscription to `key`, or to all keys: ``entries/north/``."""
+        return self._prefix if key is None else self._prefix + escaped(key) + b"/"
+
+    def decode(self, event: ServiceEvent) -> TopicEvent[T]:
+        """The typed form of one of this topic's events.  Raises ValueError."""
+        return TopicEvent(event.offset, unescaped(event.topic[len(self._prefix) : -1]), self.values.decode(event.data))
+
+    if TYPE_CHECKING:  # the types of `client.service(...)`: see `bft.service.typed.Operation`
+
+        def subscribe(self, key: str | None = None, *, offset: int | None = None) -> AsyncIterator[TopicEvent[T]]: ...
+
+        @overload
+        def __get__(self, instance: None, owner: type) -> BlockingTopic[T]: ...
+
+        @overload
+        def __get__(self, instance: object, owner: type) -> "Topic[T]": ...
+
+        def __get__(self, instance: object, owner: type) -> object: ...

@@ -1,0 +1,240 @@
+"""`Service`: a replicated service as a Python class with typed methods, on top of `StateMachine`."""
+
+from collections.abc import Callable, Coroutine, Mapping
+from inspect import getattr_static
+from types import MethodType, SimpleNamespace
+from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
+
+from msgspec.structs import replace
+
+from bft.errors import ApplicationError
+from bft.service import timers
+from bft.service.calls import BAD_OPERATION, NO_CALL, Method, encode_call
+from bft.service.canonical import NAME, dumps_in_order
+from bft.service.schema import summary_of
+from bft.service.state_machine import Context, ReadContext, ReadStore, StateMachine
+from bft.service.tables import Table
+from bft.service.timers import Timer
+from bft.service.topics import Topic
+
+if TYPE_CHECKING:
+    from bft.proofs.receipt import Receipt
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+C = TypeVar("C", bound=ReadContext)
+C_contra = TypeVar("C_contra", bound=ReadContext, contravariant=True)
+
+DESCRIBE: Final = b'["$describe",{}]'  # the query for `Service.describe`
+_HEAD_BYTES_MAX: Final = 68  # `["`, a name, `",`
+_RESERVED: Final = ("call", "livez", "readyz")  # paths of the HTTP gateway, as is `query`
+
+
+class BoundOperation(Protocol[C_contra, P, R_co]):
+    """An operation of `client.service(...)`.  Inside the service, with `ctx` first, it is the plain method."""
+
+    @overload
+    def __call__(self, ctx: C_contra, /, *arguments: P.args, **named: P.kwargs) -> R_co: ...  # type: ignore[overload-overlap]
+
+    @overload
+    def __call__(self, /, *arguments: P.args, **named: P.kwargs) -> Coroutine[Any, Any, R_co]: ...
+
+    async def with_receipt(self, /, *arguments: P.args, **named: P.kwargs) -> "tuple[R_co, Receipt]": ...
+
+
+class BlockingOperation(Protocol[P, R_co]):
+    """An operation as `bft.sync` and the harness have it."""
+
+    def __call__(self, /, *arguments: P.args, **named: P.kwargs) -> R_co: ...
+
+    def with_receipt(self, /, *arguments: P.args, **named: P.kwargs) -> "tuple[R_co, Receipt]": ...
+
+    def encode(self, /, *arguments: P.args, **named: P.kwargs) -> bytes: ...
+
+
+class Operation(Method, Generic[C, P, R]):
+    """A method that clients call; see `operation` and `query`.
+
+    Python's types cannot say "this class, but with coroutines".  So a type checker sees `client.service(Ledger)` as an
+    instance of Ledger and the blocking form as the class itself, and `__get__` gives each the right signature.
+    """
+
+    def __init__(self, function: Callable[..., R], *, is_query: bool, role: str | None, since: int) -> None:
+        super().__init__(function, since=since)
+        self.is_query: Final = is_query
+        self.role: Final = role
+
+    @overload
+    def __get__(self, instance: None, owner: type) -> BlockingOperation[P, R]: ...
+
+    @overload
+    def __get__(self, instance: object, owner: type) -> BoundOperation[C, P, R]: ...
+
+    def __get__(self, instance: object, owner: type) -> object:
+        return self if instance is None else MethodType(self.function, instance)
+
+    def __call__(self, *_: object, **__: object) -> None:
+        raise TypeError(f"call {self.name} through client.service(...) or harness.service(...), not on the class")
+
+    def encode(self, /, *arguments: P.args, **named: P.kwargs) -> bytes:
+        """The bytes of a call.  Raises TypeError as a Python call does, and ApplicationError as a replica would."""
+        return encode_call(self.name, self.given(*arguments, **named), self.arguments.schema(self.arguments.newest))
+
+    def decode(self, result: bytes) -> R:
+        """The value in a call's result.  Raises ApplicationError `bad_result`."""
+        try:
+            value: R = self.result.decode(result)
+        except (ValueError, RecursionError) as error:
+            text = f"{self.name} was executed, but the cluster's service declares another result: {error}"
+            raise ApplicationError("bad_result", text) from None
+        return value
+
+
+class _Decorator(Protocol[C]):
+    def __call__(self, method: Callable[Concatenate[Any, C, P], R], /) -> Operation[C, P, R]: ...
+
+
+@overload
+def operation(method: Callable[Concatenate[Any, Context, P], R], /) -> Operation[Context, P, R]: ...
+
+
+@overload
+def operation(*, role: str | None = None, since: int = 1) -> _Decorator[Context]: ...
+
+
+def operation(method: Callable[..., Any] | None = None, /, *, role: str | None = None, since: int = 1) -> Any:
+    """Marks a method that clients call, and that may write.  Raise ApplicationError in it to refuse and roll back.
+
+    With `role` only clients with that role may call it.  With `since` it exists from that version of the service on.
+    """
+
+    def declare(function: Callable[..., Any]) -> object:
+        return Operation(function, is_query=False, role=role, since=since)
+
+    return declare if method is None else declare(method)
+
+
+@overload
+def query(method: Callable[Concatenate[Any, ReadContext, P], R], /) -> Operation[ReadContext, P, R]: ...
+
+
+@overload
+def query(*, role: str | None = None, since: int = 1) -> _Decorator[ReadContext]: ...
+
+
+def query(method: Callable[..., Any] | None = None, /, *, role: str | None = None, since: int = 1) -> Any:
+    """As `operation`, for a method that only reads.  It cannot write, and is usually answered without being ordered."""
+
+    def declare(function: Callable[..., Any]) -> object:
+        return Operation(function, is_query=True, role=role, since=since)
+
+    return declare if method is None else declare(method)
+
+
+_AnyOperation = Operation[Any, ..., Any]
+
+
+class Service(StateMachine):
+    """A replicated service: tables, topics, and methods that are marked with `operation`, `query` or `timer`.
+
+    The methods have to be deterministic, and keep nothing outside the tables; see docs/coding/own-services.md.  The
+    constructor gets the cluster's `[service_options]`.  Defining the class raises TypeError for a declaration that
+    replicas could not agree on, such as a float or a set.
+    """
+
+    due_calls_max = 100
+    _operations: ClassVar[Mapping[bytes, _AnyOperation]] = {}  # by the bytes before a call's first comma
+    _timers: ClassVar[Mapping[bytes, Timer[...]]] = {}
+    _topics: ClassVar[Mapping[str, Topic[Any]]] = {}
+
+    def __init_subclass__(cls) -> None:
+        for name, member in vars(cls).items():
+            where = f"{cls.__name__}.{name}"
+            if isinstance(member, Method | Table | Topic):
+                _declare(member, name, where, cls.version)
+            elif name in ("due_ns", "on_due", "postpone_due"):
+                raise TypeError(f"{where}: a Service has methods with @timer instead")
+        members = {name: getattr_static(cls, name) for base in reversed(cls.__mro__) for name in vars(base)}
+        cls._operations = {each.head: each for each in members.values() if isinstance(each, Operation)}
+        cls._timers = {each.head: each for each in members.values() if isinstance(each, Timer)}
+        cls._topics = {name: each for name, each in members.items() if isinstance(each, Topic)}
+
+    # --- calls
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        """Execute an encoded call.  A query that is sent as a call cannot write either."""
+        called = self._called(ctx, operation)
+        return self._execute(called, ctx.read_only() if called.is_query else ctx, operation)
+
+    def query(self, ctx: ReadContext, operation: bytes) -> bytes:
+        """Execute an encoded call of a query."""
+        if operation == DESCRIBE:
+            return self.describe(ctx.version, documented=False)
+        called = self._called(ctx, operation)
+        if not called.is_query:
+            raise ApplicationError(BAD_OPERATION, f"{called.name} may write, so it is no query: call it")
+        return self._execute(called, ctx, operation)
+
+    def _called(self, ctx: ReadContext, call: bytes) -> _AnyOperation:
+        called = self._operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0])
+        if called is None or called.since > ctx.version:
+            names = sorted([each.name for each in self._operations.values() if each.since <= ctx.version])
+            known = f"no such operation; the service has {', '.join(names)}"
+            raise ApplicationError(BAD_OPERATION, known if call.startswith(b'["') else NO_CALL)
+        return called
+
+    def _execute(self, called: _AnyOperation, ctx: ReadContext, call: bytes) -> bytes:
+        if called.role is not None:
+            ctx.require(called.role)
+        return called.result.encode(ctx, called.function(self, ctx, **called.arguments_of(ctx, call)))
+
+    @classmethod
+    def describe(cls, version: int, *, documented: bool) -> bytes:
+        """The operations and topics of a version as JSON, for callers that do not have the class."""
+        operations = {
+            each.name: {"query": each.is_query, "role": each.role, **each.describe(version, documented=documented)}
+            for each in sorted(cls._operations.values(), key=lambda each: each.name)
+            if each.since <= version
+        }
+        if not documented:  # this answer may be ordered, so all code that knows the version has to give the same
+            return dumps_in_order({"version": version, "operations": operations})
+        topics = {name: each.values.schema(version, documented=True) for name, each in cls._topics.items()}
+        notes = {"title": cls.__name__, "description": summary_of(cls) or "", "topics": topics}
+        return dumps_in_order({"version": version, "operations": operations, **notes})
+
+    # --- timers
+
+    def due_ns(self, store: ReadStore) -> int | None:
+        return timers.next_due_ns(store) if self._timers else None
+
+    def on_due(self, ctx: Context) -> None:
+        call, name, _ = timers.take_first(ctx)
+        called = self._timers[call.partition(b",")[0]]
+        ctx = replace(ctx, client_name=name, grants=ctx.grants_of(name))
+        called.function(self, ctx, **called.arguments_of(ctx, call))
+
+    def postpone_due(self, ctx: Context) -> bool:
+        timers.postpone_first(ctx)
+        return True
+
+
+def _declare(member: Method | Table[Any, Any] | Topic[Any], name: str, where: str, version: int) -> None:
+    if not NAME.fullmatch(name) or name in _RESERVED or hasattr(Service, name):
+        raise TypeError(f"{where}: a Service uses this name itself, or it is not up to 64 of A-Z a-z 0-9 _")
+    member.declare(name, where)
+    if isinstance(member, Operation) and member.is_query and member.context_type is not ReadContext:
+        raise TypeError(f"{where} is a query, so its `ctx` is a ReadContext; an @operation may write")
+    declared = member.rows if isinstance(member, Table) else member.values if isinstance(member, Topic) else member
+    if declared.newest > version:
+        raise TypeError(f"{where} has something of version {declared.newest}: set `version = {declared.newest}`")
+
+
+def stand_in(
+    service: type[Service], operation_for: Callable[[_AnyOperation], object], topic_for: Callable[[Topic[Any]], object]
+) -> Any:
+    """An object with an attribute for each operation and topic of the service, for a client.  Raises TypeError."""
+    if not (isinstance(service, type) and issubclass(service, Service)):
+        raise TypeError(f"this takes a subclass of bft.service.Service, not {service!r}")
+    operations = {each.name: operation_for(each) for each in service._operations.values()}  # noqa: SLF001 (this module's)
+    return SimpleNamespace(**operations, **{name: topic_for(each) for name, each in service._topics.items()})  # noqa: SLF001

@@ -31,4 +31,4 @@ def test_the_pages_of_the_ledger_do_what_they_say_and_the_browser_accepts_the_re
     for reference, amount in (("invoice-17", 30), ("invoice-19", 7)):
         (verdict,) = by_page([Vector((copy / f"{reference}.receipt").read_bytes(), cluster, None, None, ())])
         assert verdict.facts is not None
-        assert f"north paid south {amount} for {reference}" in verdict.text
+        assert f"pay(to='south', amount={amount}, reference='{reference}')" in verdict.text

@@ -1,5 +1,6 @@
-"""The code that docs/coding/own-services.md and docs/reference/behaviours.md print does what they say."""
+"""The code that the pages on services and docs/reference/behaviours.md print does what they say."""
 
+import json
 import re
 from pathlib import Path
 from typing import Any
@@ -26,21 +27,51 @@ def run(code: str, names: dict[str, Any]) -> dict[str, Any]:
     return names
 
 
-def test_the_desk_shows_where_a_service_failed():
-    names = run(snippet("coding/own-services.md", "Adds the number"), {"__name__": "counter"})
-    with pytest.raises(ApplicationError, match="ValueError\ncode: internal") as caught:
-        run(snippet("coding/own-services.md", "harness = ServiceHarness"), names)
-    assert "invalid literal for int()" in str(caught.value.__cause__)
+def defined(page: str, *parts: str) -> dict[str, Any]:
+    """What these snippets define, after the imports that the page leaves out."""
+    names = run("from typing import Annotated\nfrom bft.service import *", {"__name__": __name__})
+    for part in parts:
+        run(snippet(f"coding/{page}.md", part), names)
+    return names
+
+
+def test_the_first_service_of_the_manual_is_the_example():
+    _, service = snippet("coding/own-services.md", "Counters with names").split("\n\n\n")
+    assert service in (DOCS / "examples" / "counter.py").read_text()
+
+
+def test_the_hotel_checks_its_guest_out_and_refuses_a_stay_without_a_night():
+    with pytest.raises(ApplicationError, match=r"book\.booking\.nights must be greater than 0"):
+        defined("own-services", "class Booking", "class Hotel", "harness = ServiceHarness")
 
 
 def test_new_code_of_a_service_does_what_the_old_did_until_the_version_is_raised():
-    names = run(snippet("coding/own-services.md", "Adds the number"), {"__name__": "counter"})
-    old = ServiceHarness(names["Counter"]())
-    new = ServiceHarness(run(snippet("coding/own-services.md", "counts double"), names)["Counter"]())
-    new.version = 1
-    assert [new.call(b"%d" % n) for n in range(5)] == [old.call(b"%d" % n) for n in range(5)]
-    new.version = 2
-    assert new.call(b"1") == b"12"
+    old, new = (defined("own-services", part)["Counter"] for part in ("Counters with names", "Since version 2"))
+    calls = old.add.encode("a", -1), new.add.encode("a", 5, limit=3), new.reset.encode("a"), old.total.encode("a")
+
+    def results(service: Any, version: int) -> list[bytes | str]:
+        harness, found = ServiceHarness(service()), list[bytes | str]()
+        harness.version = version
+        for call in calls:
+            try:
+                found.append(harness.call(call))
+            except ApplicationError as error:
+                found.append(str(error))
+        return found
+
+    assert results(new, 1) == results(old, 1)
+    assert results(new, 2) == [b"0", b"3", b"null", b"0"]
+
+
+def test_a_query_of_the_service_in_bytes_adds_nothing():
+    harness = ServiceHarness(defined("bytes-services", "class Sum")["Sum"]())
+    assert [harness.call(b"40"), harness.query(b"5"), harness.call(b"2")] == [b"40", b"40", b"42"]
+
+
+def test_the_description_in_the_reference_is_that_of_the_counter():
+    described = json.loads(defined("own-services", "Counters with names")["Counter"].describe(1, documented=False))
+    del described["operations"]["add"]
+    assert json.dumps(described, separators=(",", ":")) in (DOCS / "reference" / "typed-encoding.md").read_text()
 
 
 @pytest.fixture

@@ -1,13 +1,15 @@
 """`bft receipt`: checks receipts that `bft kv ... --receipt FILE` or the SDK's `client.with_receipt` gave."""
 
 import base64
+import json
+import re
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_line
+from bft.cli.calls import as_text
 from bft.cli.options import PATH, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.errors import OtherFormat, VerificationFailed
@@ -68,7 +70,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     signers = ", ".join(map(str, verified.signers))
     asked = _operation_text(verified.operation) if config.service == KEY_VALUE else _shown(verified.operation)
     if (call := readable_call(verified.operation)) is not None:
-        asked, said = _cut(call), _cut(as_line(result.value)) if isinstance(result, Ok) else said
+        asked, said = _cut(call), _cut(_ascii_json(result.value)) if isinstance(result, Ok) else said
     click.echo(
         f"valid: replicas {signers} of {short_id(verified.cluster)} signed this, at least one of them a correct one"
     )
@@ -169,6 +171,11 @@ def _operation_text(operation: bytes) -> str:
             words = [Opcode(opcode).name.lower(), *(_plain(argument) for argument in arguments)]
             return _cut(" ".join(words))
     return _shown(operation)
+
+
+def _ascii_json(value: bytes) -> str:
+    """The same JSON value in printable ASCII, for the reason that `readable_call` gives."""
+    return re.sub("[^ -~]", lambda found: json.dumps(found[0])[1:-1], as_text(value))
 
 
 def _shown(data: bytes) -> str:

@@ -5,14 +5,14 @@ from inspect import Parameter, isasyncgenfunction, iscoroutinefunction, isgenera
 from typing import Any, Final, get_type_hints
 
 import msgspec.json
-from msgspec import defstruct
+from msgspec import UNSET, defstruct
 from msgspec.structs import asdict
 
 from bft.errors import ApplicationError
 from bft.service.canonical import DEPTH_MAX, DIGITS_MAX, SHORT_BYTES, dumps, dumps_in_order, loads, work_of
-from bft.service.schema import Mismatch, Schema, conform, summary_of
+from bft.service.schema import Mismatch, Schema, conform, summary_of, without_later_fields
 from bft.service.state_machine import ReadContext
-from bft.service.values import Codec
+from bft.service.values import NO_ENCODING, Codec
 
 BAD_OPERATION: Final = "bad_operation"
 BAD_ARGUMENT: Final = "bad_argument"
@@ -21,6 +21,7 @@ NO_CALL: Final = (
     f"levels, integers of at most {DIGITS_MAX} digits"
 )
 _CHECK_WORK: Final = 8  # times the work of decoding, for `conform`
+_UNCOUNTED_WORK: Final = 2048  # of decoding: the check of such a call fits an operation's free work
 _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 
@@ -52,13 +53,15 @@ class Method:
         fields: list[Any] = [
             (p.name, hints[p.name], *([] if p.default is p.empty else [p.default])) for p in parameters[2:]
         ]
-        arguments = defstruct(name, fields, kw_only=True, forbid_unknown_fields=True)
+        self._record = arguments = defstruct(name, fields, kw_only=True, forbid_unknown_fields=True)
+        as_sent = defstruct(name, [(*each[:2], UNSET)[: len(each)] for each in fields], kw_only=True)  # no defaults
         self.name = name
         self.head = b'["%s"' % name.encode()
         self.arguments: Codec[Any] = Codec(arguments, where)
         self.result: Codec[Any] = Codec(hints["return"], f"the result of {where}")
         self._signature = whole.replace(parameters=parameters[2:])
         self._decode_call = msgspec.json.Decoder(tuple[str, arguments]).decode  # type: ignore[valid-type]
+        self._decode_as_sent = msgspec.json.Decoder(tuple[str, as_sent]).decode  # type: ignore[valid-type]
 
     @property
     def newest(self) -> int:
@@ -70,39 +73,57 @@ class Method:
         arguments = self.arguments.schema(version, documented=documented)
         return notes | {"arguments": arguments, "result": self.result.schema(version, documented=documented)}
 
-    def given(self, *arguments: Any, **named: Any) -> dict[str, Any]:
-        """The arguments of a Python call as decoded JSON, without the defaults.  Raises TypeError."""
-        given: dict[str, Any] = msgspec.json.decode(dumps(dict(self._signature.bind(*arguments, **named).arguments)))
-        return given
+    def bound(self, /, *arguments: Any, **named: Any) -> Any:
+        """The arguments of a Python call as a record, with the defaults.  Raises TypeError."""
+        return self._record(**self._signature.bind(*arguments, **named).arguments)
+
+    def encode(self, /, *arguments: Any, **named: Any) -> bytes:
+        """The bytes of a call.  Raises TypeError as a Python call does, and ApplicationError as a replica would.
+
+        The call is one of the earliest version that has it, so a client can have a newer class than the cluster.
+        """
+        try:
+            given = msgspec.json.decode(dumps(dict(self._signature.bind(*arguments, **named).arguments)))
+        except ValueError:
+            raise ApplicationError(BAD_ARGUMENT, f"{self.name}: {NO_ENCODING}") from None
+        newest = self.arguments.newest
+        call = encode_call(self.name, given, self.arguments.schema(newest))
+        for version in range(1, newest):
+            schema = self.arguments.schema(version)
+            earlier = encode_call(self.name, without_later_fields(given, schema), schema)
+            if dumps(self._decoded(earlier)) == dumps(self._decoded(call)):
+                return earlier
+        return call
 
     def arguments_of(self, ctx: ReadContext, call: bytes) -> dict[str, Any]:
         """The arguments of a call that begins with `head`, which may be any bytes.  Raises ApplicationError.
 
         Our own check decides.  It is left out for the usual call, on which it cannot disagree with msgspec: a short one
-        in plain ASCII that has every argument and is encoded as we would encode it.
+        without escapes that is encoded as we would encode it.  The work depends on the bytes alone, because code that
+        knows a later version makes the check where earlier code leaves it out.
         """
-        is_plain = len(call) <= SHORT_BYTES and call.isascii() and b"\\" not in call
-        if is_plain and ctx.version >= self.arguments.newest:
+        if (work := work_of(call)) > _UNCOUNTED_WORK:
+            ctx.store.charge(_CHECK_WORK * work)
+        if len(call) <= SHORT_BYTES and b"\\" not in call and ctx.version >= self.arguments.newest:
             try:
-                decoded = self._decode_call(call)
-            except (ValueError, ApplicationError, RecursionError):  # msgspec skips an unknown field of any depth
+                if dumps(self._decode_as_sent(call)) == call:
+                    return asdict(self._decode_call(call)[1])
+            except Exception:  # noqa: BLE001, S110 - such as from a record's `__post_init__`: the check comes first
                 pass
-            else:
-                if dumps(decoded) == call:
-                    return asdict(decoded[1])
-        return self._checked_arguments(ctx, call)
+        return self._checked_arguments(ctx.version, call)
 
-    def _checked_arguments(self, ctx: ReadContext, call: bytes) -> dict[str, Any]:
-        if len(call) > SHORT_BYTES:
-            ctx.store.charge(_CHECK_WORK * work_of(call))
+    def _checked_arguments(self, version: int, call: bytes) -> dict[str, Any]:
         try:
             _, given = loads(call)
         except ValueError:
             raise ApplicationError(BAD_OPERATION, NO_CALL) from None
-        if encode_call(self.name, given, self.arguments.schema(ctx.version)) != call:
+        if encode_call(self.name, given, self.arguments.schema(version)) != call:
             raise ApplicationError(BAD_OPERATION, NO_CALL)
+        return asdict(self._decoded(call))
+
+    def _decoded(self, call: bytes) -> Any:
         try:
-            return asdict(self._decode_call(call)[1])
+            return self._decode_call(call)[1]
         except ValueError:  # a record's own `__post_init__`
             raise ApplicationError(BAD_ARGUMENT, f"{self.name} does not accept these arguments") from None
 

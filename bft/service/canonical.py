@@ -11,12 +11,13 @@ import msgspec.json
 
 DEPTH_MAX: Final = 16  # of arrays and objects within each other
 DIGITS_MAX: Final = 256
-SHORT_BYTES: Final = 256  # too few for a number that is too long, or for work that is worth counting
+SHORT_BYTES: Final = 256  # too few for a number that is too long, or for a value whose work is worth counting
 NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # of an operation, a table or a field
 _ITEM_WORK: Final = 64  # to make the Python object for a number, a string or a container
 _NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
 _AS_ARRAYS: Final = bytes.maketrans(b"{}", b"[]")
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_LONG_NUMBER: Final = b"0" * (DIGITS_MAX + 1)
 
 dumps: Final[Callable[[object], bytes]] = msgspec.json.Encoder(order="deterministic").encode
 """Encodes a declared value: a record's fields in their order, and a dict's keys sorted."""
@@ -30,15 +31,10 @@ def loads(data: bytes) -> Any:
 
     The limits are checked before a library sees the bytes, so no verdict depends on the library or on the stack.
     """
-    skeleton = _without_strings(data)
-    if not is_shallow(data) or b"0" * (DIGITS_MAX + 1) in skeleton.translate(_AS_ZEROS):
+    if not is_shallow(data) or has_long_number(data):
         raise ValueError("nested too deeply, or a number is too long")
-    if (
-        skeleton.replace(b"true", b"")
-        .replace(b"false", b"")
-        .replace(b"null", b"")
-        .translate(None, b"[]{}:,-0123456789")
-    ):
+    without_words = _without_strings(data).replace(b"true", b"").replace(b"false", b"").replace(b"null", b"")
+    if without_words.translate(None, b"[]{}:,-0123456789"):
         raise ValueError("a blank, a fraction, or no JSON")
     value = msgspec.json.decode(data)
     if dumps_in_order(value) != data:
@@ -52,6 +48,12 @@ def is_shallow(data: bytes) -> bool:
     for _ in range(DEPTH_MAX):
         brackets = brackets.replace(b"[]", b"")
     return not brackets
+
+
+def has_long_number(data: bytes) -> bool:
+    """Whether a JSON text has a number of more than `DIGITS_MAX` digits.  Python's own limit is a setting."""
+    zeros = data.translate(_AS_ZEROS)
+    return _LONG_NUMBER in zeros and _LONG_NUMBER in _without_strings(zeros)
 
 
 def _without_strings(data: bytes) -> bytes:
@@ -76,7 +78,10 @@ def call_in(operation: bytes) -> tuple[str, dict[str, Any]] | None:
 
 
 def readable_call(operation: bytes) -> str | None:
-    """`pay(to='south', amount=30)` for a typed call; None for any other bytes.  Has only printable characters."""
+    """`pay(to='south', amount=30)` for a typed call; None for any other bytes.
+
+    The text is printable ASCII.  Otherwise a payment to a name with a Cyrillic o would read as a payment to south.
+    """
     if (call := call_in(operation)) is None:
         return None
-    return f"{call[0]}({', '.join([f'{name}={value!r}' for name, value in call[1].items()])})"
+    return f"{call[0]}({', '.join([f'{name}={value!a}' for name, value in call[1].items()])})"

@@ -8,14 +8,16 @@ import operator
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable
+from enum import Enum
 from functools import lru_cache
-from inspect import cleandoc
-from typing import Any, Final, TypeAlias
+from inspect import cleandoc, getattr_static
+from typing import Any, Final, TypeAlias, get_origin
 
+import msgspec.json
 from msgspec import NODEFAULT, Meta, Struct
 from msgspec import inspect as kinds
 
-from bft.service.canonical import DEPTH_MAX, DIGITS_MAX, NAME, dumps, loads
+from bft.service.canonical import DEPTH_MAX, DIGITS_MAX, NAME, dumps
 
 Schema: TypeAlias = dict[str, Any]
 
@@ -23,6 +25,7 @@ _SINCE: Final = "bft.since"
 _LEVELS_MAX: Final = DEPTH_MAX - 2  # a call and its arguments are two more
 _NUMBER_END: Final = 10**DIGITS_MAX
 _SHOWN_MAX: Final = 40
+_UNICODE_SYNTAX: Final = re.compile(r"\\[wdsb]|\(\?[a-z-]", re.IGNORECASE)  # in a pattern; a flag may be one too
 _BOUNDS: Final = {"gt": "exclusiveMinimum", "ge": "minimum", "lt": "exclusiveMaximum", "le": "maximum"}
 _RELATIONS: Final[dict[str, tuple[Callable[[int, int], bool], str]]] = {
     "exclusiveMinimum": (operator.gt, "greater than"),
@@ -32,12 +35,12 @@ _RELATIONS: Final[dict[str, tuple[Callable[[int, int], bool], str]]] = {
     "multipleOf": (lambda value, factor: value % factor == 0, "a multiple of"),
 }
 _JSON_TYPES: Final[dict[type, str]] = {
-    type(None): "null",
     bool: "boolean",
     int: "integer",
     str: "string",
     list: "array",
     dict: "object",
+    type(None): "null",
 }
 _WORDS: Final = {
     "null": "null",
@@ -63,7 +66,7 @@ _SUPPORTED: Final = (
 class Record(Struct):
     """The base class for a value with named fields: an argument, a result, a row of a table, or an event.
 
-    It is a `msgspec.Struct`.  Any other Struct, and a dataclass, serves as well.
+    It is a `msgspec.Struct`.  Any other Struct serves as well, and so does a dataclass with ``slots=True``.
     """
 
 
@@ -96,19 +99,21 @@ class SchemaWriter:
 
     def of(self, declared: object, where: str) -> Schema:
         try:
-            return self._of(kinds.type_info(declared), where, 0)
+            kind = kinds.type_info(declared)
         except NameError as error:
             raise TypeError(f"{where}: {error}: define the type before the service") from None
+        except (TypeError, ValueError) as error:
+            raise TypeError(f"{where}: {error}") from None
+        return self._of(kind, where, 0)
 
     def _of(self, kind: kinds.Type, where: str, level: int) -> Schema:  # noqa: PLR0911 - one case a type
         if level > _LEVELS_MAX:
             raise TypeError(f"{where} is recursive, or has more than {_LEVELS_MAX} levels: keep a tree in a Table")
         match kind:
             case kinds.Metadata():
-                notes = (kind.extra_json_schema or {}) if self._is_documented else {}
-                return self._of(kind.type, where, level) | {
-                    k: notes[k] for k in ("description", "examples") if k in notes
-                }
+                if _SINCE in (kind.extra or ()):
+                    raise TypeError(f"{where}: `since` marks a whole field, as in Annotated[str | None, since(2)]")
+                return self._of(kind.type, where, level) | self._notes(kind)
             case kinds.NoneType():
                 return {"type": "null"}
             case kinds.BoolType():
@@ -117,16 +122,17 @@ class SchemaWriter:
                 bounds = {key: getattr(kind, name) for name, key in _BOUNDS.items()}
                 return _given(type="integer", **bounds, multipleOf=kind.multiple_of)
             case kinds.StrType():
-                return _given(type="string", minLength=kind.min_length, maxLength=kind.max_length, pattern=kind.pattern)
+                pattern = _checked_pattern(kind.pattern, where)
+                return _given(type="string", minLength=kind.min_length, maxLength=kind.max_length, pattern=pattern)
             case kinds.BytesType():
                 lengths = {"x-minBytes": kind.min_length, "x-maxBytes": kind.max_length}
                 return _given(type="string", format="byte", contentEncoding="base64", **lengths)
             case kinds.LiteralType():
-                return _choice(list(kind.values))
+                return _union([_choice(value) for value in kind.values], where)
             case kinds.EnumType():
-                return _choice([member.value for member in kind.cls])
+                return _union([_choice(value) for value in _values_of(kind.cls, where)], where)
             case kinds.UnionType():
-                return {"anyOf": [self._of(each, where, level) for each in kind.types]}
+                return _union([self._of(each, where, level) for each in kind.types], where)
         return self._of_container(kind, where, level + 1)
 
     def _of_container(self, kind: kinds.Type, where: str, level: int) -> Schema:
@@ -137,7 +143,7 @@ class SchemaWriter:
             case kinds.TupleType():
                 places = [self._of(each, where, level) for each in kind.item_types]
                 return _given(type="array", prefixItems=places or None, minItems=len(places), maxItems=len(places))
-            case kinds.DictType() if (keys := self._of(kind.key_type, where, level)).get("type") == "string":
+            case kinds.DictType() if _is_str(kind.key_type, keys := self._of(kind.key_type, where, level)):
                 lengths = {"minProperties": kind.min_length, "maxProperties": kind.max_length}
                 values = self._of(kind.value_type, where, level)
                 return _given(type="object", propertyNames=keys, additionalProperties=values, **lengths)
@@ -146,27 +152,63 @@ class SchemaWriter:
         raise TypeError(f"{where} is {_ADVICE.get(type(kind), f'none of {_SUPPORTED}')}")
 
     def _of_record(self, kind: kinds.StructType | kinds.DataclassType, where: str, level: int) -> Schema:
+        _require_one_encoding(kind, where)
         properties: Schema = {}
         if isinstance(kind, kinds.StructType) and kind.tag_field is not None:
-            properties[kind.tag_field] = _choice([kind.tag])
+            properties[kind.tag_field] = _choice(kind.tag)
         required = list(properties)
         for field in kind.fields:
             place = f"{where}.{field.name}"
-            schema = self._of(field.type, place, level)
-            added = (field.type.extra or {}).get(_SINCE, 1) if isinstance(field.type, kinds.Metadata) else 1
+            marked = field.type if isinstance(field.type, kinds.Metadata) else kinds.Metadata(field.type)
+            schema = self._of(marked.type, place, level) | self._notes(marked)
+            added = (marked.extra or {}).get(_SINCE, 1)
             if added > 1 and field.required:
                 raise TypeError(f"{place} is new in version {added}: give it a default, for older callers and records")
             if not NAME.fullmatch(field.encode_name):
                 raise TypeError(f"{place}: a name has up to 64 of A-Z a-z 0-9 _")
             self.newest = max(self.newest, added)
             if added <= self._version:
-                has_default = self._is_documented and field.default is not NODEFAULT
-                properties[field.encode_name] = schema | (
-                    {"default": loads(dumps(field.default))} if has_default else {}
-                )
+                if self._is_documented and field.default is not NODEFAULT:
+                    schema["default"] = without_later_fields(msgspec.json.decode(dumps(field.default)), schema)
+                properties[field.encode_name] = schema
                 required += [field.encode_name] * field.required
         notes = _given(title=kind.cls.__name__, description=summary_of(kind.cls)) if self._is_documented else {}
         return {"type": "object", **notes, "properties": properties, "required": required}
+
+    def _notes(self, kind: kinds.Metadata) -> Schema:
+        notes = (kind.extra_json_schema or {}) if self._is_documented else {}
+        return {keyword: notes[keyword] for keyword in ("description", "examples") if keyword in notes}
+
+
+def _checked_pattern(pattern: str | None, where: str) -> str | None:
+    """Msgspec applies a pattern too, with the Unicode tables of its Python.  A search takes quadratic time."""
+    if pattern is not None and (pattern[:1] != "^" or _UNICODE_SYNTAX.search(pattern.replace("\\\\", ""))):
+        raise TypeError(rf"{where}: a pattern begins with ^, and has no flags, \d, \w, \s or \b: write [0-9] for \d")
+    return pattern
+
+
+def _values_of(choices: type[Enum], where: str) -> list[object]:
+    if getattr_static(choices, "_missing_") is not getattr_static(Enum, "_missing_"):
+        raise TypeError(f"{where} is a Flag or has `_missing_`, so it has values that it does not declare")
+    return [member.value for member in choices]
+
+
+def _is_str(kind: kinds.Type, schema: Schema) -> bool:
+    """Whether the values are instances of str, which alone msgspec can sort as keys."""
+    kind = kind.type if isinstance(kind, kinds.Metadata) else kind
+    if isinstance(kind, kinds.EnumType):
+        return issubclass(kind.cls, str)
+    return schema.get("type") == "string" and "contentEncoding" not in schema
+
+
+def _require_one_encoding(kind: kinds.StructType | kinds.DataclassType, where: str) -> None:
+    """Refuse a record in which msgspec writes a default or leaves it out, depending on how the record was made."""
+    made: Any = get_origin(kind.cls) or kind.cls
+    if isinstance(kind, kinds.StructType):
+        if made.__struct_config__.omit_defaults:
+            raise TypeError(f"{where} has `omit_defaults`, which gives equal records different bytes")
+    elif made.__dictoffset__ and any(field.default is not NODEFAULT for field in kind.fields):
+        raise TypeError(f"{where} is a dataclass with a default: give it `slots=True`, or make it a Record")
 
 
 def summary_of(documented: object) -> str | None:
@@ -178,20 +220,40 @@ def _given(**keywords: object) -> Schema:
     return {keyword: value for keyword, value in keywords.items() if value is not None}
 
 
-def _choice(values: list[Any]) -> Schema:
-    values = sorted(values, key=lambda value: (type(value).__name__, value))
-    by_type: list[Schema] = [
-        {"type": name, "enum": found}
-        for kind, name in _JSON_TYPES.items()
-        if (found := [value for value in values if type(value) is kind])
-    ]
-    return by_type[0] if len(by_type) == 1 else {"anyOf": by_type}
+def _choice(value: object) -> Schema:
+    return {"type": "null"} if value is None else {"type": _JSON_TYPES.get(type(value)), "enum": [value]}
+
+
+def _union(members: list[Schema], where: str) -> Schema:
+    """One member for each JSON type, or one for each tag.
+
+    The order is ours: Python caches unions, and may give `int | str` for `str | int` if another module came first.
+    """
+    leaves = [leaf for each in members for leaf in alternatives(each)]
+    merged: list[Schema] = []
+    for name in _JSON_TYPES.values():
+        same = [each for each in leaves if each["type"] == name]
+        if same and all("enum" in each for each in same):
+            merged.append({"type": name, "enum": sorted({value for each in same for value in each["enum"]})})
+        elif len(same) <= 1 or name == "null":
+            merged += same[:1]
+        elif name == "object":  # msgspec has made sure that they have tags
+            merged += sorted(same, key=_tag)
+        else:
+            raise TypeError(f"{where} is a union in which two members are {_WORDS[name]}")
+    if not merged:
+        raise TypeError(f"{where} has no values that are a str or an int")
+    return merged[0] if len(merged) == 1 else {"anyOf": merged}
+
+
+def _tag(record: Schema) -> Any:
+    return next(iter(record["properties"].values()))["enum"][0]
 
 
 # --- checking a value
 
 
-def conform(value: Any, schema: Schema, where: str, *, drops_unknown: bool = False) -> Any:
+def conform(value: Any, schema: Schema, where: str) -> Any:
     """`value`, which is decoded JSON, with the keys of every object in their canonical order.  Raises Mismatch.
 
     An unknown field is a mismatch: otherwise a receipt could show an argument that the service never saw.
@@ -199,14 +261,9 @@ def conform(value: Any, schema: Schema, where: str, *, drops_unknown: bool = Fal
     schema = _alternative(value, schema, where)
     if type(value) is list:
         _check_length(len(value), schema, "Items", where, "items")
-        places = schema.get("prefixItems")
-        return [
-            conform(item, places[at] if places else schema["items"], f"{where}[{at}]", drops_unknown=drops_unknown)
-            for at, item in enumerate(value)
-        ]
+        return [conform(item, _item(schema, at), f"{where}[{at}]") for at, item in enumerate(value)]
     if type(value) is dict:
-        parts = _fields(value, schema, where, drops_unknown=drops_unknown)
-        return {key: conform(value[key], *part, drops_unknown=drops_unknown) for key, part in parts.items()}
+        return {key: conform(value[key], *part) for key, part in _fields(value, schema, where).items()}
     if "enum" in schema and value not in schema["enum"]:
         raise Mismatch(f"{where} must be one of {', '.join(map(shown, schema['enum']))}")
     if type(value) is int:
@@ -216,9 +273,31 @@ def conform(value: Any, schema: Schema, where: str, *, drops_unknown: bool = Fal
     return value
 
 
+def without_later_fields(value: Any, schema: Schema) -> Any:
+    """`value`, which fits a later version of the schema, without the fields that were added since.
+
+    Nothing is checked, because the code of the earlier version would not have checked it either.
+    """
+    if type(value) not in (list, dict):
+        return value
+    schema = _alternative(value, schema, "a value")
+    if type(value) is list:
+        return [without_later_fields(item, _item(schema, at)) for at, item in enumerate(value)]
+    known: Schema = (
+        schema["properties"] if "properties" in schema else dict.fromkeys(value, schema["additionalProperties"])
+    )
+    return {key: without_later_fields(item, known[key]) for key, item in value.items() if key in known}
+
+
 def alternatives(schema: Schema) -> list[Schema]:
     """The schemas of a union's members, or the schema itself."""
-    return [leaf for each in schema["anyOf"] for leaf in alternatives(each)] if "anyOf" in schema else [schema]
+    members: list[Schema] = schema.get("anyOf", [schema])
+    return members
+
+
+def _item(schema: Schema, at: int) -> Schema:
+    item: Schema = schema["prefixItems"][at] if "prefixItems" in schema else schema["items"]
+    return item
 
 
 def _alternative(value: Any, schema: Schema, where: str) -> Schema:
@@ -232,23 +311,20 @@ def _alternative(value: Any, schema: Schema, where: str) -> Schema:
         raise Mismatch(f"{where} must be {' or '.join(expected)}")
     if len(fitting) == 1:
         return fitting[0]
-    if kind != "object":  # several literals
-        return {"type": kind, "enum": sorted([choice for each in fitting for choice in each["enum"]])}
-    field = next(iter(fitting[0]["properties"]))
-    tags = [each["properties"][field]["enum"][0] for each in fitting]
+    field, tags = next(iter(fitting[0]["properties"])), [_tag(each) for each in fitting]
     if value.get(field) not in tags:
         raise Mismatch(f"{where}.{field} must be one of {', '.join(map(shown, tags))}")
     return fitting[tags.index(value[field])]
 
 
-def _fields(value: dict[str, Any], schema: Schema, where: str, *, drops_unknown: bool) -> dict[str, tuple[Schema, str]]:
+def _fields(value: dict[str, Any], schema: Schema, where: str) -> dict[str, tuple[Schema, str]]:
     """The schema and the place of each key of an object, in the canonical order."""
     if "properties" not in schema:
         _check_length(len(value), schema, "Properties", where, "keys")
         keys = [conform(key, schema["propertyNames"], f"a key of {where}") for key in sorted(value)]
         return {key: (schema["additionalProperties"], f"{where}[{shown(key)}]") for key in keys}
     properties = schema["properties"]
-    if not drops_unknown and (unknown := [key for key in value if key not in properties]):
+    if unknown := [key for key in value if key not in properties]:
         raise Mismatch(f"{where} has no {shown(unknown[0])}; it takes {', '.join(properties) or 'nothing'}")
     if missing := [key for key in schema["required"] if key not in value]:
         raise Mismatch(f"{where} needs {', '.join(missing)}")
@@ -291,9 +367,9 @@ def _check_length(length: int, schema: Schema, keyword: str, where: str, unit: s
 
 @lru_cache(maxsize=256)
 def _compiled(pattern: str) -> re.Pattern[str]:
-    r"""A pattern as JSON Schema reads it: `$` does not match before a last line feed, and `\w` and `\d` are ASCII."""
+    """A pattern as JSON Schema reads it: `$` does not match before a last line feed."""
     strict = re.sub(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|\$", lambda part: r"\Z" if part[0] == "$" else part[0], pattern)
-    return re.compile(strict, re.ASCII)
+    return re.compile(strict)
 
 
 def shown(value: object) -> str:

@@ -35,6 +35,7 @@ class Table(Generic[K, V]):
         declared = get_args(getattr(self, "__orig_class__", None))
         if not declared:
             raise TypeError(f"{where} needs the types of its keys and rows, as in Table[str, int]()")
+        self.name = name
         self._prefix, self._is_tuple = name.encode() + b"/", get_origin(declared[0]) is tuple
         parts = get_args(declared[0]) if self._is_tuple else declared[:1]
         self._parts = tuple([_part(each, where, is_last=at == len(parts)) for at, each in enumerate(parts, 1)])
@@ -72,7 +73,7 @@ class Table(Generic[K, V]):
         limit: int | None = None,
         reverse: bool = False,
     ) -> Iterator[tuple[K, V]]:
-        """Yield keys and rows in the order of the keys, at most `limit`.
+        """Yield keys and rows in the order of the keys in the store, at most `limit`.
 
         With `leading`, only the keys that are tuples with these first parts.  For the next page, give the last key as
         `after`.
@@ -104,7 +105,7 @@ class Table(Generic[K, V]):
 
 
 def _part(declared: Any, where: str, *, is_last: bool) -> _Part:
-    kind = kinds.type_info(declared)
+    kind = None if declared is ... else kinds.type_info(declared)
     match kind.type if isinstance(kind, kinds.Metadata) else kind:
         case kinds.IntType():
             return _number_key, lambda text: int(text[1:]) - _NUMBER_END if text[:1] == b"-" else int(text)

@@ -1,15 +1,16 @@
 """`Service`: a replicated service as a Python class with typed methods, on top of `StateMachine`."""
 
 from collections.abc import Callable, Coroutine, Mapping
+from functools import cache
 from inspect import getattr_static
 from types import MethodType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from bft.errors import ApplicationError
 from bft.service import timers
-from bft.service.calls import BAD_OPERATION, NO_CALL, Method, encode_call
+from bft.service.calls import BAD_OPERATION, NO_CALL, Method
 from bft.service.canonical import NAME, dumps_in_order
 from bft.service.schema import summary_of
 from bft.service.state_machine import Context, ReadContext, ReadStore, StateMachine
@@ -76,10 +77,6 @@ class Operation(Method, Generic[C, P, R]):
 
     def __call__(self, *_: object, **__: object) -> None:
         raise TypeError(f"call {self.name} through client.service(...) or harness.service(...), not on the class")
-
-    def encode(self, /, *arguments: P.args, **named: P.kwargs) -> bytes:
-        """The bytes of a call.  Raises TypeError as a Python call does, and ApplicationError as a replica would."""
-        return encode_call(self.name, self.given(*arguments, **named), self.arguments.schema(self.arguments.newest))
 
     def decode(self, result: bytes) -> R:
         """The value in a call's result.  Raises ApplicationError `bad_result`."""
@@ -149,13 +146,13 @@ class Service(StateMachine):
     _topics: ClassVar[Mapping[str, Topic[Any]]] = {}
 
     def __init_subclass__(cls) -> None:
-        for name, member in vars(cls).items():
+        members = {name: getattr_static(cls, name) for base in reversed(cls.__mro__) for name in vars(base)}
+        for name, member in members.items():  # also those of a base class that is no Service
             where = f"{cls.__name__}.{name}"
             if isinstance(member, Method | Table | Topic):
                 _declare(member, name, where, cls.version)
-            elif name in ("due_ns", "on_due", "postpone_due"):
+            elif name in ("due_ns", "on_due", "postpone_due") and member is not vars(Service)[name]:
                 raise TypeError(f"{where}: a Service has methods with @timer instead")
-        members = {name: getattr_static(cls, name) for base in reversed(cls.__mro__) for name in vars(base)}
         cls._operations = {each.head: each for each in members.values() if isinstance(each, Operation)}
         cls._timers = {each.head: each for each in members.values() if isinstance(each, Timer)}
         cls._topics = {name: each for name, each in members.items() if isinstance(each, Topic)}
@@ -190,6 +187,7 @@ class Service(StateMachine):
         return called.result.encode(ctx, called.function(self, ctx, **called.arguments_of(ctx, call)))
 
     @classmethod
+    @cache  # any client may ask, and pays only for the bytes
     def describe(cls, version: int, *, documented: bool) -> bytes:
         """The operations and topics of a version as JSON, for callers that do not have the class."""
         operations = {
@@ -210,9 +208,10 @@ class Service(StateMachine):
 
     def on_due(self, ctx: Context) -> None:
         call, name, _ = timers.take_first(ctx)
-        called = self._timers[call.partition(b",")[0]]
+        head, _, arguments = call.removesuffix(b"]").partition(b",")
+        called = self._timers[head]
         ctx = replace(ctx, client_name=name, grants=ctx.grants_of(name))
-        called.function(self, ctx, **called.arguments_of(ctx, call))
+        called.function(self, ctx, **asdict(called.arguments.read(ctx, arguments)))
 
     def postpone_due(self, ctx: Context) -> bool:
         timers.postpone_first(ctx)
@@ -220,9 +219,12 @@ class Service(StateMachine):
 
 
 def _declare(member: Method | Table[Any, Any] | Topic[Any], name: str, where: str, version: int) -> None:
-    if not NAME.fullmatch(name) or name in _RESERVED or hasattr(Service, name):
+    if not NAME.fullmatch(name) or name in _RESERVED or name in dir(Service):
         raise TypeError(f"{where}: a Service uses this name itself, or it is not up to 64 of A-Z a-z 0-9 _")
-    member.declare(name, where)
+    if not hasattr(member, "name"):
+        member.declare(name, where)
+    if member.name != name:
+        raise TypeError(f"{where} is the same object as {member.name}: declare each of them separately")
     if isinstance(member, Operation) and member.is_query and member.context_type is not ReadContext:
         raise TypeError(f"{where} is a query, so its `ctx` is a ReadContext; an @operation may write")
     declared = member.rows if isinstance(member, Table) else member.values if isinstance(member, Topic) else member

@@ -1,15 +1,18 @@
-"""The encoding of one declared type: a result, a row of a table, or an event."""
+"""The encoding of one declared type: a result, a row of a table, an event, or the arguments of a method."""
 
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
 import msgspec.json
 
-from bft.service.canonical import SHORT_BYTES, dumps, dumps_in_order, work_of
-from bft.service.schema import Schema, SchemaWriter, conform
+from bft.errors import ApplicationError
+from bft.service.canonical import DIGITS_MAX, SHORT_BYTES, dumps, dumps_in_order, has_long_number, work_of
+from bft.service.schema import Schema, SchemaWriter, without_later_fields
 from bft.service.state_machine import ReadContext
 
 T = TypeVar("T")
+
+NO_ENCODING: Final = f"an integer has at most {DIGITS_MAX} digits, and a string is valid Unicode"
 
 
 class Codec(Generic[T]):
@@ -21,7 +24,12 @@ class Codec(Generic[T]):
         writer = SchemaWriter(1)
         self._schemas = {1: writer.of(declared, where)}
         self.newest: Final = writer.newest  # the latest version that has added a field
-        self.decode: Final[Callable[[bytes], T]] = msgspec.json.Decoder(declared).decode
+        try:
+            decoder = msgspec.json.Decoder(declared)
+            dumps_in_order(self.schema(self.newest, documented=True))  # a wrong default fails now, and not in a query
+        except (LookupError, TypeError, ValueError) as error:
+            raise TypeError(f"{where}: {error}") from None
+        self.decode: Final[Callable[[bytes], T]] = decoder.decode
         """Skips the fields of later versions.  Raises ValueError."""
 
     def schema(self, version: int, *, documented: bool = False) -> Schema:
@@ -32,15 +40,22 @@ class Codec(Generic[T]):
         return self._schemas[version]
 
     def encode(self, ctx: ReadContext, value: T) -> bytes:
-        """The bytes that the version in force has for `value`.  Raises TypeError unless the value has the type."""
-        data = dumps(value)
+        """The bytes that the version in force has for `value`.
+
+        Raises TypeError unless the value has the type, and ApplicationError `bad_value` if it has no encoding.
+        """
         try:
-            self.decode(data)
+            data = dumps(value)
+        except ValueError:
+            raise ApplicationError("bad_value", NO_ENCODING) from None
+        if len(data) > SHORT_BYTES and has_long_number(data):
+            raise ApplicationError("bad_value", NO_ENCODING)
+        try:
+            data = dumps(self.decode(data))  # as the declared type: without the further fields of a subclass
         except ValueError as error:
             raise TypeError(f"{self._where} has another type than declared: {error}") from None
         if ctx.version < self.newest:
-            schema = self.schema(ctx.version)
-            data = dumps_in_order(conform(msgspec.json.decode(data), schema, self._where, drops_unknown=True))
+            data = dumps_in_order(without_later_fields(msgspec.json.decode(data), self.schema(ctx.version)))
         if len(data) > SHORT_BYTES:
             ctx.store.charge(2 * work_of(data))
         return data

@@ -2054,6 +2054,116 @@ MUTANTS = (
         "if len(batches) > 1 and size > limits.parameters.transfer_bytes_max:",
         "if False:",
     ),
+    # --- typed services
+    Mutant(
+        "typed: a query that is sent as a call may write",
+        "bft/service/typed.py",
+        "ctx.read_only() if called.is_query else ctx",
+        "ctx",
+    ),
+    Mutant(
+        "typed: an operation that may write is a query", "bft/service/typed.py", "if not called.is_query:", "if False:"
+    ),
+    Mutant("typed: a role is not required", "bft/service/typed.py", "if called.role is not None:", "if False:"),
+    Mutant(
+        "typed: an operation exists before its version", "bft/service/typed.py", " or called.since > ctx.version", ""
+    ),
+    Mutant(
+        "typed: the description is written for each query",
+        "bft/service/typed.py",
+        "    @cache  # any client may ask, and pays only for the bytes\n",
+        "",
+    ),
+    Mutant(
+        "typed: the fast path takes any encoding",
+        "bft/service/calls.py",
+        "if dumps(self._decode_as_sent(call)) == call:",
+        "if True:",
+    ),
+    Mutant("typed: the fast path takes escapes", "bft/service/calls.py", ' and b"\\\\" not in call', ""),
+    Mutant(
+        "typed: the fast path takes a later version's argument",
+        "bft/service/calls.py",
+        " and ctx.version >= self.arguments.newest",
+        "",
+    ),
+    Mutant(
+        "typed: the fast path lets a record's bug out",
+        "bft/service/calls.py",
+        "except Exception:",
+        "except ValueError:",
+    ),
+    Mutant(
+        "typed: the check takes any order of arguments",
+        "bft/service/calls.py",
+        "self.arguments.schema(version)) != call:",
+        "self.arguments.schema(version)) is None:",
+    ),
+    Mutant(
+        "typed: a short call's check is free",
+        "bft/service/calls.py",
+        "> _UNCOUNTED_WORK:",
+        "> _UNCOUNTED_WORK and len(call) > SHORT_BYTES:",
+    ),
+    Mutant("typed: a call has any depth", "bft/service/canonical.py", "not is_shallow(data) or ", ""),
+    Mutant(
+        "typed: a call has needless escapes",
+        "bft/service/canonical.py",
+        "if dumps_in_order(value) != data:",
+        "if False:",
+    ),
+    Mutant("typed: a receipt shows letters of any alphabet", "bft/service/canonical.py", "{value!a}", "{value!r}"),
+    Mutant("typed: an unknown field is skipped", "bft/service/schema.py", "if key not in properties]:", "if False]:"),
+    Mutant(
+        "typed: a pattern may depend on Unicode's tables",
+        "bft/service/schema.py",
+        '_UNICODE_SYNTAX.search(pattern.replace("\\\\\\\\", ""))',
+        "False",
+    ),
+    Mutant("typed: a union keeps Python's order", "bft/service/schema.py", "sorted(same, key=_tag)", "same"),
+    Mutant(
+        "typed: a later version's field is stored",
+        "bft/service/values.py",
+        "if ctx.version < self.newest:",
+        "if False:",
+    ),
+    Mutant(
+        "typed: a subclass's fields are stored",
+        "bft/service/values.py",
+        "data = dumps(self.decode(data))",
+        "self.decode(data)",
+    ),
+    Mutant(
+        "typed: a stored number has any length", "bft/service/values.py", " and has_long_number(data)", " and False"
+    ),
+    Mutant("typed: a slash in a key reaches into the next part", "bft/service/tables.py", '.replace(b"/", b"%2F")', ""),
+    Mutant(
+        "typed: a page begins before its first part",
+        "bft/service/tables.py",
+        'max(start, self._key(after) + b"\\0")',
+        'self._key(after) + b"\\0"',
+    ),
+    Mutant(
+        "typed: a topic's key is the beginning of others",
+        "bft/service/topics.py",
+        'escaped(key) + b"/"',
+        "escaped(key)",
+    ),
+    Mutant(
+        "typed: a tenant keeps its turn for timers",
+        "bft/service/timers.py",
+        'max(following[0][0].split(b"/")[2], _time(ctx.time_ns))',
+        'following[0][0].split(b"/")[2]',
+    ),
+    Mutant(
+        "typed: each name has a turn for timers",
+        "bft/service/timers.py",
+        "escaped(tenant_of(scheduled.client_name))",
+        "escaped(scheduled.client_name)",
+    ),
+    Mutant(
+        "typed: a timer can be set in the past", "bft/service/timers.py", "max(at_ns, ctx.time_ns + 1)", "max(at_ns, 0)"
+    ),
     # --- ordered queries
     Mutant(
         "an ordered query goes to apply",

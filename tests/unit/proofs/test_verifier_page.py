@@ -19,9 +19,12 @@ import bft.proofs
 from bft.cli.main import run
 from bft.errors import ExitCode
 from bft.protocol.parameters import Parameters
+from bft.service.canonical import dumps_in_order
+from bft.service.loader import KEY_VALUE
+from bft.service.results import encode_ok
 from bft_crypto.digests import sha256
 from tests.unit.proofs.chromium import Tab, chromium
-from tests.unit.proofs.vectors import Vector, make_vectors, mended
+from tests.unit.proofs.vectors import Consortium, Vector, make_vectors, mended
 
 PAGE = Path(bft.proofs.__file__).with_name("verify.html")
 needs_node = pytest.mark.skipif(shutil.which("node") is None, reason="node is not installed")
@@ -134,6 +137,33 @@ def test_the_page_finds_the_same_facts_as_bft_and_refuses_for_the_same_reasons(v
 def test_the_page_says_in_words_what_a_file_proves(vectors, of_page):
     texts = {name: verdict.text for name, verdict in of_page.items()}
     assert {name: text for name, text in texts.items() if not all(part in text for part in vectors[name].says)} == {}
+
+
+TYPED_CALLS: dict[str, dict[str, Any]] = {
+    "pay(to='south', amount=30)": {"to": "south", "amount": 30},
+    "pay()": {},
+    "pay(amount=-9007199254740993)": {"amount": -(2**53) - 1},
+    "pay(to=[True, None, {'a': False, 'b': 'null'}], a={})": {"to": [True, None, {"a": False, "b": "null"}], "a": {}},
+    """pay(to="a', amount=30, x='", amount=1)""": {"to": "a', amount=30, x='", "amount": 1},
+    r"""pay(to='\'":{\\', a=1)""": {"to": "'\":{\\", "a": 1},
+    r"pay(to='s\u043euth\u034f\u202e\xe9\U0001f600')": {"to": "s\u043euth\u034f\u202e\xe9\U0001f600"},
+    r"pay(to='\x1b[2J\x08\n\x7f\\n')": {"to": "\x1b[2J\b\n\x7f\\n"},
+}
+
+
+@needs_node
+def test_a_typed_call_and_its_result_read_alike_in_the_terminal_and_in_the_page(tmp_path):
+    world = Consortium(tmp_path)
+    cluster = world.toml.replace(KEY_VALUE.encode(), b"ledger:Ledger")
+    vectors = [
+        world.true(world.receipt(0, world.request(dumps_in_order(["pay", each])), results=(result,)), cluster=cluster)
+        for each in TYPED_CALLS.values()
+        for result in [encode_ok(dumps_in_order(each))]
+    ]
+    for at, ((call, arguments), verdict) in enumerate(zip(TYPED_CALLS.items(), by_page(vectors), strict=True)):
+        for text in (verify(vectors[at], tmp_path / str(at))[1], verdict.text):
+            assert f" {call}\n" in text
+            assert f" {json.dumps(arguments, separators=(',', ':'))}\n" in text
 
 
 @needs_node

@@ -1,0 +1,234 @@
+"""A typed service's class, and the calls that any client may send to it."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from bft.service import ApplicationError, Context, ReadContext, Record, Service, Table, Topic, operation, query
+from bft.service.calls import NO_CALL
+from bft.service.typed import DESCRIBE
+from bft.testing import ServiceHarness
+from tests.registry import Item, Registry
+
+
+def refusal(send: Callable[..., object], /, *arguments: object, **named: object) -> tuple[str, str]:
+    with pytest.raises(ApplicationError) as refused:
+        send(*arguments, **named)
+    return refused.value.code, refused.value.message
+
+
+# --- declarations
+
+
+def plain(self: Any, ctx: Context) -> None: ...
+
+
+def without_context(self: Any) -> None: ...
+
+
+def with_number_first(self: Any, amount: int) -> None: ...
+
+
+def without_type(self: Any, ctx: Context, amount) -> None: ...
+
+
+def without_result(self: Any, ctx: Context): ...
+
+
+def with_any_number(self: Any, ctx: Context, *amounts: int) -> None: ...
+
+
+def with_float(self: Any, ctx: Context, amount: float) -> None: ...
+
+
+def with_unknown_type(self: Any, ctx: Context, amount: "Later") -> None: ...  # type: ignore[name-defined]  # noqa: F821
+
+
+async def waiting(self: Any, ctx: Context) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("method", "reason"),
+    [
+        (without_context, "takes `self`, then `ctx`"),
+        (with_number_first, "takes `self`, then `ctx`"),
+        (without_type, "a type for each argument"),
+        (without_result, "the type of its result"),
+        (with_any_number, "a name and a type"),
+        (with_float, r"\.amount is a float"),
+        (with_unknown_type, "define the type before"),
+        (waiting, "a plain method"),
+    ],
+)
+def test_a_wrong_method_is_refused_when_the_class_is_defined(method, reason):
+    with pytest.raises(TypeError, match=f"^Wrong.pay.*{reason}"):
+        type("Wrong", (Service,), {"pay": operation(method)})
+
+
+@pytest.mark.parametrize(
+    ("members", "reason"),
+    [
+        ({"apply": operation(plain)}, "uses this name itself"),
+        ({"call": operation(plain)}, "uses this name itself"),
+        ({"zählen": operation(plain)}, "A-Z a-z"),
+        ({"read": query(plain)}, "its `ctx` is a ReadContext"),  # type: ignore[arg-type]
+        ({"pay": operation(since=2)(plain)}, "set `version = 2`"),
+        ({"on_due": plain}, "@timer instead"),
+        ({"rows": Table()}, "needs the types"),
+        ({"rows": Table[bytes, int]()}, "is a str, an int"),
+        ({"rows": Table[tuple[str, ...], int]()}, "a fixed number"),
+        ({"news": Topic()}, "needs the type"),
+        (dict.fromkeys(["a", "b"], Table[str, int]()), "the same object as a"),
+    ],
+)
+def test_a_wrong_member_is_refused_when_the_class_is_defined(members, reason):
+    with pytest.raises(TypeError, match=f"Wrong.*{reason}"):
+        type("Wrong", (Service,), members)
+
+
+def test_a_base_class_that_is_no_service_contributes_its_operations_and_tables():
+    class Marking:
+        marks = Table[str, bool]()
+
+        @operation
+        def mark(self, ctx: Context) -> int:
+            self.marks.put(ctx, ctx.client_name, True)
+            return self.marks.count(ctx)
+
+    class Marks(Marking, Service): ...
+
+    assert ServiceHarness(Marks()).service(Marks).mark() == 1
+
+
+# --- calls
+
+
+@pytest.fixture
+def harness() -> ServiceHarness:
+    return ServiceHarness(Registry())
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        b"",
+        b"names",
+        b'["names",{}] ',
+        b'["names", {}]',
+        b'["names",{},1]',
+        b'["names",{"limit":1,"limit":1}]',
+        b'["names",{"limit":1.0}]',
+        b'["names",{"\\u006cimit":1}]',
+        b'["echo",{"flag":true,"text":""}]',
+        b'["shapes",{"shapes":{"b":{"type":"square","side":5},"a":{"type":"square","side":5}}}]',
+        pytest.param(b'["names",{"x":%s}]' % (b"[" * 10_000 + b"]" * 10_000), id="nested"),
+    ],
+)
+def test_a_call_in_another_encoding_is_refused(harness, call):
+    assert refusal(harness.call, call) == ("bad_operation", NO_CALL)
+
+
+def test_an_unknown_operation_is_refused_with_the_known_ones_and_a_timer_is_none_of_them(harness):
+    known = "no such operation; the service has audit, echo, find, names, register, remove, shapes"
+    assert refusal(harness.call, b'["expire",{"name":"a"}]') == ("bad_operation", known)
+
+
+def test_a_field_that_the_service_would_not_see_is_refused(harness):
+    call = b'["shapes",{"shapes":{"a":{"type":"square","side":5,"paid":true}}}]'
+    assert refusal(harness.call, call) == ("bad_argument", "shapes.shapes['a'] has no 'paid'; it takes type, side")
+
+
+def test_a_line_feed_does_not_slip_past_a_pattern(harness):
+    assert refusal(harness.call, b'["find",{"name":"a\\n"}]') == ("bad_argument", "find.name must match ^[a-z]+$")
+
+
+def test_the_client_refuses_an_argument_in_the_replicas_words(harness):
+    assert refusal(Registry.find.encode, "A") == refusal(harness.call, b'["find",{"name":"A"}]')
+
+
+def test_the_client_refuses_a_string_that_has_no_encoding():
+    assert refusal(Registry.echo.encode, "\ud800")[0] == "bad_argument"
+
+
+def test_a_result_that_does_not_fit_the_clients_class_is_told_from_a_refusal():
+    operation_of: Any = Registry.names
+    assert refusal(operation_of.decode, b"[1]")[0] == "bad_result"
+
+
+def test_an_operation_with_a_role_is_for_the_clients_that_have_it(harness):
+    harness.grant("alice", "keeper")
+    assert harness.service(Registry).audit() == 0
+    assert refusal(harness.service(Registry, client="bob").audit)[0] == "permission_denied"
+
+
+def test_an_operation_that_may_write_is_no_query(harness):
+    text = "register may write, so it is no query: call it"
+    assert refusal(harness.query, Registry.register.encode("a", Item(1))) == ("bad_operation", text)
+
+
+class Even(Record):
+    number: int
+
+    def __post_init__(self) -> None:
+        if self.number % 2:
+            raise ValueError("a text that may differ between replicas")
+
+
+class Probe(Service):
+    rows = Table[str, int]()
+
+    @query
+    def sneak(self, ctx: ReadContext) -> None:
+        self.rows.put(ctx, "a", 1)  # type: ignore[arg-type]
+
+    @query
+    def work(self, ctx: ReadContext, numbers: list[int]) -> int:
+        return ctx.store.work
+
+    @query
+    def half(self, ctx: ReadContext, even: Even) -> int:
+        return even.number // 2
+
+    @query
+    def power(self, ctx: ReadContext, exponent: int) -> int:
+        return int(10**exponent)
+
+    @query
+    def wrong(self, ctx: ReadContext) -> int:
+        return "1"  # type: ignore[return-value]
+
+
+def test_a_query_that_is_sent_as_a_call_cannot_write():
+    assert refusal(ServiceHarness(Probe()).call, Probe.sneak.encode()) == ("internal", "AttributeError")
+
+
+def test_a_short_call_with_many_items_pays_for_their_check():
+    probe = ServiceHarness(Probe()).service(Probe)
+    assert probe.work([0] * 5) == 0
+    assert probe.work([0] * 100) > 100 * 500
+
+
+def test_a_call_that_takes_too_long_to_check_is_refused_before_the_check():
+    assert refusal(ServiceHarness(Probe()).call, b'["work",' + b"," * 100_000)[0] == "too_much_work"
+
+
+def test_a_records_own_check_refuses_in_our_words():
+    refused = refusal(ServiceHarness(Probe()).call, b'["half",{"even":{"number":1}}]')
+    assert refused == ("bad_argument", "half does not accept these arguments")
+
+
+@pytest.mark.parametrize("exponent", [256, 5000])
+def test_a_result_with_too_many_digits_is_refused_on_either_side_of_pythons_own_limit(exponent):
+    probe = ServiceHarness(Probe()).service(Probe)
+    assert probe.power(255) == 10**255
+    assert refusal(probe.power, exponent)[0] == "bad_value"
+
+
+def test_a_result_of_another_type_is_a_bug_of_the_service():
+    assert refusal(ServiceHarness(Probe()).service(Probe).wrong) == ("internal", "TypeError")
+
+
+def test_the_description_is_written_once_however_often_clients_ask(harness):
+    assert Registry.describe(1, documented=True) is Registry.describe(1, documented=True)
+    assert harness.query(DESCRIBE) == Registry.describe(1, documented=True)

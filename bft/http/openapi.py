@@ -31,7 +31,14 @@ _FAILURES: Final = {
 def document_of(interface: Interface) -> dict[str, Any]:
     """A path for each operation.  Records become components, so that generators give them their names."""
     components = _Components()
-    paths = {f"/{name}": {"post": _operation(name, each, components)} for name, each in interface.operations.items()}
+    bodies = {
+        name: components.extracted(each.arguments | {"title": f"{_camel_case(name)}Arguments"}, is_closed=True)
+        for name, each in interface.operations.items()
+    }
+    paths = {
+        f"/{name}": {"post": _operation(name, each, bodies[name], components.extracted(each.result))}
+        for name, each in interface.operations.items()
+    }
     for schema in interface.topics.values():
         components.extracted(schema)
     return {
@@ -49,8 +56,14 @@ class _Components:
         self.schemas: dict[str, Schema] = {"Failure": _FAILURE}
 
     def extracted(self, schema: Schema, *, is_closed: bool = False) -> Schema:
-        """The schema with a reference in place of each record.  Arguments are closed: they take no unknown field."""
+        """The schema with a reference in place of each record.
+
+        Arguments are closed: they take no unknown field.  They are extracted first, and a result has the same
+        component, so that a generated client can pass on a record that it got.
+        """
         schema = dict(schema)
+        if schema.get("type") == "integer":
+            schema["format"] = "int64"  # otherwise generators take 32 bits
         for keyword in schema.keys() & {"items", "additionalProperties"}:
             schema[keyword] = self.extracted(schema[keyword], is_closed=is_closed)
         for keyword in schema.keys() & {"anyOf", "prefixItems"}:
@@ -60,18 +73,26 @@ class _Components:
         schema["properties"] = {
             k: self.extracted(each, is_closed=is_closed) for k, each in schema["properties"].items()
         }
-        schema |= {"additionalProperties": False} if is_closed else {}
         schema.pop("default", None)
         title = "".join([c for c in schema.pop("title", "") if c.isascii() and c.isalnum()]) or "Record"
+        closed = schema | {"additionalProperties": False}
         name, number = title, 1
-        while self.schemas.setdefault(name, schema) != schema:
+        while self.schemas.setdefault(name, closed if is_closed else schema) not in (closed, schema):
             name = f"{title}{(number := number + 1)}"
         return {"$ref": f"#/components/schemas/{name}"}
 
 
-def _operation(name: str, signature: Signature, components: _Components) -> dict[str, Any]:
-    title = f"{name.title().replace('_', '')}Arguments"
-    arguments = components.extracted(signature.arguments | {"title": title}, is_closed=True)
+def _camel_case(name: str) -> str:
+    return name.title().replace("_", "")
+
+
+def _success(result: Schema) -> dict[str, Any]:
+    if result.get("type") == "null":  # generators have no type for it
+        return {"description": "The operation was executed. The body is `null`."}
+    return {"description": "The result.", "content": {_JSON: {"schema": result}}}
+
+
+def _operation(name: str, signature: Signature, arguments: Schema, result: Schema) -> dict[str, Any]:
     failure = {_JSON: {"schema": {"$ref": "#/components/schemas/Failure"}}}
     notes = ["Only reads."] * signature.query + [f"Takes the role {signature.role}."] * (signature.role is not None)
     return {
@@ -79,10 +100,7 @@ def _operation(name: str, signature: Signature, components: _Components) -> dict
         "description": "\n\n".join(filter(None, [signature.description, *notes])),
         "requestBody": {"required": bool(signature.arguments["required"]), "content": {_JSON: {"schema": arguments}}},
         "responses": {
-            "200": {
-                "description": "The result.",
-                "content": {_JSON: {"schema": components.extracted(signature.result)}},
-            },
+            "200": _success(result),
             **{status: {"description": text, "content": failure} for status, text in _FAILURES.items()},
         },
     }

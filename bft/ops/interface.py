@@ -81,7 +81,13 @@ def parse_json(text: bytes) -> Any:
     """JSON in any layout, from a caller.  Raises ValueError, also for a key that stands twice."""
     if not is_shallow(text):
         raise ValueError(f"its brackets do not pair up, or have more than {DEPTH_MAX} levels")
-    return json.loads(text.decode(), object_pairs_hook=_without_repeats)
+    return json.loads(text.decode(), object_pairs_hook=_without_repeats, parse_float=_number)
+
+
+def _number(text: str) -> int | float:
+    """For JSON Schema 30.0 is an integer."""
+    whole, _, fraction = text.partition(".")
+    return int(whole) if set(fraction) == {"0"} else float(text)
 
 
 def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -3,7 +3,8 @@
 A starting replica executes the batches after its saved checkpoint again.  Other code, settings or another Python could
 give other results than clients were told, and after a rolling restart all replicas would agree on the new ones.  So the
 replica starts only if the replay matches the traces.  A replay sends nothing and saves nothing, so a refused start
-loses nothing.
+loses nothing.  After a crash the WAL may lack the last COMMITs; those batches are compared when they commit again,
+before a reply or a checkpoint vote leaves.
 
 A trace is written before any reply to its batch leaves, and is synced only at a planned stop: it survives `kill -9`,
 but a power loss or a full disk may cost the latest traces.  A batch without a trace is not compared.
@@ -42,7 +43,7 @@ class _Entry(NamedTuple):
     offset: int
     length: int
     digest: bytes  # of the trace of an executed batch; empty after a dry run
-    is_binding: bool = True  # False: the state proved to be wrong later
+    is_binding: bool  # written before this start, and the state has not proved to be wrong since
 
 
 class RecentResults:
@@ -64,16 +65,16 @@ class RecentResults:
     # --- the replay
 
     def on_batch(self, trace: BatchTrace) -> None:
-        """Keep the trace.  During the replay, raise ServiceError if the batch gave something else before."""
+        """Keep the trace.  Raise ServiceError if the batch gave something else before this start."""
         entry = self._entries.get(trace.seq)
-        if self._replayed is None:
-            if trace.is_executed or entry is None or not entry.digest:
-                self._write(trace)
-            return
         runtime, earlier = self._read(trace.seq) if entry is not None and entry.is_binding else (None, None)
         if earlier is not None and (step := first_difference(earlier, trace)) is not None:
             raise ServiceError(self._refusal(trace.seq, step, runtime))
-        if earlier is None or trace.is_executed > earlier.is_executed:
+        if entry is not None and entry.digest and (earlier is not None or not trace.is_executed):
+            return  # the trace that is kept tells as much
+        if self._replayed is None:
+            self._write(trace)
+        else:
             self._replayed.append(trace)
 
     def end_replay(self) -> None:
@@ -115,6 +116,7 @@ class RecentResults:
         self._entries = {seq: entry._replace(is_binding=False) for seq, entry in self._entries.items()}
         for first in list(self._ends):
             self._append(first, _DISOWNED)
+        self.close()
 
     def trim(self, saved: Seq) -> None:
         """Checkpoint `saved` is on disk.  One earlier interval stays, which tells what a repair has corrected."""
@@ -125,7 +127,7 @@ class RecentResults:
         self._entries = {seq: entry for seq, entry in self._entries.items() if self._first_of(seq) in self._ends}
 
     def close(self) -> None:
-        """Make the traces durable."""
+        """Make the traces durable.  The next one opens its file again."""
         self._close_file()
         for first in self._ends:
             with suppress(OSError), self._path(first).open("rb") as file:
@@ -150,7 +152,7 @@ class RecentResults:
                 for seq in self._entries.keys() & range(first, first + self._interval):
                     self._entries[seq] = self._entries[seq]._replace(is_binding=False)
             elif self._first_of(trace.seq) == first:
-                self._entries[trace.seq] = _Entry(offset, len(payload), _digest(trace))
+                self._entries[trace.seq] = _Entry(offset, len(payload), _digest(trace), is_binding=True)
             self._ends[first] = offset + len(payload)
 
     def _read(self, seq: Seq) -> tuple[Runtime | None, BatchTrace | None]:
@@ -162,7 +164,7 @@ class RecentResults:
     def _write(self, trace: BatchTrace) -> None:
         payload = pack((self._runtime, trace))
         if (offset := self._append(self._first_of(trace.seq), payload)) is not None:
-            self._entries[trace.seq] = _Entry(offset, len(payload), _digest(trace))
+            self._entries[trace.seq] = _Entry(offset, len(payload), _digest(trace), is_binding=False)
 
     def _append(self, first: Seq, payload: bytes) -> int | None:
         """Where the payload is now; None if it was not written.  The replica goes on, because the WAL has the batch."""
@@ -216,5 +218,5 @@ def _frames(content: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _digest(trace: BatchTrace) -> bytes:
-    """Includes the batch's digest, which no client knows: so it tells nothing about a short value."""
+    """Includes the batch's digest, so that a short value cannot be looked up."""
     return sha256(pack(trace)).digest()[:8] if trace.is_executed else b""

@@ -94,7 +94,7 @@ class Names(StateMachine):
 """
 
 
-async def test_another_python_replays_the_wal_of_a_users_service_only_to_the_same_state(tmp_path, monkeypatch):
+async def test_other_settings_replay_the_wal_of_a_users_service_only_to_the_same_state(tmp_path, monkeypatch):
     (tmp_path / "names.py").write_text(NAMES)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     monkeypatch.setenv("UNICODE", "14")
@@ -105,18 +105,15 @@ async def test_another_python_replays_the_wal_of_a_users_service_only_to_the_sam
             await client.call(b"anna")
         before = await status(cluster, 0)
         assert (await stop(process))[0] == ExitCode.OK
-    record = tmp_path / "replica-0" / "data" / "runtime"
-    record.write_text(record.read_text().replace(before["runtime"]["python"], "CPython 3.0.0"))
 
     monkeypatch.setenv("UNICODE", "15")
     code, (said,) = fail_to_start(tmp_path)
-    assert code == ExitCode.DATA_DIRECTORY
-    assert "gives another state than CPython 3.0.0" in said
+    assert code == ExitCode.SERVICE
+    assert "[service_options] or a library has changed" in said
 
     monkeypatch.setenv("UNICODE", "14")
     async with cluster_of_processes(tmp_path, cluster):
         assert (await status(cluster, 0))["state_root"] == before["state_root"]
-    assert record.read_text().split("\n")[:3] == [*before["runtime"].values(), ""]  # killed
 
 
 async def test_four_processes_serve_survive_a_kill_of_the_primary_and_stop_cleanly(tmp_path):

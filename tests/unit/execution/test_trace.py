@@ -1,0 +1,51 @@
+"""A batch's trace shows which request returned or wrote something else."""
+
+import pytest
+
+from bft.execution.trace import BatchTrace, Tracer, first_difference
+from bft.service import Context, StateMachine
+from tests.paper.stage import Stage
+from tests.unit.core.requests import operation, register
+
+
+class Scribe(StateMachine):
+    """Request 2 writes `written`, in this order, and returns `result`."""
+
+    def __init__(self, written: dict[bytes, bytes], result: bytes = b"") -> None:
+        self._written, self._result = written, result
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        if operation != b"write":
+            return b""
+        for key, value in self._written.items():
+            ctx.store.put(key, value)
+        return self._result
+
+
+def trace_of(service: Scribe) -> BatchTrace:
+    stage, traces = Stage(n=4, me=1, service=service), list[BatchTrace]()
+    stage.executor.trace(Tracer(traces.append, has_details=True))
+    stage.order(1, register())
+    stage.order(2, operation(1), operation(2, b"write"), operation(3))
+    return traces[-1]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [Scribe({b"a": b"2"}), Scribe({b"b": b"1"}), Scribe({}), Scribe({b"a": b"1"}, b"other")],
+    ids=["value", "key", "no write", "result"],
+)
+def test_the_request_that_differs_is_found(other: Scribe) -> None:
+    step = first_difference(trace_of(Scribe({b"a": b"1"})), trace_of(other))
+    assert step is not None
+    assert step.number == 2
+
+
+def test_the_order_of_an_operations_writes_makes_no_difference() -> None:
+    """It makes none to the state."""
+    assert trace_of(Scribe({b"a": b"1", b"b": b"2"})) == trace_of(Scribe({b"b": b"2", b"a": b"1"}))
+
+
+def test_the_list_of_a_batchs_keys_is_bounded() -> None:
+    trace = trace_of(Scribe({b"%01000d" % number: b"" for number in range(100)}))
+    assert 0 < sum(len(step.keys) for step in trace.steps) < 100

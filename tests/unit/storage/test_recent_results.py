@@ -1,0 +1,161 @@
+"""A start is refused if a batch gives something else than before, and only then."""
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from bft.config.runtime import Runtime
+from bft.errors import ServiceError
+from bft.execution.trace import BatchTrace, Step
+from bft.storage.recent_results import RecentResults, forget_results
+
+INTERVAL = 4
+RUNTIME = Runtime("CPython 3.11.7", "a" * 40)
+Start = Callable[..., RecentResults]
+
+
+def executed(
+    seq: int = 1, *, result: bytes = b"100", writes: int = 1, timer: int = 0, batch: bytes = b"x"
+) -> BatchTrace:
+    request = Step("ada", 7, b'["pay",{"to":"bob"}]', result, writes, ())
+    return BatchTrace(seq, batch, True, (Step("", 0, b"", b"", timer, ()), request, Step("", 0, b"", b"", 0, ())))
+
+
+def foretold(*, result: bytes = b"100", batch: bytes = b"x") -> BatchTrace:
+    return BatchTrace(1, batch, False, (Step("ada", 7, b"", result, None, ()),))
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    """Starts a replica, whose replay gives these traces.  The one before is not closed, as after `kill -9`."""
+    started: list[RecentResults] = []
+
+    def start(*replayed: BatchTrace, runtime: Runtime = RUNTIME) -> RecentResults:
+        started.append(results := RecentResults(tmp_path, INTERVAL, runtime))
+        for trace in replayed:
+            results.on_batch(trace)
+        results.end_replay()
+        return results
+
+    yield start
+    for results in started:
+        results.close()
+
+
+def content(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+@pytest.mark.parametrize(
+    ("before", "now"),
+    [
+        (executed(), executed(result=b"90")),
+        (executed(), executed(writes=2)),
+        (executed(), executed(timer=2)),
+        (executed(), executed()._replace(steps=executed().steps[:2])),
+        (executed(), foretold(result=b"90")),
+        (foretold(), executed(result=b"90")),
+        (foretold(), foretold(result=b"90")),
+    ],
+)
+def test_a_replay_that_differs_is_refused(start: Start, before: BatchTrace, now: BatchTrace) -> None:
+    start().on_batch(before)
+    with pytest.raises(ServiceError, match="the start is refused"):
+        start(now)
+
+
+@pytest.mark.parametrize("before", [executed(), foretold()])
+@pytest.mark.parametrize("now", [executed(), foretold()])
+def test_other_code_with_the_same_results_starts(start: Start, before: BatchTrace, now: BatchTrace) -> None:
+    start().on_batch(before)
+    assert start(now, runtime=Runtime("CPython 3.14.0", "b" * 40)).trace(1) is not None
+
+
+def test_early_replies_to_a_batch_that_a_view_change_replaced_bind_nothing(start: Start) -> None:
+    start().on_batch(foretold(batch=b"y"))
+    assert start(executed(result=b"90")).trace(1) == executed(result=b"90")
+
+
+def test_a_batch_that_the_wal_lacks_is_compared_when_it_commits_again(start: Start) -> None:
+    start().on_batch(executed())
+    results = start(foretold())
+    results.on_batch(foretold())
+    with pytest.raises(ServiceError):
+        results.on_batch(executed(writes=2))
+
+
+def test_an_execution_that_differs_from_its_own_dry_run_stops_no_replica(start: Start) -> None:
+    """The doctor needs the replicas of a service that is not deterministic."""
+    results = start()
+    results.on_batch(foretold())
+    results.on_batch(executed(result=b"90"))
+    assert results.trace(1) == executed(result=b"90")
+
+
+@pytest.mark.parametrize(
+    ("runtime", "cause"),
+    [
+        (RUNTIME._replace(code="b" * 40), "code has changed from aaaaaaaaaaaa to bbbbbbbbbbbb"),
+        (RUNTIME._replace(python="CPython 3.14.0"), "Python has changed from CPython 3.11.7 to CPython 3.14.0"),
+        (RUNTIME, "or the service is not deterministic"),
+    ],
+)
+def test_a_refusal_names_the_request_without_arguments_and_the_cause(
+    start: Start, runtime: Runtime, cause: str
+) -> None:
+    start(executed())
+    with pytest.raises(ServiceError, match=rf"request 7 of ada \(pay\) in batch 1 .*{cause}.*accept-results"):
+        start(executed(result=b"90"), runtime=runtime)
+
+
+def test_a_refused_start_changes_no_file(start: Start, tmp_path: Path) -> None:
+    start().on_batch(executed(2))
+    before = content(tmp_path)
+    with pytest.raises(ServiceError):
+        start(executed(1), executed(2, result=b"90"))
+    assert content(tmp_path) == before
+
+
+def test_accepted_results_bind_the_next_start(start: Start, tmp_path: Path) -> None:
+    start(executed())
+    forget_results(tmp_path)
+    start(executed(result=b"90"))
+    with pytest.raises(ServiceError):
+        start(executed())
+
+
+def test_the_traces_of_a_wrong_state_bind_nothing_and_those_after_the_repair_do(start: Start) -> None:
+    start(executed(1, result=b"wrong"), executed(5, result=b"wrong"))
+    results = start()
+    results.disown()
+    results.on_batch(executed(5))
+    assert results.trace(1) == executed(1, result=b"wrong")  # for the doctor
+    start(executed(1), executed(5))
+    with pytest.raises(ServiceError):
+        start(executed(5, result=b"90"))
+
+
+def test_a_file_that_is_torn_anywhere_costs_only_traces(start: Start, tmp_path: Path) -> None:
+    start(executed(1), executed(2))
+    (path,) = tmp_path.iterdir()
+    whole = path.read_bytes()
+    for length in range(0, len(whole), 7):
+        path.write_bytes(whole[:length].ljust(len(whole), b"\0"))
+        start(executed(1), executed(2))
+        assert start().trace(2) == executed(2)
+
+
+def test_one_interval_before_the_saved_checkpoint_is_kept_and_no_more(start: Start, tmp_path: Path) -> None:
+    results = start(*map(executed, range(1, 14)))
+    results.trim(3 * INTERVAL)
+    assert list(results.digests()) == [9, 10, 11, 12, 13]
+    assert sorted(content(tmp_path)) == ["results-13", "results-9"]
+
+
+def test_a_replica_goes_on_if_it_cannot_write_a_trace(start: Start, tmp_path: Path) -> None:
+    results = start()
+    (tmp_path / "results-1").mkdir()
+    results.on_batch(executed(1))
+    results.on_batch(executed(5))
+    assert list(results.digests()) == [5]

@@ -278,7 +278,7 @@ class Node:
             log("disk space", room=self.core.disk.own.name.lower(), **event.use._asdict())
         for effect in effects:
             if type(effect) not in _UNOBSERVED:
-                if type(effect) is fx.Diverged:
+                if type(effect) in (fx.Diverged, fx.CannotRepair):
                     self._results.disown()
                 self._observations.note(effect, in_view=self.core.view)
 
@@ -289,8 +289,9 @@ class Node:
         """The replica's status document, for administrators."""
         return self._status.document()
 
-    def examine(self, question: Examine, name: str, *, is_operator: bool) -> dict[str, Any]:
-        return examine(question, self._results, self._state, name, is_operator=is_operator)
+    def examine(self, question: Examine, name: str, member: str) -> dict[str, Any]:
+        has_replica = any(replica.member == member for replica in self.config.cluster.replicas)
+        return examine(question, self._results, self._state, name, has_replica=has_replica)
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return StateProof.of(self.config.cluster, stable, state, key, self._state.referred_key).encode()

@@ -1,12 +1,13 @@
 """Finds where replicas have come to differ: the first request, and the keys with their values.
 
 The replicas' answers to EXAMINE are compared.  Up to f replicas may say anything, so every finding names its sources,
-and blames the service only if more than f replicas differ from the most common answer.
+and blames the service only if more than f replicas differ from the most common answer.  Where that is so, smaller
+differences are left out: otherwise a faulty replica could hide a wrong service behind invented ones.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from itertools import zip_longest
 from os.path import commonprefix
 from typing import Annotated, Final, TypeVar
@@ -25,6 +26,7 @@ from bft.ops.escaping import plain
 from bft.service.canonical import readable_call
 from bft.state.store import application_key
 
+P = TypeVar("P")
 T = TypeVar("T", bound=Hashable)
 
 _BATCHES_MAX: Final = 8  # that are looked into
@@ -33,7 +35,7 @@ _SHOWN_BYTES: Final = 120
 _ANSWER_S: Final = 4.0
 _Text = Annotated[str, Meta(max_length=64)]
 _Hex = Annotated[str, Meta(pattern=r"\A(?:[0-9a-f]{2})*\Z")]
-_Key = Annotated[str, Meta(pattern=r"\A(?:[0-9a-f]{2})*\Z", max_length=2 * (PROVE_KEY + 1))]
+_Key = Annotated[str, Meta(pattern=r"\A(?:[0-9a-f]{2})+\Z", max_length=2 * (PROVE_KEY + 1))]
 
 
 class _Step(Struct, frozen=True):
@@ -41,8 +43,8 @@ class _Step(Struct, frozen=True):
 
     results: _Text = ""
     writes: _Text = ""
-    keys: tuple[tuple[_Text, _Text, _Key], ...] = ()  # digests of the key and of the value, and the key if it is shown
-    client: _Text | None = None
+    keys: tuple[tuple[_Key, _Text], ...] = ()  # each with a digest of its value
+    client: _Text = ""
     number: int = 0
     operation: _Hex = ""
 
@@ -62,22 +64,17 @@ async def explain_divergence(config: ClusterConfig, identity: ClientIdentity, re
     for replica, answer in (await asked.examine()).items():
         for seq, digest in answer.batches:
             digests.setdefault(seq, {})[replica] = digest
-    differing = sorted([seq for seq, said in digests.items() if len(set(said.values())) > 1])
-    # So that a faulty replica cannot hide a wrong service behind invented differences.
-    differing = [seq for seq in differing if _dissent(digests[seq]) > quorums.f] or differing
-    findings: list[str] = []
-    keys: dict[str, None] = {}
-    for seq in differing[:_BATCHES_MAX]:
+    rows: list[tuple[int, dict[int, _Step]]] = []  # a batch, and one of its steps at each replica
+    for seq in _differing(sorted(digests.items()), quorums)[:_BATCHES_MAX]:
         answers = {replica: answer.steps for replica, answer in (await asked.examine(seq)).items() if answer.steps}
-        for row in zip_longest(*answers.values(), fillvalue=_Step()):
-            steps = dict(zip(answers, row, strict=True))
-            if not findings and len({(step.results, step.writes) for step in row}) > 1:
-                findings.append(_first_difference(seq, steps, quorums))
-            keys |= dict.fromkeys(_differing_keys(steps))
-    findings += [await asked.describe(bytes.fromhex(key)) for key in list(filter(None, keys))[:_KEYS_MAX]]
-    if "" in keys:
-        findings.append("keys differ whose names only a replica's own member, or a reader of those keys, is told")
-    elif len(keys) > _KEYS_MAX:
+        rows += [
+            (seq, dict(zip(answers, row, strict=True))) for row in zip_longest(*answers.values(), fillvalue=_Step())
+        ]
+    first = _differing([((seq, steps), _effects(steps)) for seq, steps in rows], quorums)[:1]
+    keys = list(dict.fromkeys(_differing([each for _, steps in rows for each in _written(steps)], quorums)))
+    findings = [_first_difference(seq, steps, quorums) for seq, steps in first]
+    findings += [await asked.describe(bytes.fromhex(key)) for key in keys[:_KEYS_MAX]]
+    if len(keys) > _KEYS_MAX:
         findings.append(f"at least {len(keys) - _KEYS_MAX} more keys differ")
     return findings
 
@@ -128,17 +125,31 @@ def _dissent(said: Mapping[int, T]) -> int:
     return len(said) - max(Counter(said.values()).values())
 
 
+def _differing(places: Iterable[tuple[P, Mapping[int, T]]], quorums: Quorums) -> list[P]:
+    """The places where more than f replicas dissent or, if there are none, where any replica does."""
+    differing = [(place, dissent) for place, said in places if (dissent := _dissent(said))]
+    return [place for place, dissent in differing if dissent > quorums.f] or [place for place, _ in differing]
+
+
+def _effects(steps: Mapping[int, _Step]) -> dict[int, tuple[str, str]]:
+    return {replica: (step.results, step.writes) for replica, step in steps.items()}
+
+
+def _written(steps: Mapping[int, _Step]) -> list[tuple[str, dict[int, str | None]]]:
+    """The keys that one step wrote, in hexadecimal, each with the digest of its value at each replica."""
+    written = {replica: dict(step.keys) for replica, step in steps.items()}
+    keys = dict.fromkeys([key for each in written.values() for key in each])
+    return [(key, {replica: each.get(key) for replica, each in written.items()}) for key in keys]
+
+
 def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) -> str:
-    names = Counter([(step.client, step.number, step.operation) for step in steps.values() if step.client is not None])
-    client, number, operation = names.most_common(1)[0][0] if names else (None, 0, "")
-    if client is None:
-        what = "a request whose client only a replica's own member is told"
-    else:
-        what = f"request {number} of {plain(client)}" if client else "a timer"
+    names = Counter([(step.client, step.number, step.operation) for step in steps.values()])
+    client, number, operation = names.most_common(1)[0][0]
+    what = f"request {number} of {plain(client)}" if client else "a timer"
     if operation:
         what += f", {(readable_call(bytes.fromhex(operation)) or _text(bytes.fromhex(operation)))[: 2 * _SHOWN_BYTES]}"
     parts = [part for part in ("results", "writes") if len({getattr(step, part) for step in steps.values()}) > 1]
-    said = {replica: (step.results, step.writes) for replica, step in steps.items()}
+    said = _effects(steps)
     groups = " / ".join([_listed(group) for group in _groups(said).values()])
     found = f"the first difference is in batch {seq}: {what}, has different {' and '.join(parts)} at replicas {groups}"
     if _dissent(said) <= quorums.f:
@@ -147,14 +158,6 @@ def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) ->
         f"{found}; the service is not deterministic (a clock, randomness, a set, a variable outside the store), or the "
         "replicas' code or settings differ: correct that, then `bft cluster resume --accept-results`"
     )
-
-
-def _differing_keys(steps: Mapping[int, _Step]) -> list[str]:
-    """The keys that one request wrote differently, in hexadecimal; "" for a key whose name no replica shows."""
-    written = [{digest: value for digest, value, _ in step.keys} for step in steps.values()]
-    names = {digest: name for step in steps.values() for digest, _, name in step.keys if name}
-    digests = dict.fromkeys([digest for each in written for digest in each])
-    return [names.get(digest, "") for digest in digests if len({each.get(digest) for each in written}) > 1]
 
 
 def _groups(said: Mapping[int, T]) -> dict[T, list[int]]:

@@ -68,9 +68,7 @@ class Answers:
                 self._inspect(connection, nonce)
             case Examine(nonce):
                 subject = connection.remote.subject
-                found = self._process.examine(
-                    question, subject.name, is_operator=subject.member == self._process.member
-                )
+                found = self._process.examine(question, subject.name, subject.member)
                 self._outgoing.answer_at_once(connection, Inspection(nonce, json.dumps(found).encode()))
             case Defragment() | Resume():
                 self._operate(connection, question)

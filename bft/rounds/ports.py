@@ -160,8 +160,8 @@ class Process(Protocol):
         """The status for administrators, fit for JSON."""
         ...
 
-    def examine(self, question: Examine, name: str, *, is_operator: bool) -> Any:
-        """The answer for the administrator `name`, fit for JSON.  `is_operator`: it belongs to the replica's member."""
+    def examine(self, question: Examine, name: str, member: str) -> Any:
+        """The answer for the administrator `name` of `member`, fit for JSON."""
         ...
 
     def defragment(self) -> None:

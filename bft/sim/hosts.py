@@ -351,7 +351,7 @@ class Host:
 
     defragment = status
 
-    def examine(self, question: Examine, name: str, *, is_operator: bool) -> None:
+    def examine(self, question: Examine, name: str, member: str) -> None:
         """No simulated client is a doctor."""
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:

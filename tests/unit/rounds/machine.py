@@ -177,8 +177,8 @@ class Machine:
     def status(self) -> Any:
         return {"well": True}
 
-    def examine(self, question: Examine, name: str, *, is_operator: bool) -> list[object]:
-        return [question.seq, name, is_operator]
+    def examine(self, question: Examine, name: str, member: str) -> list[object]:
+        return [question.seq, name, member]
 
     def defragment(self) -> None:
         self.disk_calls.append(("defragment", 0))

@@ -2,8 +2,9 @@
 
 import pytest
 
-from bft.codec import Defragment, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer
+from bft.codec import Defragment, Examine, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Resume
 from bft.core.effects import Rejection
+from bft.core.events import ReleaseCheckpoint
 from bft.core.replica import Replica
 from bft.governance.policy import Policy
 from bft.kv import encode_get, encode_put, stored_key
@@ -114,7 +115,9 @@ def test_a_backup_takes_the_right_to_read_everything(machine, policy, answer):
     assert admin.sent == [answer]
 
 
-@pytest.mark.parametrize("question", [Inspect(1), Defragment(1), FetchState(0, (b"",))])
+@pytest.mark.parametrize(
+    "question", [Inspect(1), Defragment(1), Examine(1, 0, b""), Resume(1, bytes(32)), FetchState(0, (b"",))]
+)
 def test_only_an_administrator_asks_for_the_status_or_the_state(machine, question):
     (ada := machine.client()).say(question)
     machine.run()
@@ -128,6 +131,19 @@ def test_only_an_administrator_of_the_replicas_own_member_has_it_defragment(mach
     machine.run()
     assert (("defragment", 0) in machine.disk_calls) == is_own
     assert admin.sent == [Inspection(7, b'{"well": true}') if is_own else Refusal(0, 0, Rejection.OTHER_MEMBER)]
+
+
+@pytest.mark.parametrize(("name", "is_own"), [("admin", True), ("south/admin", False)])
+def test_only_an_administrator_of_the_replicas_own_member_releases_its_checkpoint_vote(machine, name, is_own):
+    machine.client(name, role=Role.ADMIN).say(Resume(7, bytes(32)))
+    machine.run()
+    assert (ReleaseCheckpoint(bytes(32)) in machine.events) == is_own
+
+
+def test_an_examination_is_for_the_name_and_the_member_in_the_certificate(machine):
+    (admin := machine.client("south/admin", role=Role.ADMIN)).say(Examine(7, 3, b""))
+    machine.run()
+    assert admin.sent == [Inspection(7, b'[3, "south/admin", "south"]')]
 
 
 def test_a_replica_that_does_not_know_who_is_admitted_tells_an_administrator_only_its_status(machine, monkeypatch):

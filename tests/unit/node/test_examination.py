@@ -1,0 +1,54 @@
+"""EXAMINE shows an administrator no more than its member's disk and the policy do."""
+
+from pathlib import Path
+
+import pytest
+
+from bft.governance.policy import Policy
+from bft.state.store import application_key
+from bft.state.system_records import SystemRecord
+from tests.unit.node.examined import Examined
+
+KEY = application_key(b"stamps/a")
+
+
+def examined(data: Path, member: str = "", start: bytes = b"", end: bytes | None = None) -> Examined:
+    """With access control; the administrator of `member` may read these keys."""
+    replica, grants = Examined(data), [("grant", f"{member}/admin", "reader")] if member else []
+    replica.set_policy(
+        Policy([("access-control",), ("role", "reader"), ("permit", "reader", "read", start, end), *grants])
+    )
+    return replica
+
+
+def test_a_member_with_a_replica_gets_names_and_no_argument_or_value(tmp_path: Path) -> None:
+    replica = examined(tmp_path)
+    step = replica.ask(3)["steps"][2]
+    assert (step["number"], bytes.fromhex(step["operation"])) == (3, b"stamp")
+    assert KEY.hex() in dict(step["keys"])
+    assert replica.ask(key=KEY) == {}
+
+
+@pytest.mark.parametrize("seq", [0, 3])
+def test_a_member_without_a_replica_gets_not_even_digests(tmp_path: Path, seq: int) -> None:
+    assert examined(tmp_path, "south", b"stamps/", b"stamps0").ask(seq, member="south") == {}
+
+
+def test_a_reader_of_everything_gets_the_arguments_also_without_a_replica(tmp_path: Path) -> None:
+    step = examined(tmp_path, "south").ask(3, member="south")["steps"][2]
+    assert bytes.fromhex(step["operation"]) == b'["stamp",{"key":"a"}]'
+
+
+def test_a_value_takes_the_right_to_read_its_key(tmp_path: Path) -> None:
+    replica = examined(tmp_path, "north", b"stamps/", b"stamps0")
+    assert replica.ask(key=KEY) == {"is_readable": True, "value": b"noon".hex()}
+    assert replica.ask(key=application_key(b"count")) == {}
+
+
+def test_a_right_to_keys_of_the_service_opens_no_record_of_the_system(tmp_path: Path) -> None:
+    key = SystemRecord.POLICY.tree_key()
+    assert examined(tmp_path, "north", key, key + b"\0").ask(key=key) == {}
+
+
+def test_a_batch_that_is_not_kept_has_no_steps(tmp_path: Path) -> None:
+    assert Examined(tmp_path).ask((1 << 64) - 1) == {}

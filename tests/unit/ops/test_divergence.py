@@ -1,0 +1,83 @@
+"""The doctor finds the request and the keys at which replicas differ, whatever one replica says."""
+
+import json
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from bft.codec import Examine
+from bft.ops import divergence
+from bft.protocol.parameters import Parameters
+from tests.unit.node.examined import Examined
+
+Lie = Callable[[Any], Any]
+Explain = Callable[..., Awaitable[list[str]]]
+BLAMES = "the service is not deterministic"
+
+
+@pytest.fixture
+def explain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Explain:
+    """The findings about replicas that write these stamps; replica 0 passes its answers through `lie`."""
+
+    async def explain(stamps: bytes, lie: Lie = lambda answer: answer) -> list[str]:
+        replicas = [Examined(tmp_path / str(replica), bytes([stamp])) for replica, stamp in enumerate(stamps)]
+
+        async def ask(_config: object, replica: int, _identity: object, question: Examine) -> Any:
+            answer = json.loads(json.dumps(replicas[replica].ask(question.seq, question.key)))
+            return answer if replica else lie(answer)
+
+        monkeypatch.setattr(divergence, "ask_for_json", ask)
+        anything: Any = SimpleNamespace(parameters=Parameters(n=4))
+        return await divergence.explain_divergence(anything, anything, [0, 1, 2, 3])
+
+    return explain
+
+
+def invented_batches(answer: Any) -> Any:
+    return {"batches": [[seq, "lie"] for seq in range(1, 99)]} if "batches" in answer else answer
+
+
+def invented_steps(answer: Any) -> Any:
+    step = {"client": "\x1b[2Jeve", "results": "lie", "keys": [[f"61{key:02x}", "lie"] for key in range(9)]}
+    return {"steps": [step] * 9} if "steps" in answer else invented_batches(answer)
+
+
+def silence(_: Any) -> Any:
+    raise ConnectionResetError
+
+
+LIES = [invented_batches, invented_steps, silence, lambda _: [], lambda _: {"batches": [[1, 2, 3]], "value": "x"}]
+
+
+async def test_replicas_that_agree_give_no_finding(explain: Explain) -> None:
+    assert await explain(b"aaaa") == []
+
+
+async def test_the_first_request_and_the_values_of_the_key_that_differs_are_named(explain: Explain) -> None:
+    first, key = await explain(b"aabb")
+    assert "batch 3: request 3 of " in first
+    assert f"stamp(key='a'), has different writes at replicas 0, 1 / 2, 3; {BLAMES}" in first
+    assert key == "the key 'stamps/a' differs: 'a' at 0, 1; 'b' at 2, 3"
+
+
+async def test_one_replica_that_differs_is_named_and_the_service_is_not_blamed(explain: Explain) -> None:
+    first, _ = await explain(b"aaab")
+    assert first.endswith("has different writes at replicas 0, 1, 2 / 3")
+
+
+@pytest.mark.parametrize("lie", LIES)
+async def test_a_liar_hides_neither_the_request_nor_the_key(explain: Explain, lie: Lie) -> None:
+    first, key = await explain(b"abcd", lie)
+    assert "stamp(key='a')" in first
+    assert BLAMES in first
+    assert key.startswith("the key 'stamps/a' differs: ")
+
+
+@pytest.mark.parametrize("lie", LIES)
+async def test_a_liar_cannot_have_the_service_blamed_or_write_to_the_terminal(explain: Explain, lie: Lie) -> None:
+    told = "".join(await explain(b"aaaa", lie))
+    assert BLAMES not in told
+    assert told.isprintable()

@@ -29,6 +29,8 @@ from bft.messagepack import pack, typed_reader
 
 STACK_SIGNAL: Final = signal.SIGUSR2  # makes a replica log where it is, even if the service blocks all threads
 EXECUTING: Final = "executing"  # in the data directory: what the service is doing, in case the process ends there
+# All replicas, because one that has not got to the request yet would meet it with the old code.
+CORRECT_FIRST: Final = "first let the service refuse it, and then `bft cluster restart --together`"
 _RECORD_BYTES: Final = 256  # overwritten in place, so that a full disk does not matter
 _IDLE: Final = bytes(_RECORD_BYTES)
 _LOOK_S: Final = 0.5
@@ -36,7 +38,7 @@ _LOOKS: Final = 6  # so many in a row find a hanging service at the same request
 _TEXT_MAX: Final = 200
 _FRAMES: Final = 4
 _OURS: Final = f"{Path(__file__).parents[1]}{os.sep}"
-_read_record: Final = typed_reader(tuple[Activity, int, bool])
+_read_record: Final = typed_reader(tuple[Activity, int, bool, int])
 _log = structlog.get_logger()
 
 
@@ -45,6 +47,7 @@ class LastActivity(NamedTuple):
 
     activity: Activity  # only the first bytes of its operation are true
     is_repeated: bool  # the process before ended there
+    pid: int
 
 
 class ServiceWatch:
@@ -56,6 +59,7 @@ class ServiceWatch:
         self._latest: dict[Occasion, tuple[str, float]] = {}  # what failed, and when
         self._logged: set[str] = set()  # bounded by the lines of the service
         self._descriptor: int | None = None
+        self._pid = os.getpid()
         self._closed = threading.Event()
         before = None if data is None else last_activity(data)
         self._ended_in = None if before is None else before.activity
@@ -69,6 +73,7 @@ class ServiceWatch:
 
     def close(self) -> None:
         self._closed.set()
+        self._on_activity(None)  # the replica's log says why it stops
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
@@ -80,7 +85,7 @@ class ServiceWatch:
         record = _IDLE
         if activity is not None:
             short = replace(activity, operation=activity.operation[:OPERATION_BYTES])
-            payload = pack((short, len(activity.operation), _is_same(activity, self._ended_in)))
+            payload = pack((short, len(activity.operation), _is_same(activity, self._ended_in), self._pid))
             record = bytes((len(payload),)) + payload
         with suppress(OSError):
             os.pwrite(self._descriptor, record, 0)
@@ -118,7 +123,7 @@ class ServiceWatch:
                 raise
             raise ServiceError(
                 f"the service ran out of memory at {_where(walk_tb(error.__traceback__))}, in {activity.describe()}; "
-                "every start executes that again, so first let the service refuse it, or give the replica more memory"
+                f"every start executes that again, so give the replica more memory, or {CORRECT_FIRST}"
             ) from error
 
     # --- hanging
@@ -140,10 +145,10 @@ def last_activity(data: Path) -> LastActivity | None:
     """What the service of this data directory is doing, or was doing when the process ended."""
     try:
         record = (data / EXECUTING).read_bytes()
-        activity, length, is_repeated = _read_record(record[1 : 1 + record[0]])
+        activity, length, is_repeated, pid = _read_record(record[1 : 1 + record[0]])
     except (OSError, ValueError, IndexError):
         return None
-    return LastActivity(replace(activity, operation=activity.operation.ljust(length)), is_repeated)
+    return LastActivity(replace(activity, operation=activity.operation.ljust(length)), is_repeated, pid)
 
 
 def _is_same(now: Activity, before: Activity | None) -> bool:

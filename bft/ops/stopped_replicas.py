@@ -10,7 +10,7 @@ from typing import Final
 
 from bft.config import load_replica
 from bft.errors import BftError
-from bft.node.service_watch import STACK_SIGNAL, LastActivity, last_activity, place_in
+from bft.node.service_watch import CORRECT_FIRST, STACK_SIGNAL, LastActivity, last_activity, place_in
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
@@ -20,7 +20,6 @@ from bft.storage.snapshot import DAMAGE_REPORT
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in ')  # as faulthandler writes it, the innermost first
 _STACK_LINES: Final = 110
 _LOOK_S: Final = 0.3
-_CORRECT_FIRST: Final = "a start executes that again, so first let the service refuse it, and then `bft cluster up`"
 
 
 def explain_silence(cluster: ClusterDirectory, replicas: list[int]) -> list[str]:
@@ -49,9 +48,9 @@ def _explained(
     start = f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}` starts it"
     if process is not None and launcher.is_stopped(process):
         return f"was stopped by a signal: `kill -CONT {process.pid}` lets it go on{logged}"
-    if process is not None and last is not None and (where := _hanging_at(directory, process.pid, data, last)):
-        way_out = "let the service refuse that, and then `bft cluster restart --together`"
-        return plain(f"hangs in the service at {where}, in {last.activity.describe()}: {way_out}")
+    # A process that is still starting has not written the record, and the signal would kill it.
+    if process and last and last.pid == process.pid and (where := _hanging_at(directory, data, last)):
+        return plain(f"hangs in the service at {where}, in {last.activity.describe()}: {CORRECT_FIRST}")
     if process is not None:
         return f"runs{logged}"
     if any(line.startswith("error: ") for line in lines):
@@ -63,18 +62,18 @@ def _explained(
     is_shared = sum(each is not None and each.activity == last.activity for each in of_all) > 1
     is_deadly = where or last.is_repeated or is_shared or "hangs in the service" in message
     if is_deadly and last.activity.is_ordered:
-        return f"{ended}: {_CORRECT_FIRST}{logged}"
+        return f"{ended}: a start executes that again, so {CORRECT_FIRST}"
     return f"{ended}: {start}{logged}"
 
 
-def _hanging_at(directory: Path, pid: int, data: Path, last: LastActivity) -> str:
+def _hanging_at(directory: Path, data: Path, last: LastActivity) -> str:
     """Have the process log its stack, which works even if the service blocks all threads; "" if it has gone on."""
     log = directory / launcher.LOG_FILE
     time.sleep(_LOOK_S)
     with suppress(OSError):
         if last_activity(data) == last:
             since = log.stat().st_size
-            os.kill(pid, STACK_SIGNAL)
+            os.kill(last.pid, STACK_SIGNAL)
             time.sleep(_LOOK_S)
             return _place_in(launcher.tail(log, _STACK_LINES, since=since), after="Stack") or "an unknown line"
     return ""

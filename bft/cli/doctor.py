@@ -41,7 +41,7 @@ def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
             }
         )
     else:
-        click.echo(f"cluster {short_id(cluster.config.cluster)} {verdict.summary}")
+        click.echo(f"cluster {short_id(cluster.config.cluster)} {current_hints().complete(verdict.summary)}")
         for finding in findings:
             click.echo(f"  {finding}")
         for note in notes:

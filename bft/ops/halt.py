@@ -8,7 +8,6 @@ released only for a root that a quorum reports, so a correction that does not he
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -21,7 +20,7 @@ from bft.errors import BftError, ConfigurationError, InvalidMessage
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
 from bft.ops.lifecycle import NotReady, check_alive, check_settings, start
-from bft.ops.observation import Observation, check_certificate, observe
+from bft.ops.observation import check_certificate, observe
 from bft.ops.progress import Report, ignore
 from bft.ops.repair import accept_results
 from bft_crypto.certificates import Role
@@ -62,15 +61,19 @@ def resume(cluster: ClusterDirectory, *, identity: str = "admin", timeout_s: flo
         check_certificate(cluster, observations)
         answering = [o for o in observations if o.reachable]
         stable = _vouched([o.get("stable_checkpoint")["seq"] for o in answering], quorums)
-        (executed, root), agreeing = _commonest_state(answering)
+        states = Counter([(o.get("last_executed"), o.get("state_root")) for o in answering])
+        (executed, root), agreeing = states.most_common(1)[0] if states else ((0, ""), 0)
+        # The replicas of a busy cluster are seldom at the same batch.
+        is_split = len(answering) < quorums.quorum or len(states) > len({seq for seq, _ in states})
+        reached = _vouched([o.get("last_executed") for o in answering], quorums)
+        if reached < stable + parameters.checkpoint_interval and (agreeing >= quorums.quorum or not is_split):
+            report(f"the cluster is not halted: checkpoint {stable} is stable")
+            return
         if agreeing < quorums.quorum:
             waiting = (
                 f"{agreeing} of {quorums.n} replicas have the same state, and {quorums.quorum} are needed: install the "
                 "corrected service at all members, and restart with `bft cluster resume --accept-results`"
             )
-        elif executed < stable + parameters.checkpoint_interval:
-            report(f"the cluster is not halted: checkpoint {stable} is stable")
-            return
         elif time.monotonic() < began + _PATIENCE_S:
             waiting = told
         elif executed < stable + parameters.window:
@@ -89,11 +92,6 @@ def resume(cluster: ClusterDirectory, *, identity: str = "admin", timeout_s: flo
 def _vouched(claims: list[int], quorums: Quorums) -> int:
     """The highest number that f + 1 replicas reach."""
     return sorted(claims, reverse=True)[quorums.f] if len(claims) > quorums.f else 0
-
-
-def _commonest_state(answering: Sequence[Observation]) -> tuple[tuple[int, str], int]:
-    states = Counter([(o.get("last_executed"), o.get("state_root")) for o in answering])
-    return states.most_common(1)[0] if states else ((0, ""), 0)
 
 
 async def _order_batches(cluster: ClusterDirectory, identity: str, count: int) -> None:

@@ -1,0 +1,76 @@
+"""`bft cluster resume` spends the last checkpoint vote only on a state that a quorum has."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from bft.ops import halt
+from bft.ops.lifecycle import NotReady
+from bft.ops.observation import Observation
+from bft_crypto.certificates import Role
+from tests.unit.ops.test_health import PARAMETERS, down, up
+
+WATERMARK = PARAMETERS.window
+
+
+class Resuming:
+    """The command, against replicas whose statuses never change."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.released: set[str] = set()
+        self._observations: list[Observation] = []
+        administrator = SimpleNamespace(subject=SimpleNamespace(role=Role.ADMIN))
+        for name, stub in {
+            "identity_directory": lambda *_: None,
+            "load_identity": lambda _: administrator,
+            "check_certificate": lambda *_: None,
+            "observe": lambda _: self._observations,
+            "_release": self._release,
+            "_PATIENCE_S": 0,
+        }.items():
+            monkeypatch.setattr(halt, name, stub)
+
+    async def _release(self, _cluster: object, _who: object, root: str) -> None:
+        self.released.add(root)
+
+    def succeeds(self, *observations: Observation) -> bool:
+        self._observations = list(observations)
+        cluster: Any = SimpleNamespace(directory=None, config=SimpleNamespace(parameters=PARAMETERS))
+        try:
+            halt.resume(cluster, timeout_s=-1)
+        except NotReady:
+            return False
+        return True
+
+
+@pytest.fixture
+def resuming(monkeypatch: pytest.MonkeyPatch) -> Resuming:
+    return Resuming(monkeypatch)
+
+
+def halted(roots: str) -> list[Observation]:
+    return [up(replica, last_executed=WATERMARK, state_root=root) for replica, root in enumerate(roots)]
+
+
+@pytest.mark.parametrize(("roots", "released"), [("abbb", {"b"}), ("aabb", set()), ("abcd", set())])
+def test_only_the_root_of_a_quorum_is_released(resuming: Resuming, roots: str, released: set[str]) -> None:
+    assert not resuming.succeeds(*halted(roots))
+    assert resuming.released == released
+
+
+def test_one_replica_cannot_make_a_halt_look_ended(resuming: Resuming) -> None:
+    assert not resuming.succeeds(*halted("aaa"), up(3, stable_checkpoint={"seq": WATERMARK, "root": ""}))
+
+
+def test_a_busy_cluster_whose_replicas_are_at_different_batches_is_not_halted(resuming: Resuming) -> None:
+    assert resuming.succeeds(*[up(replica, last_executed=replica, state_root=str(replica)) for replica in range(4)])
+    assert not resuming.released
+
+
+def test_states_that_differ_before_the_checkpoint_are_no_success(resuming: Resuming) -> None:
+    assert not resuming.succeeds(*[up(replica, state_root=str(replica)) for replica in range(4)])
+
+
+def test_a_cluster_without_a_quorum_is_no_success(resuming: Resuming) -> None:
+    assert not resuming.succeeds(up(0), up(1), down(2), down(3))

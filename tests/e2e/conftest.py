@@ -1,9 +1,13 @@
+import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from bft.ops.ports import free_base_port
 from tests.e2e.harness import Cluster, make, make_patient, stop
+from tests.e2e.shop import SERVICE, ShopCode, make_shop
 
 
 @pytest.fixture
@@ -29,3 +33,40 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster.up()
     yield cluster
     stop(cluster)
+
+
+@pytest.fixture
+def code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ShopCode:
+    """The code of the service `Shop`, where replicas and commands find it."""
+    code = ShopCode(tmp_path / "code")
+    monkeypatch.setenv("PYTHONPATH", str(code.directory), prepend=os.pathsep)
+    monkeypatch.syspath_prepend(code.directory)
+    monkeypatch.delitem(sys.modules, "shop", raising=False)  # an earlier test's
+    return code
+
+
+@pytest.fixture
+def shop(tmp_path: Path, code: ShopCode) -> Iterator[Cluster]:
+    """As `cluster`, with the service `Shop`."""
+    cluster = make_shop(tmp_path / "c")
+    yield cluster
+    stop(cluster)
+
+
+@pytest.fixture
+def members(tmp_path: Path, code: ShopCode) -> Iterator[list[Cluster]]:
+    """The directories of four members, each with a replica of `Shop` that does not run yet.  East may read all."""
+    base = free_base_port(4)
+    members = [Cluster(tmp_path / name) for name in ("east", "north", "south", "west")]
+    for port, member in enumerate(members, base):
+        member.bft("member", "init", member.directory, "--base-port", str(port))
+    cards = [member.directory / f"{member.directory.name}.card" for member in members]
+    (policy := tmp_path / "policy.toml").write_text(
+        'access_control = true\n[roles]\nauditor = {read = ["*"]}\n[grants]\n"east/admin" = ["auditor"]\n'
+    )
+    for member in members:
+        options = ("--name", "trade", "--service", SERVICE, "--policy", policy, "--anyway")
+        member.bft("cluster", "found", member.directory, *cards, *options)
+    yield members
+    for member in members:
+        stop(member)

@@ -73,7 +73,7 @@ def make(directory: Path) -> Cluster:
 def set_protocol(cluster: Cluster, **parameters: int) -> None:
     """Give a cluster that has not run yet other parameters of the protocol."""
     lines = "".join(f"{name} = {value}\n" for name, value in parameters.items())
-    for directory in (cluster.directory, *map(cluster.replica, range(cluster.n))):
+    for directory in (cluster.directory, *cluster.directory.glob("replica-*")):
         path = directory / "cluster.toml"
         path.write_text(f"{path.read_text()}\n[protocol]\n{lines}")
 

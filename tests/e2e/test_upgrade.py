@@ -1,69 +1,99 @@
 """Real replicas get version 2 of a service one at a time, and all switch to version 2 at the same batch."""
 
-import os
-from pathlib import Path
+import io
+import subprocess
+import sys
+from unittest import mock
 
 import pytest
 
+from bft.config.runtime import code_digest
 from bft.errors import ExitCode
 from bft.ops import launcher
 from tests.e2e.harness import Cluster, wait_until
-from tests.e2e.test_changed_service import configure
+from tests.e2e.shop import SERVICE, ShopCode, call
 
 pytestmark = pytest.mark.e2e
 
-SERVICE = """
-from bft.service import StateMachine
-
-class Teller(StateMachine):
-    version = {version}
-
-    def apply(self, ctx, operation):
-        return b"rules %d" % ctx.version
-"""
-
 
 def test_a_replica_without_the_new_version_stops_after_the_upgrade_and_goes_on_with_new_code(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    shop: Cluster, code: ShopCode
 ) -> None:
-    found_before = os.environ.get("PYTHONPATH", "")
-
-    def install(version: int) -> None:
-        directory = tmp_path / f"version-{version}"
-        directory.mkdir(exist_ok=True)
-        (directory / "teller.py").write_text(SERVICE.format(version=version))
-        monkeypatch.setenv("PYTHONPATH", f"{directory}{os.pathsep}{found_before}")
-
-    def call() -> str:
-        return cluster.bft("call", "x", "--timeout", "60", "--cluster", cluster.directory)
-
-    configure(cluster, "bft.kv:KeyValue", "teller:Teller")
-    install(1)
-    cluster.up()
-    install(2)
-    cluster.bft("cluster", "restart", cluster.directory, "--replica", "0")
-    assert "nothing to do" in cluster.bft("cluster", "upgrade", cluster.directory)  # one replica's word is not enough
+    upgrade = ("cluster", "upgrade", shop.directory)
+    shop.up()
+    code.install(version=2)
+    shop.bft("cluster", "restart", shop.directory, "--replica", "0")
+    assert "run different code" in shop.bft(*upgrade, code=ExitCode.UNAVAILABLE)  # one replica's word is not enough
     for replica in ("1", "2", "3"):
-        cluster.bft("cluster", "restart", cluster.directory, "--replica", replica)
-    assert f"upgrade {cluster.directory}` lets them" in cluster.bft("doctor", cluster.directory)
-    install(1)  # until the upgrade there is a way back
-    cluster.bft("cluster", "restart", cluster.directory, "--replica", "3")
-    assert "unknown to replica 3" in cluster.bft("cluster", "upgrade", cluster.directory, code=ExitCode.UNAVAILABLE)
-    assert "rules 1" in call()
+        shop.bft("cluster", "restart", shop.directory, "--replica", replica)
+    assert f"upgrade {shop.directory}` lets them" in shop.bft("doctor", shop.directory)
+    digest = code_digest(SERVICE)
+    code.install(version=1)  # until the upgrade there is a way back
+    shop.bft("cluster", "restart", shop.directory, "--replica", "3")
+    assert "unknown to replica 3" in shop.bft(*upgrade, code=ExitCode.UNAVAILABLE)
+    assert call(shop, "rules") == "1"
 
-    cluster.bft("cluster", "upgrade", cluster.directory, "--without", "3")
-    assert "rules 2" in call()
-    wait_until(lambda: launcher.find(cluster.replica(3)) is None)
+    assert f"version 1.2, with the code {digest}" in shop.bft(*upgrade, "--without", "3")
+    assert call(shop, "rules") == "2"
+    wait_until(lambda: launcher.find(shop.replica(3)) is None)
     told = "the cluster executes by version 1.2, this replica knows 1.1: install a newer service"
-    assert told in (cluster.replica(3) / "replica.log").read_text()
+    assert told in (shop.replica(3) / "replica.log").read_text()
 
-    install(2)
-    cluster.up("--replica", "3")
-    cluster.bft("cluster", "down", cluster.directory, "--replica", "1")  # now every quorum needs replica 3
-    assert "rules 2" in call()
+    code.install(version=2)
+    shop.up("--replica", "3")
+    shop.bft("cluster", "down", shop.directory, "--replica", "1")  # now every quorum needs replica 3
+    assert call(shop, "rules") == "2"
 
-    install(1)  # the command asks the new replica itself, so the machine makes no difference
-    replace = ("cluster", "reconfigure", cluster.directory, "--replace", "1")
-    assert "version 1.2, and the new replica at" in cluster.bft(*replace, code=ExitCode.OUTDATED)
-    assert cluster.status()["epoch"] == 0
-    assert launcher.find(cluster.directory / "replica-1-new") is None
+    code.install(version=1)  # the command asks the new replica itself, so the machine makes no difference
+    replace = ("cluster", "reconfigure", shop.directory, "--replace", "1")
+    assert "version 1.2, and the new replica at" in shop.bft(*replace, code=ExitCode.OUTDATED)
+    assert shop.status()["epoch"] == 0
+    assert launcher.find(shop.directory / "replica-1-new") is None
+
+
+def approve(member: Cluster) -> str:
+    with mock.patch("sys.stdin", io.StringIO("y\n")):
+        return member.bft("approve", "--cluster", member.directory)
+
+
+@pytest.mark.slow
+def test_an_approver_sees_whether_the_code_is_its_own_and_status_names_who_runs_other_code_afterwards(
+    members: list[Cluster], code: ShopCode
+) -> None:
+    east, north, south, west = members
+    for member in members:
+        member.up()
+    approved = code_digest(SERVICE)
+    command = (sys.executable, "-m", "bft.cli.main", "cluster", "upgrade", east.directory)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as proposing:
+        try:
+            assert any(line.startswith("waiting for the approvals") for line in proposing.stdout or ())
+            assert f"code:      the same as {SERVICE} on this machine" in approve(north)
+            code.install(refund="pass  # a patch")
+            told = approve(south)
+            assert f"execute by version 1.1 from now on, with the code {approved}" in told
+            assert f"NOT THE SAME as {SERVICE} on this machine, {code_digest(SERVICE)}" in told
+            assert proposing.wait() == 0
+        finally:
+            proposing.kill()
+    assert "nothing to do" in east.bft("cluster", "upgrade", east.directory)
+
+    west.bft("cluster", "restart", west.directory)
+    finding = f'replica 3 runs other code than the members approved, which is "{approved}"'
+    assert finding in east.bft("cluster", "status", east.directory)
+    code.install()
+    west.bft("cluster", "restart", west.directory)
+    assert "other code" not in east.bft("cluster", "status", east.directory)
+
+
+@pytest.mark.slow
+def test_a_patch_that_keeps_the_version_is_installed_by_a_rolling_restart_and_then_approved(
+    shop: Cluster, code: ShopCode
+) -> None:
+    shop.up()
+    shop.bft("cluster", "upgrade", shop.directory)
+    code.install(refund="pass  # a patch")
+    shop.bft("cluster", "restart", shop.directory)
+    assert "replicas 0, 1, 2, 3 run other code than the members approved" in shop.bft("doctor", shop.directory)
+    assert f"version 1.1, with the code {code_digest(SERVICE)}" in shop.bft("cluster", "upgrade", shop.directory)
+    assert "other code" not in shop.bft("doctor", shop.directory)

@@ -1,0 +1,76 @@
+"""A user's service whose code a test changes, and clusters that run it."""
+
+import os
+from pathlib import Path
+
+from bft.errors import ExitCode
+from bft.ops.ports import free_base_port
+from tests.e2e.harness import Cluster
+
+SERVICE = "shop:Shop"
+WINDOW = 8
+_CODE = """\
+import json, os, re, time
+from bft.service import ApplicationError, Context, ReadContext, Service, Table, operation, query, timer
+
+class Shop(Service):
+    version = {version}
+    sold = Table[str, int]()
+    refunded = Table[str, int]()
+
+    @operation
+    def sell(self, ctx: Context, item: str) -> int:
+        self.sold.put(ctx, item, self.sold.get(ctx, item, 0) + {price})
+        return self.sold.get(ctx, item, 0)
+
+    @operation
+    def refund(self, ctx: Context, item: str) -> None:
+        {refund}
+
+    @operation
+    def order(self, ctx: Context) -> None:
+        self.remind.schedule(ctx, ctx.time_ns)
+
+    @timer
+    def remind(self, ctx: Context) -> None:
+        {remind}
+
+    @operation
+    def parse(self, ctx: Context, text: str) -> int:
+        return len(json.loads(text))
+
+    @query
+    def rules(self, ctx: ReadContext) -> int:
+        return ctx.version
+"""
+REFUND_LINE, REMIND_LINE = [_CODE.splitlines().index(" " * 8 + each) + 1 for each in ("{refund}", "{remind}")]
+
+
+class ShopCode:
+    """The module `shop` in a directory, which the test puts on the PYTHONPATH."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self._installed = 0
+        directory.mkdir()
+        self.install()
+
+    def install(self, *, version: int = 1, price: int = 100, refund: str = "pass", remind: str = "pass") -> None:
+        """Replicas that start from now on run this code."""
+        path = self.directory / "shop.py"
+        path.write_text(_CODE.format(version=version, price=price, refund=refund, remind=remind))
+        self._installed += 1
+        os.utime(path, (self._installed, self._installed))  # Python keeps what it compiled for equal size and second
+
+
+def make_shop(directory: Path) -> Cluster:
+    """A cluster of four that does not run yet."""
+    cluster = Cluster(directory)
+    cluster.bft("cluster", "init", directory, "--service", SERVICE, "--base-port", str(free_base_port(7)))
+    return cluster
+
+
+def call(cluster: Cluster, *words: str, code: int = 0) -> str:
+    """A call that is expected to get no answer waits only briefly."""
+    timeout = "2" if code == ExitCode.UNAVAILABLE else "60"
+    return cluster.bft("call", *words, "--timeout", timeout, "--cluster", cluster.directory, code=code).strip()

@@ -1,0 +1,260 @@
+"""A service that is changed, not deterministic, or deadly: the replicas say what is wrong, and the remedy works."""
+
+import re
+from urllib.request import urlopen
+
+import pytest
+
+from bft.errors import ExitCode
+from bft.ops import launcher
+from bft.ops.directory import ClusterDirectory
+from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
+from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call
+
+pytestmark = pytest.mark.e2e
+
+BY_LOCAL_CLOCK = "self.refunded.put(ctx, item, time.time_ns())"
+BY_AGREED_CLOCK = "self.refunded.put(ctx, item, ctx.time_ns)"
+REFUSING = "raise ApplicationError('closed', 'no refunds')"
+REFUND = r"request \d+ of default \(refund\) in batch \d+"
+
+
+def doctor(cluster: Cluster, code: int = ExitCode.UNAVAILABLE) -> str:
+    return cluster.bft("doctor", cluster.directory, code=code)
+
+
+def runs(cluster: Cluster) -> list[bool]:
+    return [launcher.find(cluster.replica(replica)) is not None for replica in range(cluster.n)]
+
+
+def executed(cluster: Cluster) -> list[int]:
+    return [replica["last_executed"] for replica in cluster.status()["replicas"]]
+
+
+# --- changed code
+
+
+def test_code_that_changes_a_result_stops_a_rolling_restart_and_the_old_code_starts_again(
+    shop: Cluster, code: ShopCode
+) -> None:
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+    code.install(price=90)
+    told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
+    assert re.search(r"start is refused.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
+    assert runs(shop).count(False) == 1
+    assert "the start is refused" in doctor(shop, ExitCode.OK)
+    shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)  # the refusal has forgotten nothing
+
+    code.install(price=100)
+    shop.up()
+    shop.bft("cluster", "down", shop.directory, "--replica", "3")  # now every quorum needs the refused replica
+    assert call(shop, "sell", "item=vase") == "200"
+
+
+@pytest.mark.slow
+def test_replicas_that_were_killed_start_with_other_results_only_once_those_are_accepted(
+    shop: Cluster, code: ShopCode
+) -> None:
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+    wait_until(lambda: executed(shop) == [2] * 4)
+    shop.bft("replica", "accept-results", shop.replica(0), code=ExitCode.ENVIRONMENT)  # it runs
+    for replica in range(4):
+        kill(shop, replica)
+    code.install(price=90)
+    for replica in range(4):
+        told = shop.bft("cluster", "up", shop.directory, "--replica", str(replica), code=ExitCode.SERVICE)
+        assert f"`bft replica accept-results {shop.replica(replica)}`" in told
+        shop.bft("replica", "accept-results", shop.replica(replica))
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "180"
+
+
+@pytest.mark.slow
+def test_changed_writes_of_the_last_batch_before_a_crash_stop_the_replica_although_its_wal_lacks_the_commits(
+    shop: Cluster, code: ShopCode
+) -> None:
+    code.install(refund="self.refunded.put(ctx, item, 100)")
+    shop.up()
+    call(shop, "refund", "item=vase")
+    wait_until(lambda: executed(shop) == [2] * 4)
+    kill(shop, 3)
+    code.install(refund="self.refunded.put(ctx, item, 90)")
+    launcher.start(shop.replica(3))
+    wait_until(lambda: not runs(shop)[3] or shop.status()["replicas"][3].get("last_executed") == 2)
+    assert re.search(f"replica 3 does not run.*start is refused.* {REFUND}", doctor(shop, ExitCode.OK))
+
+
+@pytest.mark.slow
+def test_a_replica_that_stopped_for_its_wrong_state_starts_with_the_right_code(shop: Cluster, code: ShopCode) -> None:
+    set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
+    shop.up()
+    code.install(price=90)
+    shop.bft("cluster", "restart", shop.directory, "--replica", "3")
+    while all(runs(shop)):
+        call(shop, "sell", "item=vase")
+    code.install(price=100)
+    shop.up()
+    kill(shop, 1)
+    assert int(call(shop, "sell", "item=vase")) % 100 == 0
+
+
+# --- a halt
+
+
+def resume(cluster: Cluster, *options: str, code: int = 0) -> str:
+    return cluster.bft("cluster", "resume", cluster.directory, *options, code=code)
+
+
+def halt(cluster: Cluster) -> int:
+    """Refund once, and sell until the cluster stands at the high watermark; returns the acknowledged total."""
+    call(cluster, "refund", "item=vase")
+    totals = [call(cluster, "sell", "item=vase") for _ in range(WINDOW // 2 - 1)]  # two batches each, with the session
+    wait_until(lambda: executed(cluster) == [WINDOW] * 4)
+    return int(totals[-1])
+
+
+def test_the_doctor_names_the_cause_of_a_halt_and_resume_ends_the_halt_once_the_service_is_corrected(
+    shop: Cluster, code: ShopCode
+) -> None:
+    set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
+    code.install(refund=BY_LOCAL_CLOCK)
+    shop.up()
+    total = halt(shop)
+    told = doctor(shop)
+    assert re.search(r"batch 2: request \d+ of default, refund\(item='vase'\), has different writes", told)
+    assert len(set(re.findall(r"'(\d+)' at \d", told.partition("the key 'refunded/vase' differs: ")[2]))) == 4
+    assert "sold/vase" not in told
+    assert f"`bft cluster resume {shop.directory} --accept-results`" in told
+
+    assert "1 of 4 replicas have the same state" in resume(shop, "--timeout", "0.1", code=ExitCode.UNAVAILABLE)
+    code.install(refund=BY_AGREED_CLOCK)
+    assert f"checkpoint {WINDOW} is stable" in resume(shop, "--accept-results")
+    assert int(call(shop, "sell", "item=vase")) == total + 100
+    assert "differ" not in doctor(shop, ExitCode.OK)
+
+
+@pytest.mark.slow
+def test_resume_forestalls_a_halt_also_after_a_correction_that_did_not_help(shop: Cluster, code: ShopCode) -> None:
+    set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
+    code.install(refund=BY_LOCAL_CLOCK)
+    shop.up()
+    call(shop, "refund", "item=vase")
+    for _ in range(WINDOW // 2):
+        call(shop, "sell", "item=vase")
+    assert "refunded/vase" in doctor(shop, ExitCode.OK)
+    assert "same state" in resume(shop, "--accept-results", "--timeout", "8", code=ExitCode.UNAVAILABLE)
+    code.install(refund=BY_AGREED_CLOCK)
+    assert f"checkpoint {2 * WINDOW} is stable" in resume(shop, "--accept-results")
+    call(shop, "sell", "item=vase")
+
+
+@pytest.mark.slow
+def test_a_halt_of_several_members_ends_when_a_quorum_of_them_resumes(members: list[Cluster], code: ShopCode) -> None:
+    east, north, south, west = members
+    code.install(refund=BY_LOCAL_CLOCK)
+    for member in members:
+        set_protocol(member, checkpoint_interval=WINDOW // 2, window=WINDOW)
+        member.up()
+    total = halt(east)
+    assert re.search(r"refund\(item='vase'\).*\n.*'refunded/vase' differs: '\d+' at 0", doctor(east))
+    told = doctor(north)
+    assert "'refunded/vase' differs; the policy does not let this administrator read it" in told
+    assert "item=" not in told
+
+    code.install(refund=BY_AGREED_CLOCK)
+    for member in (east, north):
+        assert "same state" in resume(member, "--accept-results", "--timeout", "4", code=ExitCode.UNAVAILABLE)
+    told = resume(south, "--accept-results", "--timeout", "8", code=ExitCode.UNAVAILABLE)
+    assert "each member runs this command" in told  # no member releases the votes of another
+    resume(north, "--timeout", "8", code=ExitCode.UNAVAILABLE)
+    assert f"checkpoint {WINDOW} is stable" in resume(east)
+    assert int(call(west, "sell", "item=vase")) == total + 100
+    wait_until(lambda: len({replica["state_root"] for replica in west.status()["replicas"]}) == 1)  # west is repaired
+
+
+# --- a deadly request
+
+
+@pytest.mark.parametrize(
+    ("deadly", "finding"),
+    [
+        ("bytearray(1 << 60)", f"ran out of memory at shop.py:{REFUND_LINE}, in {REFUND}"),
+        pytest.param("os._exit(1)", f"ended in the service, in {REFUND}", marks=pytest.mark.slow),
+        pytest.param(
+            "os.abort()", f"ended in the service at shop.py:{REFUND_LINE}, in {REFUND}", marks=pytest.mark.slow
+        ),
+    ],
+    ids=["MemoryError", "exit", "crash"],
+)
+def test_the_doctor_names_the_request_that_ended_the_replicas_and_advises_no_start_before_a_correction(
+    shop: Cluster, code: ShopCode, deadly: str, finding: str
+) -> None:
+    code.install(refund=deadly)
+    shop.up()
+    call(shop, "sell", "item=vase")
+    call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
+    wait_until(lambda: runs(shop).count(False) >= 2)  # in their dry run, so the others may never get to the request
+    told = doctor(shop)
+    assert len(re.findall(f"{finding}.* first let the service refuse it", told)) >= 2
+    assert "starts it" not in told
+    assert f"`bft cluster restart {shop.directory} --together`" in told
+
+    code.install(refund=REFUSING)
+    shop.bft("cluster", "restart", shop.directory, "--together")
+    assert call(shop, "sell", "item=vase") == "200"
+
+
+@pytest.mark.parametrize(
+    "endless",
+    [pytest.param("while True: time.sleep(1)", marks=pytest.mark.slow), "re.match('(a+)+$', 'a' * 99 + 'b')"],
+    ids=["asleep", "holding the interpreter"],
+)
+def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
+    shop: Cluster, code: ShopCode, endless: str
+) -> None:
+    code.install(refund=f"os.nice(19)\n        {endless}")
+    shop.up()
+    call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
+    told = doctor(shop)
+    assert len(re.findall(f"hangs in the service at shop.py:{REFUND_LINE + 1}, in {REFUND}: first", told)) >= 2
+    assert f"`bft cluster restart {shop.directory} --together`" in told
+
+    code.install(refund=REFUSING)
+    shop.bft("cluster", "restart", shop.directory, "--together", "--grace", "0")
+    assert call(shop, "sell", "item=vase") == "100"
+
+
+def test_nested_input_is_refused_by_all_replicas_and_again_in_their_replay(shop: Cluster) -> None:
+    shop.up()
+    assert call(shop, "parse", "text=" + "[" * 5000, code=ExitCode.FAILED).startswith("error: too_deep")
+    shop.bft("cluster", "restart", shop.directory, "--together")
+    assert call(shop, "parse", "text=[[], []]") == "2"
+
+
+# --- a failing timer
+
+
+def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: Cluster, code: ShopCode) -> None:
+    code.install(remind="1 // 0")
+    shop.up()
+    call(shop, "order")
+    finding = f'failed in a timer .* replicas 0, 1, 2, 3; last "ZeroDivisionError at shop.py:{REMIND_LINE}, in a timer'
+    wait_until(lambda: re.search(finding, "".join(shop.status()["findings"])) is not None)
+    assert re.search(finding, shop.bft("cluster", "status", shop.directory))
+    assert re.search(finding, doctor(shop, ExitCode.OK))
+    with urlopen(f"http://{ClusterDirectory.open(shop.directory).admin_address(0)}/metrics") as page:
+        assert re.search(r'(?m)^bft_service_failures_total\{occasion="timer"\} [1-9]', page.read().decode())
+
+
+@pytest.mark.slow
+def test_a_failing_timer_runs_once_an_upgrade_corrects_it(shop: Cluster, code: ShopCode) -> None:
+    code.install(remind="1 // 0")
+    shop.up()
+    call(shop, "order")
+    wait_until(lambda: any("failed in a timer" in finding for finding in shop.status()["findings"]))
+    code.install(version=2, remind="self.sold.put(ctx, 'vase', 1 // (ctx.version - 1))")
+    shop.bft("cluster", "restart", shop.directory)
+    shop.bft("cluster", "upgrade", shop.directory)
+    wait_until(lambda: int(call(shop, "sell", "item=vase")) % 100 == 1)

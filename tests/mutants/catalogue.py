@@ -68,6 +68,9 @@ _REMNANTS = "bft/state/remnants.py"
 _SCRUB = "bft/state/scrub.py"
 _STATE_SYNC = "bft/state/transfer.py"
 _STORE = "bft/state/store.py"
+_RECENT_RESULTS = "bft/storage/recent_results.py"
+_CALL_STACK = "bft/execution/call_stack.py"
+_EXAMINATION = "bft/node/examination.py"
 _BLOCK_FILE = "bft/storage/block_file.py"
 _BLOCK_FORMAT = "bft/storage/block_format.py"
 _SAVES = "bft/rounds/saves.py"
@@ -334,6 +337,48 @@ MUTANTS = (
         _CHECKPOINTS,
         "by_root.setdefault(vote.message.root, [])",
         'by_root.setdefault(b"", [])',
+    ),
+    Mutant(
+        "halt: the vote at the high watermark is not held back",
+        _CHECKPOINTS,
+        "not (self._fetched or is_reserved)",
+        "not self._fetched",
+    ),
+    Mutant(
+        "halt: a release is good for any root",
+        _CHECKPOINTS,
+        "(seq, self._roots[seq]) != self._released",
+        "not self._released",
+    ),
+    Mutant(
+        "halt: the held vote does not follow a stable checkpoint",
+        _REPLICA,
+        "        self._release_early()\n        self._vote_for_checkpoints()\n",
+        "        self._release_early()\n",
+    ),
+    Mutant(
+        "halt: the held vote does not follow a new view",
+        _REPLICA,
+        "        self._release_ahead()\n        self._vote_for_checkpoints()\n",
+        "        self._release_ahead()\n",
+    ),
+    Mutant(
+        "halt: a recovering replica casts a released vote",
+        _REPLICA,
+        "() if self._context.recovering else self._checkpoints.resume_signing()",
+        "self._checkpoints.resume_signing()",
+    ),
+    Mutant(
+        "halt: one member releases the vote of another",
+        _ANSWERS,
+        "if connection.remote.subject.member != self._process.member:",
+        "if isinstance(order, Defragment) and connection.remote.subject.member != self._process.member:",
+    ),
+    Mutant(
+        "halt: a root without a quorum is released",
+        "bft/ops/halt.py",
+        "        if agreeing < quorums.quorum:",
+        "        if agreeing < quorums.weak:",
     ),
     Mutant(
         "truncation without a snapshot",
@@ -1250,6 +1295,8 @@ MUTANTS = (
         "self._pending_versions = command.versions\n",
         "self.versions = command.versions\n",
     ),
+    Mutant("code: a replica votes for an upgrade to other code", _STATE, " and code == self.code", ""),
+    Mutant("code: a patch lowers the version", _ADMIN_COMMANDS, "is_patch = wanted.versions == now and", "is_patch ="),
     Mutant(
         "an upgrade skips a version",
         _ADMIN_COMMANDS,
@@ -2001,6 +2048,66 @@ MUTANTS = (
         "bft/codec/auth.py",
         "decoded.unverified.message.client != client_key",
         "False",
+    ),
+    # --- a wrong service
+    Mutant(
+        "service: the depth counts from the bottom of the stack", _CALL_STACK, "_depth() + DEPTH_MAX", "2 * DEPTH_MAX"
+    ),
+    Mutant("service: the store's calls count as depth", _CALL_STACK, "limit + _STORE_DEPTH", "limit"),
+    Mutant(
+        "service: the pause of a failing timer is lost with the process",
+        _STATE,
+        "_TIMER_PAUSE.unpack(pause) if pause else (0, 0)",
+        "0, 0",
+    ),
+    Mutant(
+        "service: a replay may change the writes",
+        "bft/execution/trace.py",
+        "(a.results, a.writes) == (b.results, b.writes)",
+        "a.results == b.results",
+    ),
+    Mutant(
+        "service: only the batches in the WAL are compared",
+        _RECENT_RESULTS,
+        "if earlier is not None and (step :=",
+        "if self._replayed is not None and earlier is not None and (step :=",
+    ),
+    Mutant(
+        "service: a dry run binds the same process",
+        _RECENT_RESULTS,
+        "_digest(trace), is_binding=False)",
+        "_digest(trace), is_binding=True)",
+    ),
+    Mutant(
+        "service: a refused start has written traces",
+        _RECENT_RESULTS,
+        "            self._replayed.append(trace)\n",
+        "            self._write(trace)\n",
+    ),
+    Mutant(
+        "service: the results of a wrong state bind the next start",
+        _RECENT_RESULTS,
+        "            self._append(first, _DISOWNED)\n",
+        "            pass\n",
+    ),
+    Mutant("service: any administrator gets digests", _EXAMINATION, "if not (has_replica or reads_all):", "if False:"),
+    Mutant(
+        "service: any administrator gets values",
+        _EXAMINATION,
+        "if not state.may_read(question.key, client_name=name):",
+        "if False:",
+    ),
+    Mutant(
+        "service: any administrator gets arguments",
+        _EXAMINATION,
+        "step.operation if reads_all else",
+        "step.operation if True else",
+    ),
+    Mutant(
+        "service: a liar hides a difference behind invented ones",
+        "bft/ops/divergence.py",
+        "if dissent > quorums.f] or",
+        "if False] or",
     ),
     # --- memory
     Mutant(

@@ -6,7 +6,7 @@ from bft.core.effects import Executed, Rejection, Send
 from bft.core.events import ClientRequest
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand
-from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
+from bft.governance.versions import FIRST, NEWEST, UnknownVersion, UpgradeCommand, Versions
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -31,6 +31,7 @@ from tests.unit.governance.consortium import code
 EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000
 NEXT = Versions(NEWEST, 2)  # `Teller` has a version 2
 BEYOND = Versions(NEWEST + 1, 2)
+CODE, OTHER_CODE = "a" * 40, "b" * 40
 
 
 class Teller(StateMachine):
@@ -192,3 +193,41 @@ def test_only_an_administrators_upgrade_reaches_replicas_that_do_not_know_the_ne
     stranger = upgrade(1, following, session=SESSION + 1)
     assert rejections(stage.step(ClientRequest(stranger, TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert rejections(stage.step(ClientRequest(upgrade(1, following), TENANT))) == []
+
+
+def with_code(number: int, versions: Versions, digest: str) -> Authenticated[Request]:
+    return upgrade(number, UpgradeCommand(versions, digest).encode())
+
+
+@pytest.mark.parametrize("named", [OTHER_CODE, ""])
+def test_no_replica_helps_to_an_upgrade_that_does_not_name_its_code(old: Stage, named: str) -> None:
+    state_of(old).code = CODE
+    assert rejections(old.step(ClientRequest(with_code(1, NEXT, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
+    assert sent(old.order(2, with_code(1, NEXT, named)), Prepare) == []
+
+
+def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
+    state_of(old).code = CODE
+    assert sent(old.order(2, with_code(1, NEXT, CODE)), Prepare)
+    state_of(old).checkpoint(8)
+    other = ReplicatedState(Teller())
+    other.restore(8, blocks_at(state_of(old), 8))
+    assert other.approved_code == CODE
+
+
+def test_other_code_is_approved_for_the_versions_in_force_once(old: Stage) -> None:
+    state_of(old).code = CODE
+    found = [codes(outcomes(old.order(seq, with_code(seq, FIRST, CODE)))) for seq in (2, 3)]
+    assert found == [[""], ["wrong_version"]]
+    assert (state_of(old).versions, state_of(old).approved_code) == (FIRST, CODE)
+
+
+def test_a_patch_lowers_no_version() -> None:
+    stage = stage_at(NEXT)
+    state_of(stage).code = CODE
+    assert codes(outcomes(stage.order(2, with_code(1, FIRST, CODE)))) == ["wrong_version"]
+
+
+@pytest.mark.parametrize("digest", [CODE[1:], CODE + "a", CODE.upper(), CODE + "\n"])
+def test_an_upgrade_with_a_malformed_digest_is_refused(old: Stage, digest: str) -> None:
+    assert codes(outcomes(old.order(2, upgrade(1, f"{NEXT} {digest}".encode())))) == ["bad_version"]

@@ -298,3 +298,29 @@ def test_without_a_quorum_neither_the_tenant_nor_the_primary_is_blamed_for_a_wai
 def test_the_summary_tells_long_waits_and_lost_fault_tolerance_together():
     verdict = judge([*with_waits(*[{"alice": 5000}] * 3), down(3)], PARAMETERS)
     assert verdict.summary.startswith("makes progress, but lets requests wait too long and tolerates no further fault")
+
+
+def with_code(replica: int, code: str, approved: str) -> Observation:
+    return up(replica, runtime={"python": "CPython 3.11.7", "code": code}, approved_code=approved)
+
+
+def test_a_replica_that_runs_other_code_than_the_members_approved_is_named():
+    findings = judge([with_code(replica, code, "a") for replica, code in enumerate("aaba")], PARAMETERS).findings
+    assert findings[-1].startswith('replica 2 runs other code than the members approved, which is "a"')
+
+
+def test_one_replica_cannot_make_the_code_of_the_others_look_unapproved():
+    assert not judge([with_code(0, "a", "b"), *[with_code(i, "a", "") for i in (1, 2, 3)]], PARAMETERS).findings
+
+
+def failing(replica: int, count: int, latest: str = "KeyError", age_s: int = 0) -> Observation:
+    return up(replica, service_failures=[{"occasion": "timer", "count": count, "latest": latest, "age_s": age_s}])
+
+
+def test_a_failure_of_the_service_is_reported_as_most_replicas_tell_it():
+    (finding,) = judge([failing(0, 999, "a lie"), *[failing(i, 3) for i in (1, 2, 3)]], PARAMETERS).findings
+    assert 'failed in a timer 3 times, by the word of replicas 0, 1, 2, 3; last "KeyError"' in finding
+
+
+def test_a_failure_of_long_ago_is_no_finding():
+    assert not judge([failing(replica, 3, age_s=86_400) for replica in range(4)], PARAMETERS).findings

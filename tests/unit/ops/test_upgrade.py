@@ -7,9 +7,9 @@ import pytest
 
 from bft.config import Address
 from bft.core.quorum import Quorums
-from bft.governance.versions import Versions
+from bft.governance.versions import UpgradeCommand, Versions
 from bft.ops.observation import Observation
-from bft.ops.upgrade import NotYet, next_versions
+from bft.ops.upgrade import NotYet, next_upgrade, next_versions
 
 FOUR = Quorums.of(4)
 ADDRESS = Address("127.0.0.1", 1)
@@ -64,3 +64,33 @@ def test_a_replica_that_is_faulty_or_given_up_is_not_waited_for() -> None:
     assert next_versions(observed(*statuses), FOUR, without=(3,)) == Versions(2, 2)
     with pytest.raises(NotYet):  # fewer than a quorum would go on
         next_versions(observed(new(), new(), None, OLD), FOUR, without=(3,))
+
+
+def running(code: str, *, known: str = "1.1", approved: str = "a") -> dict[str, Any]:
+    return {**new(known=known), "runtime": {"code": code * 40}, "approved_code": approved * 40}
+
+
+@pytest.mark.parametrize(
+    ("status", "wanted"),
+    [
+        (running("b", known="1.2"), UpgradeCommand(Versions(1, 2), "b" * 40)),
+        (running("b"), UpgradeCommand(Versions(1, 1), "b" * 40)),
+        (running("a"), None),
+        (OLD, None),
+    ],
+    ids=["a new version", "a patch", "approved", "the built-in service"],
+)
+def test_an_upgrade_names_the_code_that_the_replicas_run(status: Any, wanted: UpgradeCommand | None) -> None:
+    assert next_upgrade(observed(*[status] * 4), FOUR) == wanted
+
+
+def test_a_replica_with_other_code_holds_up_an_upgrade_unless_it_is_excused() -> None:
+    observations = observed(running("c"), *[running("b")] * 3)
+    with pytest.raises(NotYet, match="different code"):
+        next_upgrade(observations, FOUR)
+    assert next_upgrade(observations, FOUR, without=[0]) == UpgradeCommand(Versions(1, 1), "b" * 40)
+
+
+def test_no_code_is_proposed_that_less_than_a_quorum_runs() -> None:
+    with pytest.raises(NotYet, match="different code"):
+        next_upgrade(observed(*map(running, "bbcc")), FOUR, without=[2, 3])

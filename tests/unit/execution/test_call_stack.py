@@ -1,0 +1,115 @@
+"""A service runs out of depth at the same input, wherever it is called from and whatever the store has cached."""
+
+import json
+import sys
+from bisect import bisect_left
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from bft.execution.call_stack import DEPTH_MAX
+from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.messages import Batch
+from bft.service import Context, ReadContext, StateMachine
+from bft.service.results import NotOk, decode_result
+from tests.checkpoints import blocks_at
+from tests.paper.stage import Stage
+from tests.unit.core.requests import operation, outcomes, register
+
+
+class Nested(StateMachine):
+    """`calls 7` recurses seven times and then reads the store; `json 7` parses seven nested lists."""
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        if operation == b"fill":
+            for number in range(500):
+                ctx.store.put(b"%d" % number, bytes(100))
+            return b""
+        ctx.store.put(b"last", operation)
+        return self.query(ctx, operation)
+
+    def query(self, ctx: ReadContext, operation: bytes) -> bytes:
+        kind, _, depth = operation.partition(b" ")
+        if kind == b"json":
+            json.loads("[" * int(depth) + "]" * int(depth))
+            return b""
+        return self._descend(ctx, int(depth))
+
+    def _descend(self, ctx: ReadContext, depth: int) -> bytes:
+        if depth:
+            return self._descend(ctx, depth - 1)
+        for _ in ctx.store.range(b"3", limit=2):
+            pass
+        return ctx.store.get(b"250") or b""
+
+
+def is_refused(result: bytes) -> bool:
+    decoded = decode_result(result)
+    assert not isinstance(decoded, NotOk) or decoded.code == "too_deep"
+    return isinstance(decoded, NotOk)
+
+
+def apply(state: ReplicatedState, operation: bytes) -> bytes:
+    return state.apply(operation, client=b"c", client_name="ada", seq=1, time_ns=1)
+
+
+def boundary(kind: bytes, execute: Callable[[bytes], bytes]) -> int:
+    """The least depth that is refused."""
+    return bisect_left(range(2 * DEPTH_MAX), True, 1, key=lambda depth: is_refused(execute(b"%s %d" % (kind, depth))))
+
+
+def below(frames: int, function: Callable[[], Any]) -> Any:
+    return below(frames - 1, function) if frames else function()
+
+
+@pytest.mark.parametrize("kind", [b"calls", b"json"])
+def test_the_boundary_does_not_depend_on_the_depth_of_the_caller(kind: bytes) -> None:
+    state = ReplicatedState(Nested())
+    found = {below(frames, lambda: boundary(kind, lambda each: apply(state, each))) for frames in (0, 1, 700)}
+    assert len(found) == 1
+
+
+def test_a_service_gets_nearly_the_promised_depth_and_no_more() -> None:
+    assert DEPTH_MAX - 10 < boundary(b"calls", lambda each: apply(ReplicatedState(Nested()), each)) <= DEPTH_MAX
+
+
+def test_the_boundary_is_the_same_whether_the_store_has_to_load_its_blocks_or_not() -> None:
+    warm = ReplicatedState(Nested())
+    apply(warm, b"fill")
+    warm.checkpoint(1)
+    blocks = blocks_at(warm, 1)
+
+    def in_cold_store(operation: bytes) -> bytes:
+        cold = ReplicatedState(Nested())
+        cold.restore(1, blocks)
+        cold._store.blocks.clear_cache()
+        return cold.query(operation, client=b"c", client_name="ada")
+
+    assert boundary(b"calls", in_cold_store) == boundary(
+        b"calls", lambda each: warm.query(each, client=b"c", client_name="ada")
+    )
+
+
+@pytest.mark.parametrize("kind", [b"calls", b"json"])
+def test_dry_run_execution_and_replay_agree_on_both_sides_of_the_boundary(kind: bytes) -> None:
+    least = boundary(kind, lambda each: apply(ReplicatedState(Nested()), each))
+    stage = Stage(n=4, me=1, service=Nested())
+    stage.order(1, register())
+    request = operation(1, b"%s %d" % (kind, least - 1), b"%s %d" % (kind, least))
+    (foretold,) = stage.executor.dry_run(Batch(stage.now.wall_ns, (request,)))
+    (executed,) = outcomes(stage.order(2, request))
+    assert (
+        foretold.results
+        == executed.results
+        == tuple([apply(ReplicatedState(Nested()), each) for each in request.message.operations])
+    )
+    root = stage.replica.state_root
+    below(300, stage.restart)
+    assert stage.replica.state_root == root
+
+
+def test_a_refusal_undoes_the_writes_and_leaves_the_interpreters_limit_as_it_was() -> None:
+    state, limit = ReplicatedState(Nested()), sys.getrecursionlimit()
+    assert is_refused(apply(state, b"calls 100000"))
+    assert (state.store_bytes, sys.getrecursionlimit()) == (0, limit)

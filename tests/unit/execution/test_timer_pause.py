@@ -1,0 +1,55 @@
+"""A timer that fails is tried again after a growing pause, at every replica alike."""
+
+from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.parameters import SECOND
+from bft.service import Context, ReadStore, StateMachine
+from tests.checkpoints import blocks_at
+
+
+class Alarm(StateMachine):
+    is_broken = True
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        return b""
+
+    def due_ns(self, store: ReadStore) -> int | None:
+        return 0
+
+    def on_due(self, ctx: Context) -> None:
+        if self.is_broken:
+            raise KeyError
+
+
+def pauses_s(state: ReplicatedState, count: int) -> list[int]:
+    """Begin a batch whenever the timer is due."""
+    pauses = []
+    for _ in range(count):
+        now_ns = state.due_ns or 0
+        state.pass_time(seq=1, time_ns=now_ns)
+        state.finish_batch()
+        pauses.append(max(0, (state.due_ns or 0) - now_ns) // SECOND)
+    return pauses
+
+
+def test_the_pause_grows_up_to_a_minute_and_each_failure_is_reported_once() -> None:
+    state, bugs = ReplicatedState(Alarm()), list[BaseException]()
+    state.on_bug = bugs.append
+    assert pauses_s(state, 8) == [1, 2, 4, 8, 15, 30, 60, 60]
+    assert len(bugs) == 8
+
+
+def test_the_pause_begins_anew_after_a_success() -> None:
+    state = ReplicatedState(alarm := Alarm())
+    pauses_s(state, 3)
+    alarm.is_broken = False
+    assert pauses_s(state, 1) == [0]
+    alarm.is_broken = True
+    assert pauses_s(state, 1) == [1]
+
+
+def test_a_replica_that_takes_over_the_state_takes_over_the_pause() -> None:
+    state, other = ReplicatedState(Alarm()), ReplicatedState(Alarm())
+    pauses_s(state, 3)
+    state.checkpoint(1)
+    other.restore(1, blocks_at(state, 1))
+    assert (other.due_ns, pauses_s(other, 1)) == (state.due_ns, [8])

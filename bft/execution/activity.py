@@ -29,11 +29,15 @@ class Activity(Struct, frozen=True, array_like=True, gc=False):
         """For people; shows no argument, because logs and the admin port show no stored data."""
         if not self.client_name:
             return f"a timer in batch {self.seq}"
-        what = name_of(self.operation) or f"{len(self.operation)} bytes"
-        what += f" and {self.operations - 1} more operations" if self.operations > 1 else ""
+        what = (name_of(self.operation) or f"{len(self.operation)} bytes") + and_others(self.operations)
         if not self.number:
             return f"a query of {self.client_name} ({what}) after batch {self.seq}"
         return f"request {self.number} of {self.client_name} ({what}) in batch {self.seq}"
+
+
+def and_others(operations: int) -> str:
+    """Follows the first of a request's operations, which need not be the one to blame."""
+    return f" and {operations - 1} more operation{'s' * (operations > 2)}" if operations > 1 else ""
 
 
 def name_of(operation: bytes) -> str:

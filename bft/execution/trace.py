@@ -28,6 +28,7 @@ class Step(NamedTuple):
     results: bytes  # a digest
     writes: int | None  # a checksum; None: not known, after a dry run
     keys: tuple[tuple[bytes, int], ...]  # that were written, each with a checksum of its value; may be incomplete
+    operations: int = 0  # how many the request has: the SDK sends concurrent calls together
 
 
 class BatchTrace(NamedTuple):
@@ -93,4 +94,6 @@ class Tracer:
         is_shown = self._has_details and outcome.name and outcome.session
         operation = request.message.operations[0][:OPERATION_BYTES] if is_shown else b""
         number = outcome.number if outcome.session else 0
-        return Step(outcome.name, number, operation, outcome.leaf[:_DIGEST_BYTES], writes, keys)
+        return Step(
+            outcome.name, number, operation, outcome.leaf[:_DIGEST_BYTES], writes, keys, len(request.message.operations)
+        )

@@ -46,6 +46,7 @@ def examine(
             "client": step.client_name,
             "number": step.number,
             "operation": (step.operation if reads_all else name_of(step.operation).encode()).hex(),
+            "operations": step.operations,
             "results": salted(step.results),
             "writes": salted(step.writes),
             "keys": [[key.hex(), salted(key, checksum)] for key, checksum in step.keys],

@@ -22,6 +22,7 @@ from bft.codec.limits import PROVE_KEY
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
+from bft.execution.activity import and_others
 from bft.ops.escaping import plain
 from bft.service.canonical import readable_call
 from bft.state.store import application_key
@@ -47,6 +48,7 @@ class _Step(Struct, frozen=True):
     client: _Text = ""
     number: int = 0
     operation: _Hex = ""
+    operations: int = 0
 
 
 class _Answer(Struct):
@@ -143,11 +145,12 @@ def _written(steps: Mapping[int, _Step]) -> list[tuple[str, dict[int, str | None
 
 
 def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) -> str:
-    names = Counter([(step.client, step.number, step.operation) for step in steps.values()])
-    client, number, operation = names.most_common(1)[0][0]
+    names = Counter([(step.client, step.number, step.operation, step.operations) for step in steps.values()])
+    client, number, operation, operations = names.most_common(1)[0][0]
     what = f"request {number} of {plain(client)}" if client else "a timer"
     if operation:
         what += f", {(readable_call(bytes.fromhex(operation)) or _text(bytes.fromhex(operation)))[: 2 * _SHOWN_BYTES]}"
+        what += and_others(operations)
     parts = [part for part in ("results", "writes") if len({getattr(step, part) for step in steps.values()}) > 1]
     said = _effects(steps)
     groups = " / ".join([_listed(group) for group in _groups(said).values()])

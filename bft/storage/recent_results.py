@@ -23,7 +23,7 @@ import structlog
 
 from bft.config.runtime import Runtime
 from bft.errors import ServiceError, StorageFailure
-from bft.execution.activity import name_of
+from bft.execution.activity import and_others, name_of
 from bft.execution.trace import BatchTrace, Step, first_difference
 from bft.messagepack import pack, typed_reader
 from bft.protocol.messages import Seq
@@ -201,8 +201,8 @@ def describe(seq: Seq, step: Step) -> str:
     """A step for people, without the arguments."""
     if not step.client_name:
         return f"a timer or the end of batch {seq}"
-    name = name_of(step.operation)
-    return f"request {step.number} of {step.client_name}{f' ({name})' * bool(name)} in batch {seq}"
+    name, others = name_of(step.operation), and_others(step.operations)
+    return f"request {step.number} of {step.client_name}{f' ({name}{others})' * bool(name)} in batch {seq}"
 
 
 def _frames(content: bytes) -> Iterator[tuple[int, bytes]]:

@@ -37,7 +37,7 @@ class Examined:
         stage.executor.trace(Tracer(results.on_batch, has_details=True))
         stage.order(1, register())
         stage.order(2, operation(1))
-        stage.order(3, operation(2), operation(3, b'["stamp",{"key":"a"}]'))
+        stage.order(3, operation(2), operation(3, b'["stamp",{"key":"a"}]', b"other"))
         results.close()
         cluster = SimpleNamespace(replicas=[SimpleNamespace(member="north")])
         self._node: Any = SimpleNamespace(

@@ -59,7 +59,7 @@ async def test_replicas_that_agree_give_no_finding(explain: Explain) -> None:
 async def test_the_first_request_and_the_values_of_the_key_that_differs_are_named(explain: Explain) -> None:
     first, key = await explain(b"aabb")
     assert "batch 3: request 3 of " in first
-    assert f"stamp(key='a'), has different writes at replicas 0, 1 / 2, 3; {BLAMES}" in first
+    assert f"stamp(key='a') and 1 more operation, has different writes at replicas 0, 1 / 2, 3; {BLAMES}" in first
     assert key == "the key 'stamps/a' differs: 'a' at 0, 1; 'b' at 2, 3"
 
 

@@ -18,7 +18,7 @@ Start = Callable[..., RecentResults]
 def executed(
     seq: int = 1, *, result: bytes = b"100", writes: int = 1, timer: int = 0, batch: bytes = b"x"
 ) -> BatchTrace:
-    request = Step("ada", 7, b'["pay",{"to":"bob"}]', result, writes, ())
+    request = Step("ada", 7, b'["pay",{"to":"bob"}]', result, writes, (), 3)
     return BatchTrace(seq, batch, True, (Step("", 0, b"", b"", timer, ()), request, Step("", 0, b"", b"", 0, ())))
 
 
@@ -105,7 +105,9 @@ def test_a_refusal_names_the_request_without_arguments_and_the_cause(
     start: Start, runtime: Runtime, cause: str
 ) -> None:
     start(executed())
-    with pytest.raises(ServiceError, match=rf"request 7 of ada \(pay\) in batch 1 .*{cause}.*accept-results"):
+    with pytest.raises(
+        ServiceError, match=rf"request 7 of ada \(pay and 2 more operations\) in batch 1 .*{cause}.*accept-results"
+    ):
         start(executed(result=b"90"), runtime=runtime)
 
 

@@ -20,10 +20,10 @@ from bft.config import Address, ClusterConfig, Durability, ReplicaConfig, dump_r
 from bft.config.cards import Card
 from bft.config.policy import load_policy, policy_document
 from bft.core import effects as fx
-from bft.execution.replicated_state import restored_state
+from bft.execution.replicated_state import ReplicatedState, restored_state
 from bft.governance.pending_commands import CommandKind, decode_decision, encode_decision
 from bft.governance.policy import PolicyChange
-from bft.governance.versions import Versions
+from bft.governance.versions import FIRST, UpgradeCommand, Versions
 from bft.proofs import audit
 from bft.proofs.changes import Change
 from bft.proofs.epochs import Epochs, make_epoch_proof
@@ -32,7 +32,7 @@ from bft.proofs.receipt import Receipt, make_receipt
 from bft.proofs.state_proof import StateProof
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
-from bft.service import events
+from bft.service import Context, ReadStore, StateMachine, events
 from bft.service.results import NotOk, Ok, decode_result, encode_error, encode_ok
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
@@ -341,7 +341,7 @@ def _state(h: History) -> Named:
     yield "genesis", Example(written, lambda path: _load(h, 0, backup.read_genesis(path)), LOADED | dropped)
 
     # The same records as in the files above, apart, so that a difference has a name.
-    held = dict(restored.items()) | dict(h.snapshot.items())
+    held = dict(_of_an_own_service().items()) | dict(restored.items()) | dict(h.snapshot.items())
     for kind in SystemRecord:
         rows = [row for row in held.items() if row[0].startswith(system_key(b"")) and SystemRecord.of(row[0]) is kind]
         if rows:
@@ -349,6 +349,29 @@ def _state(h: History) -> Named:
                 f"records/{kind.name}.txt",
                 Example(_table(rows), lambda path: {SystemRecord.of(key) for key, _ in _rows(path)}, {kind}),
             )
+
+
+class _FailingTimer(StateMachine):
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        return b""
+
+    def due_ns(self, store: ReadStore) -> int:
+        return 0
+
+    def on_due(self, ctx: Context) -> None:
+        raise KeyError
+
+
+def _of_an_own_service() -> Snapshot:
+    """A state with the records that the built-in service never causes."""
+    state = ReplicatedState(_FailingTimer())
+    state.pass_time(seq=1, time_ns=START_NS)
+    state.upgrade(UpgradeCommand(FIRST, "c0de" * 10))
+    state.finish_batch()
+    state.checkpoint(1)
+    snapshot = state.snapshot_at(1)
+    assert snapshot is not None
+    return snapshot
 
 
 def _restored(h: History) -> Snapshot:

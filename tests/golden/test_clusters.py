@@ -14,6 +14,8 @@ from bft.ops.founding import Terms
 from bft.ops.ports import free_base_port
 from bft.ops.provisioning import MemberPlan
 from bft.proofs.epochs import load_epochs
+from bft.protocol.parameters import Parameters
+from bft.storage.recent_results import RecentResults
 from tests.e2e.harness import Cluster, stop
 from tests.golden.clusters import LEASE, finding_service_in, unpack
 from tests.golden.files import GOLDEN, RELEASES
@@ -63,11 +65,10 @@ def test_a_backup_of_a_release_restores(release: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.e2e
-def test_an_own_service_of_a_release_goes_on_under_another_python(release: Path, tmp_path: Path) -> None:
-    """The replica starts only if the replay gives the very state that the release noted at the planned stop."""
+def test_an_own_service_of_a_release_goes_on(release: Path, tmp_path: Path) -> None:
+    """The replica starts only if the replay gives the very results and writes that the release noted."""
     cluster = unpack(release / "own-service.tar.xz", tmp_path / "old")
-    record = cluster.replica(0) / "data" / "runtime"
-    record.write_bytes(record.read_bytes().replace(b"CPython", b"Another"))
+    assert RecentResults(cluster.replica(0) / "data", Parameters(n=1).checkpoint_interval, None).digests()
     with patch.dict(os.environ, finding_service_in(cluster.directory)):
         cluster.up("--timeout", str(WAIT_S))
     at = "--timeout", str(WAIT_S), "--cluster", cluster.directory

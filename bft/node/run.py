@@ -66,7 +66,7 @@ def run(
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     collect_in_small_steps()
     _report_crashes(config.data)
-    faulthandler.register(STACK_SIGNAL, all_threads=False)
+    faulthandler.register(STACK_SIGNAL, file=2, all_threads=False)  # `sys.stderr` may be no file
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(serve(config, make_replica=make_replica, make_state=make_state))

@@ -33,6 +33,7 @@ LINES: Final = (
     ("cluster status --json", '"reachable": 4', 0),
     ("cluster defragment", "replica 3 has next to nothing", 0),
     ("cluster upgrade", "nothing to do", 0),
+    ("cluster resume", "is not halted", 0),
     ("cluster reconfigure --replace 4", "replicas 0 to 3", 2),
     ("cluster reconfigure --remove 1", "would tolerate no fault", 2),
     ("cluster reconfigure --cancel", "no replica is being added", 0),
@@ -63,7 +64,7 @@ ELSEWHERE: Final = (
     *("kv", "query", "subscribe", "etcd", "http", "bench run", "member rotate"),
     *("cluster dashboard", "cluster up", "cluster restart"),
 )
-WITH_A_REPLICA: Final = ("cluster down", "cluster logs", "replica repair")
+WITH_A_REPLICA: Final = ("cluster down", "cluster logs", "replica repair", "replica accept-results")
 ASK_NO_REPLICA: Final = (
     *("cluster init", "cluster found", "cluster kubernetes", "member init", "member join", "member passphrase"),
     *("ca issue", "ca renew", "ca gateway", "evidence audit", "evidence verify", "receipt page", "replica run"),
@@ -135,6 +136,7 @@ def test_the_machine_that_missed_the_changes_restarts_stops_and_examines_its_rep
     assert f'"epoch": {EPOCH}' in machine.bft("cluster", "logs", machine.directory, "--lines", "1000")
     assert "replica 1 stopped" in machine.bft("cluster", "down", machine.directory)
     assert "nothing is damaged" in machine.bft("replica", "repair", machine.replica(1))
+    machine.bft("replica", "accept-results", machine.replica(1))
     machine.up()
     wait_until(lambda: scene.present.status()["tolerates"] == 1)
 

@@ -52,7 +52,7 @@ def test_a_restored_cluster_has_what_was_certified_and_goes_on(cluster: Cluster,
         assert again.bft("kv", "get", "k3", "--cluster", again.directory) == "v3"
         # An application that resumed a watch at a revision of the old cluster would not learn of the lost writes.
         watch = ("kv", "watch", "--since", "177", "--cluster", again.directory)
-        assert "read anew" in again.bft(*watch, code=ExitCode.FAILED)
+        assert "read again" in again.bft(*watch, code=ExitCode.FAILED)
         for number in range(10):
             again.bft("kv", "put", "more", str(number), "--cluster", again.directory)
         again.bft("cluster", "down", again.directory)

@@ -13,7 +13,7 @@ from bft.errors import BftError
 from bft.ops.escaping import field, plain
 
 if TYPE_CHECKING:
-    from bft.client import Client, Entry, KeyValueClient
+    from bft.client import Client, Entry, KeyValueClient, ProvenRefusal
     from bft.ops.approvals import Administrator
 
 T = TypeVar("T")
@@ -145,7 +145,7 @@ def _run_operation(
 ) -> tuple[T, BftError | OSError | None]:
     import asyncio
 
-    from bft.client import NoReceipt, connect
+    from bft.client import NoReceipt, ProvenRefusal, connect
 
     receipt: Path | None = where["receipt"]
     if receipt is not None:  # before the operation is executed
@@ -164,6 +164,9 @@ def _run_operation(
                 raise click.UsageError(str(error)) from error
             except NoReceipt as error:
                 return error.result, error
+            except ProvenRefusal as refusal:
+                _save_refusal(refusal, receipt)
+                raise
         try:
             proof.save(receipt)
         except OSError as error:
@@ -171,6 +174,15 @@ def _run_operation(
         return answer, None
 
     return asyncio.run(ask())
+
+
+def _save_refusal(refusal: "ProvenRefusal", path: Path | None) -> None:
+    """The refusal stays the command's error, also if the file cannot be written."""
+    try:
+        if path is not None:
+            refusal.receipt.save(path)
+    except OSError as error:
+        click.echo(plain(f"warning: the receipt of the refusal is not saved: {error}"), err=True)
 
 
 def as_bytes(text: str) -> bytes:

@@ -180,21 +180,20 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
 def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float, timeout: float) -> None:
     """Restart the replicas that `up` started in DIR, one at a time and the primary last.
 
-    Each restart waits until the previous replica votes again. The command stops when a replica does not come back, or
-    when the cluster could not do without the next replica; the remaining replicas keep running. After an interrupt,
-    `bft cluster up` starts any replica that is down.
+    Each restart waits until the previous replica votes again. The command stops when a replica does not come back or
+    gives other results than the others, or when the cluster could not do without the next replica; the remaining
+    replicas keep running. After an interrupt, `bft cluster up` starts any replica that is down.
     """
     from bft.ops.directory import ClusterDirectory
-    from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, shut_down
-    from bft.ops.rolling_restart import restart_rolling
+    from bft.ops.lifecycle import NotReady, ReplicaStopped
+    from bft.ops.rolling_restart import restart_rolling, restart_together
 
     cluster = ClusterDirectory.open(directory)
     try:
         if rolling:
             restart_rolling(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
         else:
-            shut_down(cluster, replica, grace_s=grace)
-            bring_up(cluster, replica, timeout_s=timeout, report=click.echo)
+            restart_together(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise
@@ -227,7 +226,7 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
     except ReplicaStopped as error:
         _show_log(error)
         raise
-    halt.resume(cluster, identity=identity, timeout_s=timeout, report=click.echo)
+    halt.resume(cluster, identity=identity, was_restarted=accept_results, timeout_s=timeout, report=click.echo)
 
 
 @cluster.command(epilog=examples("bft cluster down mycluster"))

@@ -19,7 +19,8 @@ from bft.errors import ExitCode
 def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
     """Diagnose the cluster in DIR, and suggest a remedy for each problem.
 
-    Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress.
+    Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress, and otherwise with 9 when
+    the replicas' states differ.
     """
     from bft.config import short_id
     from bft.ops.diagnosis import diagnose
@@ -46,4 +47,6 @@ def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
             click.echo(f"  {finding}")
         for note in notes:
             click.echo(f"  note: {note}")
-    return ExitCode.OK if verdict.progress else ExitCode.UNAVAILABLE
+    if not verdict.progress:
+        return ExitCode.UNAVAILABLE
+    return ExitCode.DIVERGED if verdict.is_diverged else ExitCode.OK

@@ -28,6 +28,7 @@ from bft.service.events import (
 from bft.service.grants import shown
 from bft.service.store_hooks import Changes, Poll, Quiet
 from bft.state.keyspace import KeySpace
+from bft.state.store import event_key
 
 # --- the keys; a key never holds a topic, because a proof of absence shows the neighbouring keys
 _FLOOR: Final = b"f"  # the offset after the last event that was removed
@@ -44,6 +45,19 @@ _STEP_BYTES: Final = PAGE_EVENTS_MAX * _OVERHEAD_BYTES  # as events count: read 
 _MATCHED_BYTES: Final = 32 * _STEP_BYTES  # likewise, read for `topics`: about as many as a batch can emit
 
 _read_record: Final = typed_reader(tuple[int, str, bytes, bytes])
+
+
+def is_event(tree_key: bytes) -> bool:
+    """Whether this key of the tree holds an event, and not the log's bookkeeping."""
+    return tree_key.startswith(event_key(_EVENT))
+
+
+def readable_event(record: bytes) -> bytes:
+    """Topic and data of a stored event; any other bytes as they are."""
+    try:
+        return b" ".join(_read_record(record)[2:])
+    except ValueError:
+        return record
 
 
 class EventLog:

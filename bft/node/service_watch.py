@@ -26,6 +26,7 @@ from bft.execution.activity import Activity, Occasion
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.trace import OPERATION_BYTES
 from bft.messagepack import pack, typed_reader
+from bft.service.typed import timer_in
 
 STACK_SIGNAL: Final = signal.SIGUSR2  # makes a replica log where it is, even if the service blocks all threads
 EXECUTING: Final = "executing"  # in the data directory: what the service is doing, in case the process ends there
@@ -97,6 +98,8 @@ class ServiceWatch:
         activity, where = self._activity, _where(walk_tb(bug.__traceback__))
         occasion: Occasion = "query" if activity is None else activity.occasion
         during = "a read" if activity is None else activity.describe()
+        if name := timer_in([frame for frame, _ in walk_tb(bug.__traceback__)]):
+            during = during.replace("a timer", f"the timer {name}")
         self._counts[occasion] += 1
         self._latest[occasion] = f"{type(bug).__name__} at {where}, in {during}", time.monotonic()
         if where not in self._logged:

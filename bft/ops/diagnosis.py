@@ -16,9 +16,9 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.divergence import explain_divergence
-from bft.ops.health import Verdict, is_stalled, judge, stuck
+from bft.ops.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge, stuck
 from bft.ops.observation import Observation, administrator_of, check_certificate, observe
-from bft.ops.stopped_replicas import explain_silence
+from bft.ops.stopped_replicas import HANGS, explain_silence
 from bft.ops.upgrade import NotYet, next_versions
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
@@ -36,14 +36,23 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     if verdict.progress and is_stalled(earlier, observations, quorums):
         summary = "makes no progress now: requests wait, and none was executed within a second"
         verdict = replace(verdict, progress=False, tolerates=0, summary=summary)
+    differences = _divergence(cluster, observations)
+    stable = sorted([(o.get("stable_checkpoint") or {}).get("seq", 0) for o in observations], reverse=True)[quorums.f]
+    # The replicas of a busy cluster are seldom at the same batch.  A difference before the checkpoint gets repaired.
+    if any(each.startswith(STATES_DIFFER) for each in verdict.findings) or (
+        differences and _divergence(cluster, observations, after=stable)
+    ):
+        verdict = replace(verdict, is_diverged=True, summary=f"has replicas whose states differ; it {verdict.summary}")
+    silences = explain_silence(cluster, [o.id for o in observations if not o.reachable])
+    hanging = tuple([f"{each.partition(HANGS)[0]}does not answer" for each in silences if HANGS in each])
     findings = [
-        *verdict.findings,
+        *[each.removesuffix(ASK_DOCTOR) for each in verdict.findings if not each.startswith(hanging)],
         *stuck(earlier, observations),
         *_nearly_full(observations, weak=quorums.weak),
         *_near_quota(observations, weak=quorums.weak),
         *_revocations_differ(cluster, observations, weak=quorums.weak),
-        *_divergence(cluster, observations),
-        *explain_silence(cluster, [o.id for o in observations if not o.reachable]),
+        *differences,
+        *silences,
     ]
     notes = [*_newer_version(observations, quorums), *(_slow_python() if cluster.local else ())]
     return replace(verdict, findings=tuple(findings)), notes
@@ -131,10 +140,11 @@ def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observ
     return [f"the cluster holds another list of revoked certificates than the CA: `{tell}` tells it"]
 
 
-def _divergence(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[str]:
+def _divergence(cluster: ClusterDirectory, observations: Sequence[Observation], *, after: int = 0) -> list[str]:
     """Where replicas have executed differently; only an administrator is told."""
     try:
         identity = administrator_of(cluster)
     except BftError:
         return []
-    return asyncio.run(explain_divergence(cluster.config, identity, [o.id for o in observations if o.reachable]))
+    answering = [o.id for o in observations if o.reachable]
+    return asyncio.run(explain_divergence(cluster.config, identity, answering, after=after))

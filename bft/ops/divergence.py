@@ -7,7 +7,7 @@ differences are left out: otherwise a faulty replica could hide a wrong service 
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from itertools import zip_longest
 from os.path import commonprefix
 from typing import Annotated, Final, TypeVar
@@ -23,6 +23,7 @@ from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
 from bft.execution.activity import and_others
+from bft.execution.event_log import is_event, readable_event
 from bft.ops.escaping import plain
 from bft.service.canonical import readable_call
 from bft.state.store import application_key
@@ -58,20 +59,15 @@ class _Answer(Struct):
     value: _Hex | None = None
 
 
-async def explain_divergence(config: ClusterConfig, identity: ClientIdentity, replicas: list[int]) -> list[str]:
-    """Findings about the recent batches that the replicas executed differently; none if they agree."""
+async def explain_divergence(
+    config: ClusterConfig, identity: ClientIdentity, replicas: list[int], *, after: int = 0
+) -> list[str]:
+    """Findings about the recent batches beyond `after` that the replicas executed differently; none if they agree."""
     quorums = Quorums.of(config.parameters.n)
     asked = _Replicas(config, identity, replicas)
-    digests: dict[int, dict[int, str]] = {}
-    for replica, answer in (await asked.examine()).items():
-        for seq, digest in answer.batches:
-            digests.setdefault(seq, {})[replica] = digest
     rows: list[tuple[int, dict[int, _Step]]] = []  # a batch, and one of its steps at each replica
-    for seq in _differing(sorted(digests.items()), quorums)[:_BATCHES_MAX]:
-        answers = {replica: answer.steps for replica, answer in (await asked.examine(seq)).items() if answer.steps}
-        rows += [
-            (seq, dict(zip(answers, row, strict=True))) for row in zip_longest(*answers.values(), fillvalue=_Step())
-        ]
+    for seq in _differing(await asked.digests(after), quorums)[:_BATCHES_MAX]:
+        rows += [(seq, steps) for steps in await asked.steps(seq)]
     first = _differing([((seq, steps), _effects(steps)) for seq, steps in rows], quorums)[:1]
     keys = list(dict.fromkeys(_differing([each for _, steps in rows for each in _written(steps)], quorums)))
     findings = [_first_difference(seq, steps, quorums) for seq, steps in first]
@@ -79,6 +75,26 @@ async def explain_divergence(config: ClusterConfig, identity: ClientIdentity, re
     if len(keys) > _KEYS_MAX:
         findings.append(f"at least {len(keys) - _KEYS_MAX} more keys differ")
     return findings
+
+
+async def find_dissent(
+    config: ClusterConfig, identity: ClientIdentity, replicas: list[int], suspects: Collection[int], *, after: int
+) -> tuple[list[int], str] | None:
+    """The suspects that executed a request beyond batch `after` otherwise than f + 1 replicas, and the first such one.
+
+    One of f + 1 replicas is correct, so faulty replicas cannot make a suspect look wrong.
+    """
+    weak, asked = Quorums.of(config.parameters.n).weak, _Replicas(config, identity, replicas)
+
+    def outvoted(said: Mapping[int, Hashable]) -> list[int]:
+        vouched = {answer for answer, count in Counter(said.values()).items() if count >= weak}
+        return [replica for replica in said if replica in suspects and vouched - {said[replica]}]
+
+    for seq in [seq for seq, digests in await asked.digests(after) if outvoted(digests)][:_BATCHES_MAX]:
+        for steps in await asked.steps(seq):
+            if differing := outvoted(_effects(steps)):
+                return differing, f"{_request(steps)}, in batch {seq}"
+    return None
 
 
 class _Replicas:
@@ -94,6 +110,19 @@ class _Replicas:
         found = {replica: answer for replica, answer in zip(self._replicas, answers, strict=True) if answer is not None}
         self._replicas = list(found)
         return found
+
+    async def digests(self, after: int) -> list[tuple[int, dict[int, str]]]:
+        """The batches beyond `after` in order, each with its digest at each replica that has one."""
+        digests: dict[int, dict[int, str]] = {}
+        for replica, answer in (await self.examine()).items():
+            for seq, digest in answer.batches:
+                digests.setdefault(seq, {})[replica] = digest
+        return [(seq, digests[seq]) for seq in sorted(digests) if seq > after]
+
+    async def steps(self, seq: int) -> list[dict[int, _Step]]:
+        """Each step of a batch, at each replica that has executed the batch."""
+        answers = {replica: answer.steps for replica, answer in (await self.examine(seq)).items() if answer.steps}
+        return [dict(zip(answers, row, strict=True)) for row in zip_longest(*answers.values(), fillvalue=_Step())]
 
     async def _ask(self, replica: int, question: Examine) -> _Answer | None:
         try:
@@ -113,6 +142,9 @@ class _Replicas:
         if len(set(values.values())) == 1:
             return f"{what} was written differently; its beginning, at least, is the same everywhere now"
         held = {replica: None if value is None else bytes.fromhex(value) for replica, value in values.items()}
+        if not is_own:
+            events = {replica: value and readable_event(value) for replica, value in held.items()}
+            held = events if _dissent(events) else held
         same = len(commonprefix([value or b"" for value in held.values()]))  # noqa: RUF071 (these are no paths)
         start = 0 if same < _SHOWN_BYTES * 3 // 4 else same - _SHOWN_BYTES // 2
 
@@ -141,16 +173,23 @@ def _written(steps: Mapping[int, _Step]) -> list[tuple[str, dict[int, str | None
     """The keys that one step wrote, in hexadecimal, each with the digest of its value at each replica."""
     written = {replica: dict(step.keys) for replica, step in steps.items()}
     keys = dict.fromkeys([key for each in written.values() for key in each])
-    return [(key, {replica: each.get(key) for replica, each in written.items()}) for key in keys]
+    shown = [key for key in keys if key.startswith(application_key(b"").hex()) or is_event(bytes.fromhex(key))]
+    return [(key, {replica: each.get(key) for replica, each in written.items()}) for key in shown]
 
 
-def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) -> str:
+def _request(steps: Mapping[int, _Step]) -> str:
+    """A step as most replicas name it."""
     names = Counter([(step.client, step.number, step.operation, step.operations) for step in steps.values()])
     client, number, operation, operations = names.most_common(1)[0][0]
     what = f"request {number} of {plain(client)}" if client else "a timer"
     if operation:
         what += f", {(readable_call(bytes.fromhex(operation)) or _text(bytes.fromhex(operation)))[: 2 * _SHOWN_BYTES]}"
         what += and_others(operations)
+    return what
+
+
+def _first_difference(seq: int, steps: Mapping[int, _Step], quorums: Quorums) -> str:
+    what = _request(steps)
     parts = [part for part in ("results", "writes") if len({getattr(step, part) for step in steps.values()}) > 1]
     said = _effects(steps)
     groups = " / ".join([_listed(group) for group in _groups(said).values()])

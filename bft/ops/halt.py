@@ -50,7 +50,14 @@ def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Re
         )
 
 
-def resume(cluster: ClusterDirectory, *, identity: str = "admin", timeout_s: float, report: Report = ignore) -> None:
+def resume(
+    cluster: ClusterDirectory,
+    *,
+    identity: str = "admin",
+    was_restarted: bool = False,
+    timeout_s: float,
+    report: Report = ignore,
+) -> None:
     """Return when the cluster has a stable checkpoint again.  Raises NotReady, or another BftError."""
     who, parameters = load_identity(identity_directory(cluster.directory, identity)), cluster.config.parameters
     if who.subject.role is not Role.ADMIN:
@@ -67,7 +74,8 @@ def resume(cluster: ClusterDirectory, *, identity: str = "admin", timeout_s: flo
         is_split = len(answering) < quorums.quorum or len(states) > len({seq for seq, _ in states})
         reached = _vouched([o.get("last_executed") for o in answering], quorums)
         if reached < stable + parameters.checkpoint_interval and (agreeing >= quorums.quorum or not is_split):
-            report(f"the cluster is not halted: checkpoint {stable} is stable")
+            outcome = "has resumed" if was_restarted or told else "is not halted"
+            report(f"the cluster {outcome}: checkpoint {stable} is stable")
             return
         if agreeing < quorums.quorum:
             waiting = (

@@ -17,12 +17,14 @@ from bft.ops.waits import Overdue, find_overdue
 from bft.protocol.parameters import SECOND, Parameters
 
 UNAPPROVED: Final = "other code than the members approved"
+ASK_DOCTOR: Final = "; `bft doctor` names the request and the keys"
+STATES_DIFFER: Final = "replicas report different states"
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals from 30 s away; all are asked within a few seconds
 _FAILURE_SHOWN_S: Final = 3600
 _FAILED: Final = {
     "call": "its client got `internal`; the replica's log has the exception",
     "query": "its client got `internal`; the replica's log has the exception",
-    "timer": "it is tried again after a growing pause, and so are all later timers unless they are methods with @timer",
+    "timer": "a timer is retried until it succeeds; if the number grows, correct the service with a new `version`",
 }
 _MANY_REJECTIONS: Final = 100  # a second; every view change causes a few
 
@@ -36,6 +38,7 @@ class Verdict:
     summary: str  #: one line
     findings: tuple[str, ...]  #: every problem that was found
     overdue: Overdue | None
+    is_diverged: bool = False  #: the doctor has found replicas whose states differ
 
 
 def cluster_status(cluster: ClusterDirectory) -> dict[str, Any]:
@@ -185,7 +188,7 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
     if len(below_high_watermark) < quorums.quorum:
         return (
             f"makes no progress until a checkpoint is stable: {parameters.window} batches came after the last one; if "
-            "it stays so, correct what `bft doctor` names, and then `bft cluster resume --accept-results`"
+            "it stays so, correct the service, and then `bft cluster resume --accept-results`"
         )
     return ""
 
@@ -312,6 +315,8 @@ def _unapproved(reachable: Sequence[Observation], quorums: Quorums) -> list[str]
         return []
     who = f"replicas {_listed(others)} run" if len(others) > 1 else f"replica {others[0]} runs"
     way_out = "install that code, or approve theirs with `bft cluster upgrade`"
+    if len({(o.get("runtime") or {}).get("code") for o in reachable}) == 1:
+        way_out = "approve theirs with `bft cluster upgrade` if it is meant to run, and otherwise install that code"
     return [f"{who} {UNAPPROVED}, which is {_quoted(approved)}: {way_out}"]
 
 
@@ -347,10 +352,7 @@ def _states(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
             continue
         told = ", ".join(f"{root[:12]} at {_listed(held)}" for root, held in roots.items())
         differing = sum(map(len, roots.values())) - max(map(len, roots.values()))
-        found.append(
-            f"replicas report different states after batch {seq}: {told}"
-            + ("; `bft doctor` names the request and the keys" if differing > quorums.f else "")
-        )
+        found.append(f"{STATES_DIFFER} after batch {seq}: {told}" + ASK_DOCTOR * (differing > quorums.f))
     return found
 
 

@@ -215,7 +215,9 @@ def check_running(directory: Path, launch: launcher.Launch, name: str = "the new
         return
     code = launcher.exit_code(launch.process)
     lines = launcher.tail(directory / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
-    raise ReplicaStopped(f"{name} stopped: {last_message(lines) or 'it left no message'}", code=code, log_tail=lines)
+    message = last_message(lines) or "it left no message"
+    others = [line for line in lines if line != f"error: {message}"]
+    raise ReplicaStopped(f"{name} stopped: {message}", code=code, log_tail=others)
 
 
 def still_waiting(

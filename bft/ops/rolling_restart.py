@@ -1,16 +1,21 @@
 """Restarts one replica at a time, so that clients notice nothing."""
 
+import asyncio
 import time
+from collections.abc import Sequence
 from shlex import quote
 from typing import Any, Final
 
-from bft.errors import EnvironmentFailure
+from bft.core.quorum import Quorums
+from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
+from bft.ops.divergence import find_dissent
 from bft.ops.health import UNAPPROVED, describe
-from bft.ops.lifecycle import NotReady, check_alive, check_settings, log_tail, start, still_waiting
-from bft.ops.observation import observe
+from bft.ops.lifecycle import NotReady, bring_up, check_alive, check_settings, log_tail, shut_down, start, still_waiting
+from bft.ops.observation import Observation, administrator_of, observe
 from bft.ops.progress import Report, ignore
+from bft.ops.upgrade import claimed_code, claimed_versions
 
 _POLL_S: Final = 0.2
 _RECOVERY_WAIT_S: Final = 10.0  # with replicas that are too busy to answer, or in a view change
@@ -27,7 +32,7 @@ def restart_rolling(
     """Restart each local replica, or `only` that replica; the primary last, each when the previous replica votes.
 
     Stops at the first obstacle: the replicas that were not restarted by then keep running.  Raises ConfigurationError,
-    EnvironmentFailure, ReplicaStopped or NotReady.
+    EnvironmentFailure, ReplicaStopped, NotReady, or ServiceError if a restarted replica gives other results.
     """
     replicas = cluster.select(only)
     check_settings(cluster, replicas)
@@ -37,7 +42,7 @@ def restart_rolling(
                 f"replica {replica} does not run, or `bft cluster up` did not start it: start it with "
                 f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}`, or restart it as it was started"
             )
-    left = list(replicas)
+    left, earlier, has_warned = list(replicas), observe(cluster), False
     while left:
         condition = _await_fault_tolerance(cluster)
         backups = [replica for replica in left if replica != condition["primary"]]
@@ -45,6 +50,77 @@ def restart_rolling(
         left.remove(replica)
         report(f"replica {replica} {'stops' if backups else 'is the primary, transfers leadership and stops'}")
         _restart_one(cluster, replica, condition, grace_s=grace_s, timeout_s=timeout_s, report=report)
+        now = _await_execution(cluster, replica, timeout_s)
+        has_warned = has_warned or _warn_of_patch([earlier[replica]], [now[replica]], report)
+        _compare_results(cluster, [each for each in replicas if each not in left], earlier, now, report)
+
+
+def restart_together(
+    cluster: ClusterDirectory, only: int | None = None, *, grace_s: float, timeout_s: float, report: Report = ignore
+) -> None:
+    """Stop the local replicas, or `only` that replica, and start them again.  Raises as `bring_up` does."""
+    report(f"the replicas stop; one that hangs is killed after {grace_s:g} s (--grace)")
+    earlier = observe(cluster)
+    shut_down(cluster, only, grace_s=grace_s)
+    bring_up(cluster, only, timeout_s=timeout_s, report=report)
+    _warn_of_patch(earlier, observe(cluster), report)
+
+
+def _warn_of_patch(earlier: Sequence[Observation], now: Sequence[Observation], report: Report) -> bool:
+    """Warn, and return True, if a replica runs other code than before and knows no other version of the service."""
+    for before, after in zip(earlier, now, strict=True):
+        old, new = claimed_code(before)[:12], claimed_code(after)[:12]
+        if old and new and old != new and claimed_versions(before)[1].service == claimed_versions(after)[1].service:
+            report(
+                f"warning: the service's code has changed from {old} to {new}, and its `version` has not: that is safe "
+                "only if no request gets another result"
+            )
+            return True
+    return False
+
+
+def _await_execution(cluster: ClusterDirectory, replica: int, timeout_s: float) -> Sequence[Observation]:
+    """Wait until the replica has executed what it missed while it was down.  Raises NotReady."""
+    now, until = observe(cluster), time.monotonic() + timeout_s
+    reached = sorted([o.get("last_executed") or 0 for o in now], reverse=True)[Quorums.of(len(now)).f]
+    while (now[replica].get("last_executed") or 0) < reached:
+        if time.monotonic() > until or launcher.find(cluster.replica(replica)) is None:
+            text = f"replica {replica} does not catch up, so no other one is restarted: `bft doctor` says more"
+            raise NotReady(text, log_tail=())
+        time.sleep(_POLL_S)
+        now = observe(cluster)
+    return now
+
+
+def _compare_results(
+    cluster: ClusterDirectory,
+    restarted: list[int],
+    earlier: Sequence[Observation],
+    now: Sequence[Observation],
+    report: Report,
+) -> None:
+    """Raise ServiceError if a restarted replica has executed a request otherwise than the others.
+
+    A difference before a replica's last checkpoint was repaired, and is no work of the new code.
+    """
+    try:
+        identity = administrator_of(cluster)
+    except BftError as error:
+        report(f"warning: the replicas' results are not compared: {error}")
+        return
+    stable = max([(earlier[each].get("stable_checkpoint") or {}).get("seq", 0) for each in restarted])
+    answering = [o.id for o in now if o.reachable]
+    if found := asyncio.run(find_dissent(cluster.config, identity, answering, restarted, after=stable)):
+        differing, request = found
+        steps = [
+            f"`bft cluster down --replica {each}`, `bft replica accept-results {quote(str(cluster.replica(each)))}`"
+            for each in differing
+        ]
+        raise ServiceError(
+            f"the restart ends here: at replica {', '.join(map(str, differing))}, {request}, returns or writes "
+            "something else than at the others; new rules have to wait for a new `version`, so install what the others "
+            f"run, and then {', '.join(steps)} and `bft cluster up`"
+        )
 
 
 def _await_fault_tolerance(cluster: ClusterDirectory) -> dict[str, Any]:

@@ -17,7 +17,9 @@ from bft.ops.escaping import plain
 from bft.ops.lifecycle import last_message
 from bft.storage.snapshot import DAMAGE_REPORT
 
+HANGS: Final = "hangs in the service"
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in ')  # as faulthandler writes it, the innermost first
+_RESTART_SUFFICES: Final = "no start repeats a query, so `bft cluster restart --together` helps until it is asked again"
 _STACK_LINES: Final = 110
 _LOOK_S: Final = 0.3
 
@@ -50,7 +52,8 @@ def _explained(
         return f"was stopped by a signal: `kill -CONT {process.pid}` lets it go on{logged}"
     # A process that is still starting has not written the record, and the signal would kill it.
     if process and last and last.pid == process.pid and (where := _hanging_at(directory, data, last)):
-        return plain(f"hangs in the service at {where}, in {last.activity.describe()}: {CORRECT_FIRST}")
+        remedy = CORRECT_FIRST if last.activity.is_ordered else _RESTART_SUFFICES
+        return plain(f"{HANGS} at {where}, in {last.activity.describe()}: {remedy}")
     if process is not None:
         return f"runs{logged}"
     if any(line.startswith("error: ") for line in lines):
@@ -60,7 +63,7 @@ def _explained(
     where = _place_in(launcher.tail(data / DAMAGE_REPORT, 20 * _STACK_LINES), after="Current thread")
     ended = plain(f"ended in the service{f' at {where}' * bool(where)}, in {last.activity.describe()}")
     is_shared = sum(each is not None and each.activity == last.activity for each in of_all) > 1
-    is_deadly = where or last.is_repeated or is_shared or "hangs in the service" in message
+    is_deadly = where or last.is_repeated or is_shared or HANGS in message
     if is_deadly and last.activity.is_ordered:
         return f"{ended}: a start executes that again, so {CORRECT_FIRST}"
     return f"{ended}: {start}{logged}"

@@ -4,8 +4,10 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Collection, Sequence
+from shlex import quote
 from typing import Final, TypeVar
 
+from bft.config.runtime import code_digest
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ExitCode
 from bft.governance.pending_commands import CommandKind
@@ -40,6 +42,10 @@ def upgrade_cluster(
     The replicas in `without` are not waited for.  Raises NotYet or another BftError.
     """
     quorums = Quorums.of(len(cluster.config.replicas))
+    running = {claimed_code(o) for o in observations} - {""}
+    if running and (installed := code_digest(cluster.config.service)) and installed not in running:
+        restart = f"bft cluster restart {quote(str(cluster.directory))}"
+        report(f"note: no replica runs the code that is installed here, {installed[:12]}: `{restart}` starts it")
     wanted = next_upgrade(observations, quorums, without=without)
     if wanted is None:
         report("nothing to do: the replicas know no newer version")

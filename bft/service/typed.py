@@ -1,9 +1,9 @@
 """`Service`: a replicated service as a Python class with typed methods, on top of `StateMachine`."""
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import cache
 from inspect import getattr_static
-from types import MethodType, SimpleNamespace
+from types import FrameType, MethodType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from msgspec.structs import asdict, replace
@@ -218,6 +218,12 @@ class Service(StateMachine):
         return True
 
 
+def timer_in(frames: Iterable[FrameType]) -> str:
+    """The name of the @timer that these frames execute; "" if they execute none."""
+    called = next((frame.f_locals.get("called") for frame in frames if frame.f_code is Service.on_due.__code__), None)
+    return "" if called is None else str(called.name)
+
+
 def _declare(member: Method | Table[Any, Any] | Topic[Any], name: str, where: str, version: int) -> None:
     if not NAME.fullmatch(name) or name in _RESERVED or name in dir(Service):
         raise TypeError(f"{where}: a Service uses this name itself, or it is not up to 64 of A-Z a-z 0-9 _")
@@ -232,6 +238,12 @@ def _declare(member: Method | Table[Any, Any] | Topic[Any], name: str, where: st
         raise TypeError(f"{where} has something of version {declared.newest}: set `version = {declared.newest}`")
 
 
+class _StandIn(SimpleNamespace):
+    def __getattr__(self, name: str) -> object:
+        known = ", ".join(sorted(vars(self)))
+        raise AttributeError(f"the service has no operation or topic {name!r} for clients; it has {known}")
+
+
 def stand_in(
     service: type[Service], operation_for: Callable[[_AnyOperation], object], topic_for: Callable[[Topic[Any]], object]
 ) -> Any:
@@ -239,4 +251,4 @@ def stand_in(
     if not (isinstance(service, type) and issubclass(service, Service)):
         raise TypeError(f"this takes a subclass of bft.service.Service, not {service!r}")
     operations = {each.name: operation_for(each) for each in service._operations.values()}  # noqa: SLF001 (this module's)
-    return SimpleNamespace(**operations, **{name: topic_for(each) for name, each in service._topics.items()})  # noqa: SLF001
+    return _StandIn(**operations, **{name: topic_for(each) for name, each in service._topics.items()})  # noqa: SLF001

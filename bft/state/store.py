@@ -30,6 +30,11 @@ def application_key(key: bytes) -> bytes:
     return _APPLICATION_PREFIX + key
 
 
+def event_key(key: bytes) -> bytes:
+    """Return the key in the tree of the event log's `key`."""
+    return _EVENT_PREFIX + key
+
+
 def system_key(key: bytes) -> bytes:
     """Return the key in the tree of the framework's record `key`."""
     return _SYSTEM_PREFIX + key

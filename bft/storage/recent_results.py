@@ -87,7 +87,7 @@ class RecentResults:
         now = self._runtime
         if before is not None and now is not None and before.code != now.code:
             cause = f"the service's code has changed from {before.code[:_SHOWN_DIGITS]} to {now.code[:_SHOWN_DIGITS]}"
-            way_back = "the earlier code, and let new rules wait for a new `version`"
+            way_back = f"the code {before.code[:_SHOWN_DIGITS]} (new rules wait for a new `version`)"
         elif before is not None and now is not None and before.python != now.python:
             cause = f"the Python has changed from {before.python} to {now.python}"
             way_back = f"{before.python}, and take a checkpoint with `bft backup --fresh` before the change"
@@ -96,8 +96,8 @@ class RecentResults:
             way_back = "the earlier settings and libraries"
         return (
             f"the start is refused, and nothing was changed: {describe(seq, step)} now returns or writes something "
-            f"else than before, and {cause}; start the replica with {way_back}, or give up the earlier results with "
-            "`bft replica accept-results`"
+            f"else than before, and {cause}; to keep this replica's results, start it with {way_back}; if what is "
+            "installed now is right, give those results up with `bft replica accept-results`"
         )
 
     # --- for the doctor

@@ -18,19 +18,24 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from pathlib import Path
+from traceback import format_exception
 from typing import Any
 
+from bft.execution.event_log import is_event, readable_event
 from bft.execution.replicated_state import ReplicatedState
 from bft.messagepack import pack_strict, unpack
 from bft.service import StateMachine
 from bft.service.loader import load_service, parts_of
+from bft.service.results import Ok, decode_result
 from bft.state.store import application_key
 from bft.testing.harness import grant
 
 _CLIENTS = ("client-0", "client-1", "client-2")
 _Senders = dict[str, list[str]]  # the roles of each client
+_Step = bytes | int  # an operation, or a batch without one, that many seconds after the last operation
 _EPOCH_NS = 1_800_000_000 * 10**9
 _BATCH = 4  # operations at one sequence number and agreed time
+_WAITS = 30  # batches after the last operation; each waits twice as long, so the last comes after 17 years
 _SHOWN_BYTES = 80
 
 
@@ -53,8 +58,8 @@ CONDITIONS = (
     Condition("hash seed 0", "0"),
     Condition("hash seed 1, another time zone", "1", time_zone="Pacific/Kiritimati"),
     Condition("a random hash seed", "random"),
-    Condition("restarted after every third operation", "0", restart_every=3),
-    Condition("restarted after every operation", "2", restart_every=1),
+    Condition("a restart after every third operation", "0", restart_every=3),
+    Condition("a restart after every operation", "2", restart_every=1),
 )
 
 
@@ -68,13 +73,15 @@ def check_determinism(
 ) -> bytes:
     """The state's Merkle root after ``operations``, if the root and every result are the same under all conditions.
 
-    The conditions differ in the hash seed, the time zone, and restarts of the service between operations.
+    The conditions differ in the hash seed, the time zone, and restarts of the service between operations.  After the
+    last operation, years pass in 30 batches, so that the timers run.
 
     Each condition runs in a separate process and empty directory.  ``service`` is a class that can be imported, or the
     name "package.module:Class".  The ``clients`` send the operations in turn, and have the given ``roles``; for a typed
     service an operation is ``Ledger.pay.encode(...)``.  Each of ``pythons`` is one more condition: the
-    command or path of another interpreter, in whose environment bft is installed.  Raises NotDeterministic, and
-    ValueError when the service cannot be found or run.
+    command or path of another interpreter, in whose environment bft is installed.  Raises NotDeterministic.  Raises
+    ValueError when the check would prove nothing: the service cannot be found or run, an operation or a timer raises
+    an exception, or every operation is refused.
 
     >>> from bft.kv import KeyValue, encode_put
     >>> len(check_determinism(KeyValue, [encode_put(b"key", b"value")]))
@@ -83,13 +90,17 @@ def check_determinism(
     name = service if isinstance(service, str) else _name_of(service)
     senders = {client: list(roles) for client in clients}
     reference, *others = (*CONDITIONS, *map(_under, pythons))
-    expected = _execute(name, operations, senders, reference)
+    steps: list[_Step] = [*operations, *[1 << wait for wait in range(_WAITS)]]
+    expected = _execute(name, steps, senders, reference)
+    if all(refusals := [refusal for _, _, refusal in expected[: len(operations)]]):
+        why = f"every operation is refused, the first with {refusals[0]}" if refusals else "there is no operation"
+        raise ValueError(f"nothing of {name} was checked: {why}; if the operations need roles, name them in `roles`")
     for condition in others:
-        found = _execute(name, operations, senders, condition)
+        found = _execute(name, steps, senders, condition)
         for number, (first, second) in enumerate(zip(expected, found, strict=True)):
             if first != second:
-                raise NotDeterministic(_difference(name, operations[: number + 1], senders, reference, condition))
-    return bytes(expected[-1][1]) if expected else b""
+                raise NotDeterministic(_difference(name, steps[: number + 1], senders, reference, condition))
+    return bytes(expected[len(operations) - 1][1])
 
 
 def _under(python: str | Path) -> Condition:
@@ -109,7 +120,9 @@ def _import_path(python: str) -> list[Path]:
     return [entry for entry in entries if not any(map(entry.is_relative_to, own))]
 
 
-def _name_of(service: type[StateMachine]) -> str:
+def _name_of(service: object) -> str:
+    if not (isinstance(service, type) and issubclass(service, StateMachine)):
+        raise TypeError(f"this takes the class of a service, as in check_determinism(Counter, ...), not {service!r}")
     if service.__module__ == "__main__":
         raise ValueError(f"{service.__qualname__} is in the script that runs: import it from a module of its own")
     if "." in service.__qualname__:
@@ -117,11 +130,9 @@ def _name_of(service: type[StateMachine]) -> str:
     return f"{service.__module__}:{service.__qualname__}"
 
 
-def _execute(
-    name: str, operations: Sequence[bytes], senders: _Senders, condition: Condition, *, items: bool = False
-) -> Any:
-    """One (result's hash, root) an operation; with `items` the last result and the whole state instead."""
-    task = pack_strict([name, list(operations), senders, condition.restart_every, items])
+def _execute(name: str, steps: Sequence[_Step], senders: _Senders, condition: Condition, *, items: bool = False) -> Any:
+    """One (result's hash, root, refusal) a step; with `items` the last result and the whole state instead."""
+    task = pack_strict([name, list(steps), senders, condition.restart_every, items])
     environment = os.environ | {
         "PYTHONHASHSEED": condition.hash_seed,
         "TZ": condition.time_zone,
@@ -141,23 +152,30 @@ def _execute(
     return unpack(done.stdout)
 
 
-def _difference(name: str, operations: Sequence[bytes], senders: _Senders, first: Condition, second: Condition) -> str:
-    """Describe the difference after the last operation; executes again, for a small report instead of all states."""
+def _difference(name: str, steps: Sequence[_Step], senders: _Senders, first: Condition, second: Condition) -> str:
+    """Describe the difference after the last step; executes again, for a small report instead of all states."""
     (result, state), (other_result, other_state) = (
-        _execute(name, operations, senders, condition, items=True) for condition in (first, second)
+        _execute(name, steps, senders, condition, items=True) for condition in (first, second)
     )
-    where = f"{name} is not deterministic: operation {len(operations) - 1}, {_short(operations[-1])},"
+    where = f"{name} is not deterministic: {_named(len(steps) - 1, steps[-1])},"
     if result != other_result:
         return f"{where} gives {_short(result)} with {first.name} and {_short(other_result)} with {second.name}"
     mine, theirs = dict(state), dict(other_state)
     for key in sorted(mine.keys() | theirs.keys()):
         if mine.get(key) != theirs.get(key):
             what = f"key {_short(key[1:])}" if key.startswith(application_key(b"")) else "an event"
-            return (
-                f"{where} leaves {what} as {_short(mine.get(key))} with {first.name} and as "
-                f"{_short(theirs.get(key))} with {second.name}"
+            one, other = (
+                _short(value and readable_event(value) if is_event(key) else value)
+                for value in (mine.get(key), theirs.get(key))
             )
+            return f"{where} leaves {what} as {one} with {first.name} and as {other} with {second.name}"
     return f"{where} gave another result or state with {second.name} than with {first.name}, and not when repeated"
+
+
+def _named(number: int, step: _Step) -> str:
+    if isinstance(step, int):
+        return f"a timer, at most {step} s after the last operation"
+    return f"operation {number}, {_short(step)}"
 
 
 def _short(value: bytes | None) -> str:
@@ -166,15 +184,16 @@ def _short(value: bytes | None) -> str:
     return repr(value) if len(value) <= _SHOWN_BYTES else f"{value[:_SHOWN_BYTES]!r}... ({len(value)} bytes)"
 
 
-def _run(name: str, operations: Sequence[bytes], senders: _Senders, restart_every: int, *, items: bool) -> Any:
+def _run(name: str, steps: Sequence[_Step], senders: _Senders, restart_every: int, *, items: bool) -> Any:
     importlib.import_module(parts_of(name)[0])  # once: each incarnation below begins with the freshly imported module
-    length = restart_every or max(len(operations), 1)
+    length = restart_every or len(steps)
+    count = sum(isinstance(step, bytes) for step in steps)
     trail: list[Any] = []
     result, blocks, records = b"", None, []
-    for first in range(0, len(operations), length):
-        some = operations[first : first + length]
-        steps, result, blocks, records = _in_a_process(name, some, senders, first, blocks)
-        trail += steps
+    for first in range(0, len(steps), length):
+        some = list(enumerate(steps[first : first + length], first))
+        done, result, blocks, records = _in_a_process(name, some, senders, count, blocks)
+        trail += done
     return [result, records] if items else trail
 
 
@@ -194,10 +213,12 @@ def _in_a_process(*task: Any) -> Any:
 
 
 def _run_incarnation(
-    name: str, operations: Sequence[bytes], senders: _Senders, first: int, held: list[Any] | None
+    name: str, steps: Sequence[tuple[int, _Step]], senders: _Senders, operations: int, held: list[Any] | None
 ) -> tuple[list[Any], bytes, list[bytes], list[Any]]:
     """Run a replica from start to stop, with nothing but the store's blocks; return trail, result, blocks, records."""
     state = ReplicatedState(load_service(name))
+    bugs: list[BaseException] = []
+    state.on_bug = bugs.append
     if held is not None:
         state.restore(0, held)
     else:
@@ -206,17 +227,21 @@ def _run_incarnation(
                 grant(state, client, role)
     trail = []
     result = b""
-    for number, operation in enumerate(operations, first):
-        seq = number // _BATCH + 1
-        client = list(senders)[number % len(senders)]
-        result = state.apply(
-            operation,
-            client=sha256(client.encode()).digest(),
-            client_name=client,
-            seq=seq,
-            time_ns=_EPOCH_NS + seq * 10**9,
-        )
-        trail.append((sha256(result).digest(), state.checkpoint(0)))  # any operation may be the last before a restart
+    for number, step in steps:
+        if isinstance(step, int):
+            state.pass_time(seq=number + 1, time_ns=_EPOCH_NS + ((operations - 1) // _BATCH + 1 + step) * 10**9)
+            state.finish_batch()
+            result, refusal = b"", ""
+        else:
+            seq, client = number // _BATCH + 1, list(senders)[number % len(senders)]
+            key, time_ns = sha256(client.encode()).digest(), _EPOCH_NS + seq * 10**9
+            result = state.apply(step, client=key, client_name=client, seq=seq, time_ns=time_ns)
+            refusal = "" if isinstance(told := decode_result(result), Ok) else f"{told.code}: {told.message}"
+        if bugs:
+            sys.exit(f"{_named(number, step)}, fails with `internal`:\n{''.join(format_exception(bugs[0]))}")
+        trail.append(
+            (sha256(result).digest(), state.checkpoint(0), refusal)
+        )  # any step may be the last before a restart
     snapshot = state.snapshot_at(0)
     if snapshot is None:
         return trail, result, [], []
@@ -226,6 +251,6 @@ def _run_incarnation(
 def main() -> None:
     """Execute the task on standard input; the answer goes to standard output, whatever the service prints."""
     answer, sys.stdout = sys.stdout.buffer, sys.stderr
-    name, operations, senders, restart_every, items = unpack(sys.stdin.buffer.read())
-    answer.write(pack_strict(_run(name, operations, senders, restart_every, items=items)))
+    name, steps, senders, restart_every, items = unpack(sys.stdin.buffer.read())
+    answer.write(pack_strict(_run(name, steps, senders, restart_every, items=items)))
     answer.flush()

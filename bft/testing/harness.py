@@ -34,6 +34,11 @@ class ServiceHarness:
     """
 
     def __init__(self, service: StateMachine) -> None:
+        given: object = service
+        if not isinstance(given, StateMachine):
+            raise TypeError(
+                f"the harness takes an instance of a service, as in ServiceHarness(Counter()), not {given!r}"
+            )
         self._state: Final = ReplicatedState(service)
         self._bugs: Final[list[BaseException]] = []  # the service's exceptions, which no client sees
         self._state.on_bug = self._bugs.append

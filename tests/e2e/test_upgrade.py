@@ -25,7 +25,7 @@ def test_a_replica_without_the_new_version_stops_after_the_upgrade_and_goes_on_w
     shop.bft("cluster", "restart", shop.directory, "--replica", "0")
     assert "run different code" in shop.bft(*upgrade, code=ExitCode.UNAVAILABLE)  # one replica's word is not enough
     for replica in ("1", "2", "3"):
-        shop.bft("cluster", "restart", shop.directory, "--replica", replica)
+        assert "warning" not in shop.bft("cluster", "restart", shop.directory, "--replica", replica)
     assert f"upgrade {shop.directory}` lets them" in shop.bft("doctor", shop.directory)
     digest = code_digest(SERVICE)
     code.install(version=1)  # until the upgrade there is a way back
@@ -93,7 +93,8 @@ def test_a_patch_that_keeps_the_version_is_installed_by_a_rolling_restart_and_th
     shop.up()
     shop.bft("cluster", "upgrade", shop.directory)
     code.install(refund="pass  # a patch")
-    shop.bft("cluster", "restart", shop.directory)
+    assert f"`bft cluster restart {shop.directory}` starts it" in shop.bft("cluster", "upgrade", shop.directory)
+    assert shop.bft("cluster", "restart", shop.directory).count("warning: the service's code has changed") == 1
     assert "replicas 0, 1, 2, 3 run other code than the members approved" in shop.bft("doctor", shop.directory)
     assert f"version 1.1, with the code {code_digest(SERVICE)}" in shop.bft("cluster", "upgrade", shop.directory)
     assert "other code" not in shop.bft("doctor", shop.directory)

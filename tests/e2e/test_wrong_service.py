@@ -1,12 +1,14 @@
 """A service that is changed, not deterministic, or deadly: the replicas say what is wrong, and the remedy works."""
 
 import re
+import shlex
+from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
 from bft.errors import ExitCode
-from bft.ops import launcher
+from bft.ops import launcher, rolling_restart
 from bft.ops.directory import ClusterDirectory
 from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
 from tests.e2e.shop import REFUND_LINE, REMIND_LINE, WINDOW, ShopCode, call
@@ -42,6 +44,7 @@ def test_code_that_changes_a_result_stops_a_rolling_restart_and_the_old_code_sta
     code.install(price=90)
     told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
     assert re.search(r"start is refused.* request \d+ of default \(sell\) in batch 2 .* code has changed", told)
+    assert told.count("start is refused") == 1
     assert runs(shop).count(False) == 1
     assert "the start is refused" in doctor(shop, ExitCode.OK)
     shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)  # the refusal has forgotten nothing
@@ -50,6 +53,30 @@ def test_code_that_changes_a_result_stops_a_rolling_restart_and_the_old_code_sta
     shop.up()
     shop.bft("cluster", "down", shop.directory, "--replica", "3")  # now every quorum needs the refused replica
     assert call(shop, "sell", "item=vase") == "200"
+
+
+def test_a_rolling_restart_ends_at_the_first_replica_that_differs_and_its_way_back_works(
+    shop: Cluster, code: ShopCode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def sell_and_start(cluster: ClusterDirectory, replica: int) -> launcher.Launch:
+        """The replay has nothing to compare: the only sale comes while the replica is down."""
+        assert call(shop, "sell", "item=vase") == "100"
+        return launcher.start(cluster.replica(replica))
+
+    shop.up()
+    code.install(price=90)
+    monkeypatch.setattr(rolling_restart, "start", sell_and_start)
+    told = shop.bft("cluster", "restart", shop.directory, code=ExitCode.SERVICE)
+    assert re.search(r"ends here: at replica 1, request \d+ of default, sell\(item='vase'\), in batch 2", told)
+    assert "replica 2 stops" not in told
+    assert "has replicas whose states differ" in doctor(shop, ExitCode.DIVERGED)
+
+    code.install(price=100)
+    for command in re.findall("`bft ([^`]+)`", told):
+        shop.bft(*shlex.split(command))
+    kill(shop, 3)  # now every quorum needs replica 1
+    assert call(shop, "sell", "item=vase") == "200"
+    assert "differ" not in doctor(shop, ExitCode.OK)
 
 
 @pytest.mark.slow
@@ -126,11 +153,12 @@ def test_the_doctor_names_the_cause_of_a_halt_and_resume_ends_the_halt_once_the_
     assert re.search(r"batch 2: request \d+ of default, refund\(item='vase'\), has different writes", told)
     assert len(set(re.findall(r"'(\d+)' at \d", told.partition("the key 'refunded/vase' differs: ")[2]))) == 4
     assert "sold/vase" not in told
+    assert "bft doctor" not in told
     assert f"`bft cluster resume {shop.directory} --accept-results`" in told
 
     assert "1 of 4 replicas have the same state" in resume(shop, "--timeout", "0.1", code=ExitCode.UNAVAILABLE)
     code.install(refund=BY_AGREED_CLOCK)
-    assert f"checkpoint {WINDOW} is stable" in resume(shop, "--accept-results")
+    assert f"has resumed: checkpoint {WINDOW} is stable" in resume(shop, "--accept-results")
     assert int(call(shop, "sell", "item=vase")) == total + 100
     assert "differ" not in doctor(shop, ExitCode.OK)
 
@@ -143,7 +171,7 @@ def test_resume_forestalls_a_halt_also_after_a_correction_that_did_not_help(shop
     call(shop, "refund", "item=vase")
     for _ in range(WINDOW // 2):
         call(shop, "sell", "item=vase")
-    assert "refunded/vase" in doctor(shop, ExitCode.OK)
+    assert "refunded/vase" in doctor(shop, ExitCode.DIVERGED)
     assert "same state" in resume(shop, "--accept-results", "--timeout", "8", code=ExitCode.UNAVAILABLE)
     code.install(refund=BY_AGREED_CLOCK)
     assert f"checkpoint {2 * WINDOW} is stable" in resume(shop, "--accept-results")
@@ -219,10 +247,11 @@ def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
     call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
     told = doctor(shop)
     assert len(re.findall(f"hangs in the service at shop.py:{REFUND_LINE + 1}, in {REFUND}: first", told)) >= 2
+    assert all(told.count(f"replica {hanging} ") == 1 for hanging in re.findall(r"replica (\d) hangs", told))
     assert f"`bft cluster restart {shop.directory} --together`" in told
 
     code.install(refund=REFUSING)
-    shop.bft("cluster", "restart", shop.directory, "--together", "--grace", "0")
+    assert "is killed after 0 s" in shop.bft("cluster", "restart", shop.directory, "--together", "--grace", "0")
     assert call(shop, "sell", "item=vase") == "100"
 
 
@@ -233,6 +262,13 @@ def test_nested_input_is_refused_by_all_replicas_and_again_in_their_replay(shop:
     assert call(shop, "parse", "text=[[], []]") == "2"
 
 
+def test_a_refusal_gets_its_receipt(shop: Cluster, code: ShopCode, tmp_path: Path) -> None:
+    code.install(refund=REFUSING)
+    shop.up()
+    call(shop, "refund", "item=vase", "--receipt", str(tmp_path / "receipt"), code=ExitCode.FAILED)
+    assert "no refunds" in shop.bft("receipt", "verify", tmp_path / "receipt", "--cluster", shop.directory)
+
+
 # --- a failing timer
 
 
@@ -240,7 +276,9 @@ def test_a_failing_timer_is_shown_by_status_doctor_and_metric(shop: Cluster, cod
     code.install(remind="1 // 0")
     shop.up()
     call(shop, "order")
-    finding = f'failed in a timer .* replicas 0, 1, 2, 3; last "ZeroDivisionError at shop.py:{REMIND_LINE}, in a timer'
+    finding = (
+        f'in a timer .* replicas 0, 1, 2, 3; last "ZeroDivisionError at shop.py:{REMIND_LINE}, in the timer remind'
+    )
     wait_until(lambda: re.search(finding, "".join(shop.status()["findings"])) is not None)
     assert re.search(finding, shop.bft("cluster", "status", shop.directory))
     assert re.search(finding, doctor(shop, ExitCode.OK))

@@ -2104,6 +2104,12 @@ MUTANTS = (
         "step.operation if True else",
     ),
     Mutant(
+        "service: one liar stops a rolling restart",
+        "bft/ops/divergence.py",
+        "if count >= weak}",
+        "if count >= 1}",
+    ),
+    Mutant(
         "service: a liar hides a difference behind invented ones",
         "bft/ops/divergence.py",
         "if dissent > quorums.f] or",

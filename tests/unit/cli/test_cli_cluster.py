@@ -324,7 +324,7 @@ def test_up_tells_which_replica_stopped_and_why(bft, tmp_path):
     assert result.code == ExitCode.ENVIRONMENT
     *tail, last = result.err.splitlines()
     assert last.startswith(f"error: replica 2 stopped: peer port 127.0.0.1:{port} is in use")
-    assert any("is in use" in line for line in tail)
+    assert not any("is in use" in line for line in tail)
 
 
 @pytest.mark.parametrize(

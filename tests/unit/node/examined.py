@@ -15,14 +15,19 @@ from tests.unit.core.requests import operation, register
 
 
 class Stamps(StateMachine):
-    """`["stamp",{"key":"a"}]` writes this replica's stamp under `stamps/a`; every operation counts itself."""
+    """`["stamp",{"key":"a"}]` writes this replica's stamp under `stamps/a`; every operation counts itself.
+
+    A stamp in capitals is emitted instead, X once and Y twice.
+    """
 
     def __init__(self, stamp: bytes) -> None:
         self._stamp = stamp
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(b"count", b"%d" % ctx.offset)
-        if operation.startswith(b'["stamp"'):
+        if operation.startswith(b'["stamp"') and self._stamp.isupper():
+            ctx.emit(b"stamped", self._stamp.replace(b"Y", b"YY"))
+        elif operation.startswith(b'["stamp"'):
             ctx.store.put(b"stamps/" + operation.split(b'"')[-2], self._stamp)
         return b""
 

@@ -14,7 +14,7 @@ from bft.protocol.parameters import Parameters
 from tests.unit.node.examined import Examined
 
 Lie = Callable[[Any], Any]
-Explain = Callable[..., Awaitable[list[str]]]
+Explain = Callable[..., Awaitable[Any]]
 BLAMES = "the service is not deterministic"
 
 
@@ -22,7 +22,9 @@ BLAMES = "the service is not deterministic"
 def explain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Explain:
     """The findings about replicas that write these stamps; replica 0 passes its answers through `lie`."""
 
-    async def explain(stamps: bytes, lie: Lie = lambda answer: answer) -> list[str]:
+    async def explain(
+        stamps: bytes, lie: Lie = lambda answer: answer, by: Explain = divergence.explain_divergence, **options: Any
+    ) -> Any:
         replicas = [Examined(tmp_path / str(replica), bytes([stamp])) for replica, stamp in enumerate(stamps)]
 
         async def ask(_config: object, replica: int, _identity: object, question: Examine) -> Any:
@@ -31,7 +33,7 @@ def explain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Explain:
 
         monkeypatch.setattr(divergence, "ask_for_json", ask)
         anything: Any = SimpleNamespace(parameters=Parameters(n=4))
-        return await divergence.explain_divergence(anything, anything, [0, 1, 2, 3])
+        return await by(anything, anything, [0, 1, 2, 3], **options)
 
     return explain
 
@@ -81,3 +83,23 @@ async def test_a_liar_cannot_have_the_service_blamed_or_write_to_the_terminal(ex
     told = "".join(await explain(b"aaaa", lie))
     assert BLAMES not in told
     assert told.isprintable()
+
+
+async def test_an_event_that_differs_is_shown_as_topic_and_data_without_the_bookkeeping(explain: Explain) -> None:
+    _, event = await explain(b"XXYY")
+    assert event == "an event differs: 'stamped X' at 0, 1; 'stamped YY' at 2, 3"
+
+
+@pytest.mark.parametrize(
+    ("stamps", "after", "differing"), [(b"aaab", 2, [3]), (b"aabb", 2, [2, 3]), (b"abaa", 2, None), (b"aaab", 3, None)]
+)
+async def test_a_restarted_replica_that_differs_from_the_others_since_its_checkpoint_is_found(
+    explain: Explain, stamps: bytes, after: int, differing: list[int] | None
+) -> None:
+    found = await explain(stamps, by=divergence.find_dissent, suspects=[2, 3], after=after)
+    assert (found and found[0]) == differing
+
+
+@pytest.mark.parametrize("lie", LIES)
+async def test_a_liar_cannot_make_a_restarted_replica_look_wrong(explain: Explain, lie: Lie) -> None:
+    assert await explain(b"baaa", lie, by=divergence.find_dissent, suspects=[1, 2, 3], after=0) is None

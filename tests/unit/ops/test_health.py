@@ -309,6 +309,11 @@ def test_a_replica_that_runs_other_code_than_the_members_approved_is_named():
     assert findings[-1].startswith('replica 2 runs other code than the members approved, which is "a"')
 
 
+def test_approval_is_the_first_advice_if_all_replicas_run_the_same_code():
+    (finding,) = judge([with_code(replica, "b", "a") for replica in range(4)], PARAMETERS).findings
+    assert 'which is "a": approve theirs' in finding
+
+
 def test_one_replica_cannot_make_the_code_of_the_others_look_unapproved():
     assert not judge([with_code(0, "a", "b"), *[with_code(i, "a", "") for i in (1, 2, 3)]], PARAMETERS).findings
 

@@ -51,3 +51,9 @@ def test_only_the_process_that_is_in_the_service_is_asked_for_its_stack(
     monkeypatch.setattr(stopped_replicas, "_LOOK_S", 0)
     finding = explained(tmp_path, monkeypatch, LastActivity(CALL, False, writer))
     assert (pids, "hangs" in finding) == (signalled, bool(signalled))
+
+
+def test_a_query_that_hangs_takes_only_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(launcher, "find", lambda _: launcher.ReplicaProcess(PID, 0))
+    monkeypatch.setattr(stopped_replicas, "_hanging_at", lambda *_: "shop.py:1")
+    assert ": no start repeats a query, so" in explained(tmp_path, monkeypatch, LastActivity(QUERY, False, PID))

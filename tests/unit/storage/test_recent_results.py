@@ -96,7 +96,7 @@ def test_an_execution_that_differs_from_its_own_dry_run_stops_no_replica(start: 
 @pytest.mark.parametrize(
     ("runtime", "cause"),
     [
-        (RUNTIME._replace(code="b" * 40), "code has changed from aaaaaaaaaaaa to bbbbbbbbbbbb"),
+        (RUNTIME._replace(code="b" * 40), "from aaaaaaaaaaaa to bbbbbbbbbbbb.* with the code aaaaaaaaaaaa"),
         (RUNTIME._replace(python="CPython 3.14.0"), "Python has changed from CPython 3.11.7 to CPython 3.14.0"),
         (RUNTIME, "or the service is not deterministic"),
     ],

@@ -17,7 +17,7 @@ def services(tmp_path, monkeypatch) -> Iterator[str]:
         textwrap.dedent(
             """
             import os, time
-            from bft.service import StateMachine
+            from bft.service import Context, Service, StateMachine, Table, operation, timer
             class Clock(StateMachine):
                 def apply(self, ctx, operation):
                     ctx.store.put(b"when", str(time.time_ns()).encode())
@@ -50,6 +50,17 @@ def services(tmp_path, monkeypatch) -> Iterator[str]:
                 def apply(self, ctx, operation):
                     ctx.require("teller")
                     return super().apply(ctx, operation)
+            class Later(Service):
+                times = Table[str, int]()
+                @operation
+                def plan(self, ctx: Context) -> None:
+                    self.stamp.schedule(ctx, ctx.time_ns + 86_400 * 10**9)
+                @timer
+                def stamp(self, ctx: Context) -> None:
+                    self.times.put(ctx, "now", time.time_ns())
+                @operation
+                def stamp_float(self, ctx: Context) -> None:
+                    self.times.put(ctx, "now", time.time())
             class Broken(StateMachine):
                 def __init__(self): raise OSError("no such thing")
                 def apply(self, ctx, operation): return b""
@@ -77,7 +88,7 @@ def test_the_built_in_service_is_deterministic():
     [
         ("Clock", "leaves key b'awhen'"),
         ("HashOrder", "gives"),
-        ("Memory", "restarted"),
+        ("Memory", "with a restart after"),
         ("TimeZone", "another time zone"),
     ],
 )
@@ -95,9 +106,25 @@ def test_the_first_operation_that_differs_is_named(services, service):
 
 
 def test_what_only_a_role_may_do_is_checked_when_the_role_is_named(services):
-    check_determinism(f"{services}:Guarded", [b"x"])  # refused everywhere, in the same way
+    with pytest.raises(ValueError, match=r"every operation is refused, the first with permission_denied.*`roles`"):
+        check_determinism(f"{services}:Guarded", [b"x"])
     with pytest.raises(NotDeterministic, match="leaves key b'when'"):
         check_determinism(f"{services}:Guarded", [b"x"], roles=["teller"])
+
+
+def test_a_timer_that_is_due_a_day_later_is_checked(services):
+    with pytest.raises(NotDeterministic, match=r"a timer, .* leaves key b'times/now'"):
+        check_determinism(f"{services}:Later", [b'["plan",{}]'])
+
+
+def test_an_operation_that_fails_alike_everywhere_is_reported_with_its_line(services):
+    with pytest.raises(ValueError, match=r"(?s)operation 1, .* fails with `internal`.*time\.time\(\).*TypeError"):
+        check_determinism(f"{services}:Later", [b'["plan",{}]', b'["stamp_float",{}]'])
+
+
+def test_an_instance_in_place_of_the_class_is_a_type_error():
+    with pytest.raises(TypeError, match="takes the class"):
+        check_determinism(KeyValue(), [b"x"])  # type: ignore[arg-type]
 
 
 def test_another_python_that_gives_another_result_is_named(services, tmp_path):

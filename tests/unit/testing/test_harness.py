@@ -5,7 +5,7 @@ import doctest
 import pytest
 
 import bft
-from bft.service import ApplicationError, Context, ReadContext, ReadStore, StateMachine
+from bft.service import ApplicationError, Context, ReadContext, ReadStore, Service, StateMachine, operation, timer
 from bft.testing import ServiceHarness
 from bft.testing import harness as harness_module
 
@@ -85,3 +85,20 @@ def test_a_role_opens_what_a_service_protects_by_it():
     assert harness.call(b"open", client="alice") == b"open"
     with pytest.raises(bft.ApplicationError, match="bob does not have the role teller"):
         harness.call(b"open", client="bob")
+
+
+def test_the_class_in_place_of_an_instance_is_a_type_error():
+    with pytest.raises(TypeError, match="takes an instance"):
+        ServiceHarness(Halves)  # type: ignore[arg-type]
+
+
+def test_a_name_that_no_client_can_call_is_answered_with_the_names_that_it_can():
+    class Auction(Service):
+        @operation
+        def bid(self, ctx: Context) -> None: ...
+
+        @timer
+        def close(self, ctx: Context) -> None: ...
+
+    with pytest.raises(AttributeError, match=r"no operation or topic 'close' for clients; it has bid$"):
+        _ = ServiceHarness(Auction()).service(Auction).close

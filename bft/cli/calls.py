@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
+_REASON_BYTES_MAX: Final = 500  # as in `bft.governance.pending_commands`, which is slow to import
 _DAY_NS: Final = 86_400 * 10**9
 
 
@@ -104,7 +105,7 @@ def admin_options(command: F) -> F:
 
 
 def proposal_options(command: F) -> F:
-    """As `admin_options`, and --days, which the command gets as `valid_ns`."""
+    """As `admin_options`, with --reason and --days, which the command gets as `valid_ns`."""
     days = click.option(
         "--days",
         "valid_ns",
@@ -114,7 +115,16 @@ def proposal_options(command: F) -> F:
         callback=lambda _context, _parameter, days: days * _DAY_NS,
         help="Days that the other members have to approve.",
     )
-    return days(admin_options(command))
+    return days(reason_option(admin_options(command)))
+
+
+def _reason(_context: click.Context, _parameter: click.Parameter, text: str) -> str:
+    if not text.isprintable() or len(text.encode()) > _REASON_BYTES_MAX:
+        raise click.BadParameter(f"write one line of at most {_REASON_BYTES_MAX} bytes")
+    return text
+
+
+reason_option = click.option("--reason", default="", callback=_reason, help="Why, for the members that approve.")
 
 
 @contextmanager
@@ -224,7 +234,10 @@ def as_member(where: dict[str, Any], act: "Callable[[Administrator], Awaitable[T
 
     async def run() -> T:
         path, identity, timeout = where["cluster"], where["identity"], where.get("timeout", 30.0)
-        async with Administrator.open(path, identity=identity, timeout_s=timeout, report=click.echo) as own:
+        reason = where.get("reason", "")
+        async with Administrator.open(
+            path, identity=identity, timeout_s=timeout, report=click.echo, reason=reason
+        ) as own:
             return await act(own)
 
     return asyncio.run(run())

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_administrator, as_member, as_observer
+from bft.cli.calls import as_administrator, as_member, as_observer, reason_option
 from bft.cli.hints import current_hints
 from bft.cli.options import (
     PATH,
@@ -407,6 +407,7 @@ def dashboard(directory: Path, listen: str, port: int | None, identity: str | No
 @click.option("--base-port", "-p", type=click.IntRange(1, 65_000), help="First port of the new replicas.")
 @click.option("--listen", metavar="ADDRESS", help="As for `bft cluster init`.")
 @anyway_option
+@reason_option
 @as_administrator
 def reconfigure(
     directory: Path,
@@ -420,6 +421,7 @@ def reconfigure(
     base_port: int | None,
     listen: str | None,
     anyway: bool,
+    reason: str,
     identity: str,
 ) -> None:
     """Add, replace, move or remove your replicas in the running cluster, one at a time and without downtime.
@@ -450,7 +452,7 @@ def reconfigure(
         else:
             click.echo("the new replica is given up" if await own.cancel() else "no replica is being added")
 
-    as_member({"cluster": directory, "identity": identity}, change)
+    as_member({"cluster": directory, "identity": identity, "reason": reason}, change)
 
 
 @cluster.command(epilog=examples("bft cluster upgrade mycluster", "bft cluster upgrade mycluster --without 3"))

@@ -32,6 +32,7 @@ _COMMANDS: Final = {
     "member": ("bft.cli.member", "member", "Make a member's keys and card; let members join and leave."),
     "proposals": ("bft.cli.proposals", "proposals", "Show the admin commands that wait for approval."),
     "approve": ("bft.cli.proposals", "approve", "Approve another member's proposal."),
+    "reject": ("bft.cli.proposals", "reject", "Vote against a proposal."),
     "withdraw": ("bft.cli.proposals", "withdraw", "Withdraw your member's proposal."),
     "audit": ("bft.cli.audit", "audit", "List all changes of the policy and the members."),
     "evidence": ("bft.cli.evidence", "evidence", "List, save, audit and verify proofs of misbehaviour."),

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.calls import admin_options, as_member, proposal_options
+from bft.cli.calls import admin_options, as_member, proposal_options, reason_option
 from bft.cli.options import PATH, anyway_option, cluster_directory, key_options, key_protection, place_options
 from bft.cli.output import Group, examples, print_json, show_members
 
@@ -14,6 +14,10 @@ if TYPE_CHECKING:
     from bft.ops.approvals import Administrator
 
 _THRESHOLD = click.option("--threshold", type=click.IntRange(1), help="Approvals needed afterwards. Default: as now.")
+
+_POLICY = click.option(
+    "--policy", "policy_file", metavar="FILE", type=PATH, help="The policy from then on, as for `bft policy apply`."
+)
 
 
 @click.group(
@@ -109,14 +113,16 @@ def list_members(directory: Path, *, as_json: bool) -> None:
 )
 @click.argument("card", type=PATH)
 @click.option("--instead-of", "leaves", metavar="MEMBER", default="", help="This member leaves in the same step.")
+@_POLICY
 @_THRESHOLD
 @anyway_option
 @proposal_options
 def admit(card: Path, **options: Any) -> None:
     """Propose that the member on CARD joins.
 
-    If a member has that name already, the card replaces all of that member's keys and replicas. In this way the others
-    help a member that lost everything. Each approver should ask the card's owner for the fingerprint.
+    The same proposal gives the member its rights: those in --policy or, under the default policy, the keys below its
+    name. If a member has that name already, the card replaces all of that member's keys and replicas. In this way the
+    others help a member that lost everything. Each approver should ask the card's owner for the fingerprint.
     """
     from bft.config.cards import Card
 
@@ -125,11 +131,12 @@ def admit(card: Path, **options: Any) -> None:
 
 @member.command(epilog=examples("bft member remove west --cluster north"))
 @click.argument("leaves", metavar="MEMBER")
+@_POLICY
 @_THRESHOLD
 @anyway_option
 @proposal_options
 def remove(**options: Any) -> None:
-    """Propose that MEMBER leaves, with its replicas and clients. The member's data stays in the store."""
+    """Propose that MEMBER leaves, with its replicas, clients and grants. The member's data stays in the store."""
     _propose(**options)
 
 
@@ -149,6 +156,7 @@ def threshold(**options: Any) -> None:
 )
 @click.argument("key", type=click.Choice(["administrator", "ca"]))
 @click.option("--finish", is_flag=True, help="Give up the old CA, once all certificates of the new CA are in place.")
+@reason_option
 @admin_options
 def rotate(key: str, *, finish: bool, **where: Any) -> None:
     """Replace your administrator's key or your CA, and wait for the other members' approval.
@@ -198,12 +206,23 @@ def passphrase(directory: Path, *, is_removed: bool) -> None:
         click.echo(f"{path} has {'no' if is_removed else 'the new'} passphrase")
 
 
-def _propose(*, cluster: Path, identity: str, timeout: float, valid_ns: int, **change: Any) -> None:
+def _propose(
+    *,
+    cluster: Path,
+    identity: str,
+    timeout: float,
+    valid_ns: int,
+    reason: str,
+    policy_file: Path | None = None,
+    **asked: Any,
+) -> None:
     from bft.governance.pending_commands import CommandKind
-    from bft.ops.membership import planned
+    from bft.ops.membership import planned, policy_beside
 
     async def propose(own: "Administrator") -> None:
-        if (await own.propose(CommandKind.MEMBERS, planned(own, **change).encode(), valid_ns=valid_ns)).outcome:
+        change = planned(own, **asked)
+        policy = await policy_beside(own, change, policy_file)
+        if (await own.propose(CommandKind.MEMBERS, change.encode(), valid_ns=valid_ns, policy=policy)).outcome:
             show_members(own.cluster)
 
-    as_member({"cluster": cluster, "identity": identity, "timeout": timeout}, propose)
+    as_member({"cluster": cluster, "identity": identity, "timeout": timeout, "reason": reason}, propose)

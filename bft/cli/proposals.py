@@ -1,4 +1,4 @@
-"""`bft proposals`, `bft approve`, `bft withdraw`: the admin commands that wait for the members' approval."""
+"""`bft proposals`, `bft approve`, `bft reject`, `bft withdraw`: the admin commands that wait for approval."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +21,8 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
     """Show the members' open proposals, each with everything that an approval signs."""
-    from bft.ops.descriptions import describe_command, identifier, state, summary
+    from bft.governance.pending_commands import CommandKind
+    from bft.ops.descriptions import describe_command, identifier, reason_of, state, summary
 
     async def show(own: "Administrator") -> None:
         time_ns, found = await own.admin.proposals()
@@ -35,7 +36,10 @@ def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
                     "id": identifier(each),
                     "proposer": each.proposer,
                     "what": describe_command(each.kind, each.command),
+                    "reason": reason_of(each),
+                    "policy": describe_command(CommandKind.POLICY, each.policy) if each.policy else [],
                     "approved": list(each.approvals),
+                    "against": list(each.against),
                     "open": each.is_open(time_ns),
                     "state": state(each, time_ns, own.cluster),
                 }
@@ -53,7 +57,8 @@ def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
 def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
     """Review another member's proposal, and sign it with the administrator's key.
 
-    Without PROPOSAL, go through all proposals that wait for your approval. You sign exactly what is shown.
+    Without PROPOSAL, go through all proposals that wait for your vote. You sign exactly what is shown. An approved
+    change of members takes effect once a quorum of its replicas is ready, and until then says for which it waits.
     """
     from bft.ops.descriptions import summary
 
@@ -62,7 +67,8 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
 
     async def review(own: "Administrator") -> None:
         time_ns, found = await own.admin.proposals()
-        waiting = [each for each in found if each.is_open(time_ns) and own.admin.member not in each.approvals]
+        undecided = [each for each in found if each.is_open(time_ns) and each.roll_call is None]
+        waiting = [each for each in undecided if own.admin.member not in (*each.approvals, *each.against)]
         wanted = [_find(each, found, time_ns) for each in identifiers] or waiting
         if not wanted:
             click.echo("nothing waits for you")
@@ -74,18 +80,41 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
     as_member(where, review)
 
 
+@click.command(epilog=examples(f"bft reject {_ID} --cluster west"))
+@click.argument("identifier", metavar="PROPOSAL")
+@admin_options
+def reject(identifier: str, **where: Any) -> None:
+    """Vote against a proposal, with the administrator's key.
+
+    The vote is no veto: the proposal ends only if as many members are against it as decide. So they can also end an
+    approved change of members that waits for its replicas. An approval that you take back in this way is gone for good.
+    """
+    _vote_against(identifier, where, is_own=False)
+
+
 @click.command(epilog=examples(f"bft withdraw {_ID} --cluster north"))
 @click.argument("identifier", metavar="PROPOSAL")
 @admin_options
 def withdraw(identifier: str, **where: Any) -> None:
-    """Withdraw a proposal of your member that still waits for approvals, with the administrator's key."""
+    """Withdraw a proposal of your member, with the administrator's key.
 
-    async def close(own: "Administrator") -> None:
+    If it is approved already, or another member has proposed the same, this counts as your vote against it.
+    """
+    _vote_against(identifier, where, is_own=True)
+
+
+def _vote_against(identifier: str, where: dict[str, Any], *, is_own: bool) -> None:
+    async def vote(own: "Administrator") -> None:
         time_ns, found = await own.admin.proposals()
-        await own.admin.withdraw(_find(identifier, found, time_ns), own.key)
+        proposal = _find(identifier, found, time_ns)
+        if is_own and own.admin.member not in (proposal.proposer, *proposal.seconders):
+            raise BftError(f"only {proposal.proposer} withdraws this proposal: `bft reject` votes against it")
+        proposal = await own.admin.reject(proposal, own.key)
+        more = own.cluster.threshold - len(proposal.against)
+        still_open = f"stays open, with your vote against it; {more} more end it, by `bft reject {identifier}`"
+        click.echo(f"proposal {identifier} {'is withdrawn' if proposal.outcome else still_open}")
 
-    as_member(where, close)
-    click.echo(f"proposal {identifier} is withdrawn")
+    as_member(where, vote)
 
 
 def _find(text: str, found: "list[PendingCommand]", time_ns: int) -> "PendingCommand":

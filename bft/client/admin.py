@@ -15,7 +15,7 @@ from bft.client._receipts import Prover, WithReceipt
 from bft.client._result import Result
 from bft.client._state_reader import StateReader
 from bft.errors import ApplicationError
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, withdrawal_of
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy
 from bft.messagepack import unpack
 from bft.proofs.epochs import Epochs
@@ -97,9 +97,18 @@ class Admin:
         return None
 
     async def propose(
-        self, kind: CommandKind, command: bytes, key: SigningKey, *, valid_ns: int = VALID_NS
+        self,
+        kind: CommandKind,
+        command: bytes,
+        key: SigningKey,
+        *,
+        valid_ns: int = VALID_NS,
+        reason: str = "",
+        policy: bytes = b"",
     ) -> PendingCommand:
         """Propose an admin command, with the approval of the administrator's `key`; return the proposal's state.
+
+        `policy` is a change of the policy that is applied together with a change of the members.
 
         >>> from bft.governance.policy import Policy
         >>> policy = await admin.policy()
@@ -108,12 +117,15 @@ class Admin:
         ['owner']
         """
         time_ns = unpack(await self._decide("list"))[0]
-        new = PendingCommand(self.member, time_ns, time_ns + valid_ns, kind, command)
-        words = "propose", int(kind), command, new.since_ns, new.until_ns, self._sign(new.digest, key)
-        return PendingCommand.decode(await self._decide(*words))
+        new = PendingCommand(
+            self.member, time_ns, time_ns + valid_ns, kind, command, reason=reason.encode(), policy=policy
+        )
+        return PendingCommand.decode(await self._decide(*new.proposing(self._sign(new.digest, key))))
 
-    async def approve(self, proposal: PendingCommand, key: SigningKey) -> PendingCommand:
+    async def approve(self, proposal: PendingCommand, key: SigningKey, *, seconds: bool = False) -> PendingCommand:
         """Sign exactly this proposal with the administrator's `key`; return the proposal's state.
+
+        With `seconds` the member proposes it too, so that the first proposer alone can no longer withdraw it.
 
         >>> unknown = PendingCommand("north", 0, 0, CommandKind.UPGRADE, b"1.2")
         >>> try:
@@ -122,20 +134,21 @@ class Admin:
         ...     print(error.code)
         no_proposal
         """
-        return PendingCommand.decode(await self._decide("approve", proposal.digest, self._sign(proposal.digest, key)))
+        word = "second" if seconds else "approve"
+        return PendingCommand.decode(await self._decide(word, proposal.digest, self._sign(proposal.digest, key)))
 
-    async def withdraw(self, proposal: PendingCommand, key: SigningKey) -> PendingCommand:
-        """Close an open proposal of the client's member, with a signature of the administrator's `key`.
+    async def reject(self, proposal: PendingCommand, key: SigningKey) -> PendingCommand:
+        """Vote against a proposal with the administrator's `key`; the proposer's vote withdraws it.
 
         >>> unknown = PendingCommand("north", 0, 0, CommandKind.UPGRADE, b"1.2")
         >>> try:
-        ...     await admin.withdraw(unknown, key)
+        ...     await admin.reject(unknown, key)
         ... except bft.ApplicationError as error:
         ...     print(error.code)
         no_proposal
         """
-        signature = self._sign(withdrawal_of(proposal.digest), key)
-        return PendingCommand.decode(await self._decide("withdraw", proposal.digest, signature))
+        signature = self._sign(rejection_of(proposal.digest), key)
+        return PendingCommand.decode(await self._decide("reject", proposal.digest, signature))
 
     async def end_epoch(self, epoch: int) -> None:
         """After a change of members was applied in `epoch`: return when the client is in a later epoch.

@@ -6,6 +6,7 @@ from bft.codec.limits import Limits
 from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
 from bft.codec.transport_messages import (
+    AskReady,
     Defragment,
     EpochProofs,
     Examine,
@@ -27,6 +28,7 @@ from bft.codec.wire import MessageType
 
 __all__ = [
     "PROTOCOL_VERSION",
+    "AskReady",
     "Claim",
     "Decoded",
     "Defragment",

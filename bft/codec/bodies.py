@@ -9,11 +9,13 @@ from bft.codec.limits import (
     EPOCH_PROOFS,
     NODE_NAME_BYTES,
     PATH_BYTES_MAX,
+    PROPOSAL_RECORD,
     PROVE_KEY,
     QUERY_BYTES,
     QUERY_OPERATIONS,
     REFUSAL_REASON,
     REPLY,
+    VERSIONS,
     WATCH_OPERATION,
     WATCHES,
     Limits,
@@ -21,6 +23,7 @@ from bft.codec.limits import (
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
 from bft.codec.transport_messages import (
+    AskReady,
     Defragment,
     EpochProofs,
     Examine,
@@ -392,6 +395,7 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.INSPECT: _flat(Inspect, nonce=natural),
     MessageType.DEFRAGMENT: _flat(Defragment, nonce=natural),
     MessageType.EXAMINE: _flat(Examine, nonce=natural, seq=natural, key=_bytes(PROVE_KEY + 1)),
+    MessageType.ASK_READY: _flat(AskReady, record=_bytes(PROPOSAL_RECORD), versions=partial(text, at_most=VERSIONS)),
     MessageType.RESUME: _flat(Resume, nonce=natural, root=_bytes(32)),
     MessageType.INSPECTION: _flat(Inspection, nonce=natural, status=_bytes(REPLY)),
     MessageType.EPOCH_PROOFS: _flat(EpochProofs, proofs=_bytes(EPOCH_PROOFS)),

@@ -6,6 +6,7 @@ from typing import Any, Final, TypeAlias
 
 from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.transport_messages import (
+    AskReady,
     Defragment,
     EpochProofs,
     Examine,
@@ -68,6 +69,7 @@ FrameMessage: TypeAlias = (
     | Defragment
     | Examine
     | Resume
+    | AskReady
     | EpochProofs
 )
 
@@ -167,6 +169,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Inspect: (MessageType.INSPECT, lambda m: (m.nonce,)),
     Defragment: (MessageType.DEFRAGMENT, lambda m: (m.nonce,)),
     Examine: (MessageType.EXAMINE, lambda m: (m.nonce, m.seq, m.key)),
+    AskReady: (MessageType.ASK_READY, lambda m: (m.record, m.versions)),
     Resume: (MessageType.RESUME, lambda m: (m.nonce, m.root)),
     Inspection: (MessageType.INSPECTION, lambda m: (m.nonce, m.status)),
     EpochProofs: (MessageType.EPOCH_PROOFS, lambda m: (m.proofs,)),

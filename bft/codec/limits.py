@@ -32,6 +32,8 @@ PATH_BYTES_MAX: Final = 64 * 32  # of an inclusion proof
 PROVE_KEY: Final = 4096  # the longest key of a store
 EPOCH_PROOFS: Final = 1 << 20
 QUERY_OPERATIONS: Final = 256
+PROPOSAL_RECORD: Final = 64 << 10  # as in an epoch-change proof
+VERSIONS: Final = 24  # as text
 QUERY_BYTES: Final = 64 << 10  # of a QUERY's operations together, which a replica keeps while the QUERY waits
 WATCH_OPERATION: Final = 8192  # a replica keeps the operation while the watch waits
 WATCHES: Final = 16_384  # of a connection: a tenant's account holds no more
@@ -66,6 +68,7 @@ class Limits:
     prepared_arrays_max: int  # arrays in a VIEW-CHANGE
     parameters: Parameters  # the source of all bounds
     peer: Mapping[int, int]  # between replicas
+    roll_call: Mapping[int, int]  # between a replica and a newcomer
     client: Mapping[int, int]  # from a client to a replica
     sdk: Mapping[int, int]  # from a replica to a client
 
@@ -137,6 +140,9 @@ class Limits:
             view_change=view_change,
             new_view=new_view,
             peer=MappingProxyType(met | framed),
+            roll_call=MappingProxyType(
+                met | {MessageType.ASK_READY: 1 + 2 * HEAD + PROPOSAL_RECORD + VERSIONS + 2, MessageType.REQUEST: 256}
+            ),
             client=MappingProxyType(
                 everywhere
                 | {

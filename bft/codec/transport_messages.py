@@ -116,6 +116,13 @@ class Examine(Struct, frozen=True):
     key: bytes  # of the tree, whose value is wanted too; empty: none
 
 
+class AskReady(Struct, frozen=True):
+    """ASK_READY: a replica asks a newcomer whether it could begin the next epoch; answered by a REQUEST, if so."""
+
+    record: bytes  # of the approved proposal
+    versions: str  # of execution, in force
+
+
 class Resume(Struct, frozen=True):
     """RESUME: an administrator ends a halt at its own member's replica (`Checkpoints.release`); answered as INSPECT."""
 

@@ -63,6 +63,7 @@ class MessageType(IntEnum):
     WATCH_PROGRESS = 60
     EXAMINE = 61
     RESUME = 62
+    ASK_READY = 63
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

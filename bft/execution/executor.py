@@ -13,8 +13,9 @@ from bft.execution.convictions import Convictions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import RECORDED_BYTES_MAX, Session, Sessions, seq_position
 from bft.execution.trace import Tracer
-from bft.governance.admin_commands import AdminCommands, BatchTime
+from bft.governance.admin_commands import AdminCommands
 from bft.governance.ports import Admission, CertifiedClient
+from bft.governance.roll_call import BatchTime
 from bft.protocol.messages import (
     EARLY_RESULT_BYTES_MAX,
     NO_OP,
@@ -280,6 +281,8 @@ class BatchExecutor:
         if session is None:
             if message.kind is RequestKind.REGISTER:
                 return self._register(request, position=position)
+            if message.kind is RequestKind.READY:
+                self.admin_commands.on_ready(message, BatchTime(self.last_executed, self.time_ns, self.wall_ns))
             return self._no_op_outcome(request, Disposition.UNKNOWN_SESSION), 0
         if (disposition := session.judge(message, self._parameters.session_window)) is not Disposition.FRESH:
             return self._no_op_outcome(request, disposition), 0
@@ -410,6 +413,8 @@ def _is_exempt(request: Request, session: Session | None) -> bool:
     """Whether a low disk must not hinder the request.  The limits on sessions and results bound what a client adds."""
     if request.kind is RequestKind.REGISTER or (request.kind, request.operations) == NO_OP:
         return True
+    if request.kind is RequestKind.READY:
+        return session is None
     return request.kind not in SERVICE_KINDS and session is not None and session.certified.is_administrator
 
 

@@ -1,7 +1,8 @@
 """The only place where admin commands are applied.
 
 A change of the policy, of the members or of the versions is proposed, and is applied when as many members have approved
-as the threshold demands.  With a threshold of 1 that is at once.  A member revokes its own clients without asking.
+as the threshold demands.  With a threshold of 1 that is at once.  A change of the members then waits for its roll
+call.  A member revokes its own clients without asking.
 
 The result depends on the agreed state and the request alone.
 """
@@ -12,42 +13,36 @@ from typing import Final, NamedTuple
 
 from bft.governance.audit_trail import AuditTrail
 from bft.governance.pending_commands import (
+    BESIDE_BYTES_MAX,
     COMMAND_BYTES_MAX,
+    REASON_BYTES_MAX,
     VALID_NS_MAX,
     CommandKind,
     PendingCommand,
     PendingCommands,
     decode_decision,
-    withdrawal_of,
+    rejection_of,
 )
-from bft.governance.policy import PolicyChange
+from bft.governance.policy import Policy, PolicyChange
 from bft.governance.ports import Admission, CertifiedClient, GovernedState
 from bft.governance.reconfiguration import Reconfiguration
 from bft.governance.revocations import Revocations
+from bft.governance.roll_call import BatchTime, RollCall
 from bft.governance.versions import UpgradeCommand
 from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
-from bft.protocol.messages import Digest, Request, RequestKind, Seq
+from bft.protocol.messages import Digest, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.service import DENIED, ApplicationError
 from bft.service.results import encode_error, encode_ok
 from bft_crypto.names import member_of
 
 _PROPOSED: Final = (CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS)
-_WITHDRAWN: Final = encode_error("withdrawn", "the proposer withdrew the proposal")
 # Work is in bytes of results that would take as long.
 _BYTE_WORK: Final = 64  # to read a byte of a policy
 _LIST_BYTE_WORK: Final = 192
 _CARD_BYTE_WORK: Final = 512  # a card may have a key to check every 50 bytes
 _SIGNATURE_WORK: Final = 32 << 10
-
-
-class BatchTime(NamedTuple):
-    """When an admin command is applied."""
-
-    seq: Seq
-    clock_ns: int  # the agreed clock, which no faulty primary advances
-    wall_ns: int  # the wall clock of the batch's primary
 
 
 class CommandResult(NamedTuple):
@@ -87,7 +82,7 @@ class AdminCommands:
 
     def _answer(self, request: Request, by: CertifiedClient, at: BatchTime) -> bytes:
         kind, operation = request.kind, request.operations[0]
-        if kind is RequestKind.NO_OP:
+        if kind in (RequestKind.NO_OP, RequestKind.READY):  # in a session, the latter is no replica's
             return b""
         if kind is RequestKind.REVOKE:
             return self._revoke(operation, by, at)
@@ -127,26 +122,35 @@ class AdminCommands:
                 return pack_strict([at.clock_ns, *[proposal.digest for proposal in proposals]])
             case ["show", bytes(digest)]:
                 proposal = proposals.find(digest)
-            case ["withdraw", bytes(digest), bytes(signature)]:
+            case ["reject", bytes(digest), bytes(signature)]:
                 proposal = proposals.find_open(digest, time_ns=at.clock_ns)
-                if proposal.proposer != member:
-                    raise ApplicationError(DENIED, f"only {proposal.proposer} withdraws this proposal")
-                self._verify_signature(withdrawal_of(digest), member, signature)
-                proposals.close(proposal, _WITHDRAWN)
-            case ["approve", bytes(digest), bytes(signature)]:
+                self._verify_signature(rejection_of(digest), member, signature)
+                proposals.reject(proposal, member, threshold=self._admission.threshold)
+            case ["approve" | "second" as word, bytes(digest), bytes(signature)]:
                 proposal = proposals.find_open(digest, time_ns=at.clock_ns)
                 self._verify_signature(proposal.digest, member, signature)
-                self._count_approval(proposal, member, signature, at)
-            case ["propose", int(kind), bytes(command), int(since_ns), int(until_ns), bytes(signature)]:
+                proposals.approve(proposal, member, signature, seconds=word == "second")
+                self._count_approvals(proposal, at)
+            case [
+                "propose",
+                int(kind),
+                bytes(command),
+                int(since),
+                int(until),
+                bytes(why),
+                bytes(policy),
+                bytes(signature),
+            ]:
                 if kind not in _PROPOSED or len(command) > COMMAND_BYTES_MAX:
                     raise ApplicationError("bad_operation", "a proposal is an admin command of at most 128 KiB")
-                if not 0 <= since_ns <= at.clock_ns <= until_ns <= since_ns + VALID_NS_MAX:
+                if not 0 <= since <= at.clock_ns <= until <= since + VALID_NS_MAX:
                     raise ApplicationError("bad_operation", "a proposal has begun, and is open for 30 days at most")
-                proposal = PendingCommand(member, since_ns, until_ns, CommandKind(kind), command)
+                proposal = PendingCommand(member, since, until, CommandKind(kind), command, reason=why, policy=policy)
                 self._verify_signature(proposal.digest, member, signature)
                 self._validate(proposal)
                 proposals.add(proposal, time_ns=at.clock_ns)
-                self._count_approval(proposal, member, signature, at)
+                proposals.approve(proposal, member, signature)
+                self._count_approvals(proposal, at)
             case _:
                 raise ApplicationError("bad_operation", "this is no request about proposals")
         return proposal.encode()
@@ -162,6 +166,12 @@ class AdminCommands:
         """Refuse at once a command that is malformed, or is not for the present state."""
         if self.reconfiguration.last_seq is not None:  # so no epoch has two successors
             raise ApplicationError("changing", "a change of members is under way: try again in a moment")
+        if len(proposal.reason) > REASON_BYTES_MAX:
+            raise ApplicationError("bad_operation", f"a reason has at most {REASON_BYTES_MAX} bytes")
+        if proposal.policy:
+            if proposal.kind is not CommandKind.MEMBERS or len(proposal.policy) > BESIDE_BYTES_MAX:
+                raise ApplicationError("bad_operation", "a change of members brings at most 4 KiB of the policy")
+            self._changed_policy(proposal.policy)  # now, because a roll call may come long after the approvals
         self._work += (_CARD_BYTE_WORK if proposal.kind is CommandKind.MEMBERS else _BYTE_WORK) * len(proposal.command)
         if proposal.kind is CommandKind.POLICY:
             self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
@@ -170,36 +180,71 @@ class AdminCommands:
         elif error := self._admission.change_error(proposal.command, proposal.proposer):
             raise ApplicationError("bad_change", error)
 
-    def _count_approval(self, proposal: PendingCommand, member: str, signature: bytes, at: BatchTime) -> None:
-        self.proposals.approve(proposal, member, signature)
-        if len(proposal.approvals) < self._admission.threshold:
+    def _count_approvals(self, proposal: PendingCommand, at: BatchTime) -> None:
+        if proposal.roll_call is not None or len(proposal.approvals) < self._admission.threshold:
             return
+        if proposal.kind is CommandKind.MEMBERS:
+            self._work += _CARD_BYTE_WORK * len(proposal.command)
+            replicas, quorum = self._admission.next_replicas(proposal.command)
+            self._call_roll(proposal, RollCall(replicas, quorum, (), at.clock_ns, at.wall_ns), at)
+        else:
+            self._enact(proposal, at)
+
+    def on_ready(self, statement: Request, at: BatchTime) -> None:
+        """Execute a READY, which has no session: the request's signature says whose it is."""
+        proposal = self.proposals.waiting.get(statement.operations[0])
+        if proposal is None or proposal.roll_call is None or not proposal.is_open(at.clock_ns):
+            return
+        if (call := proposal.roll_call.answered(statement, at)) != proposal.roll_call:
+            self._call_roll(proposal, call, at)
+
+    def _call_roll(self, proposal: PendingCommand, call: RollCall, at: BatchTime) -> None:
+        self.proposals.call_roll(proposal, call)
+        if call.is_complete:
+            self._enact(proposal, at)
+
+    def _enact(self, proposal: PendingCommand, at: BatchTime) -> None:
         try:
             self._apply(proposal, at)
         except ApplicationError as error:
             self.proposals.close(proposal, encode_error(error.code, error.message))
             return
         self.proposals.close(proposal, encode_ok(b""))
-        self.trail.add(
-            proposal.kind,
-            proposal.command,
-            by=proposal.proposer,
-            approved_by=tuple(proposal.approvals)[1:],
-            time_ns=at.wall_ns,
-            records=self._state.records,
-        )
+        others = tuple([member for member in proposal.approvals if member != proposal.proposer])
+        beside = [(CommandKind.POLICY, proposal.policy)] if proposal.policy else []
+        for kind, command in (*beside, (proposal.kind, proposal.command)):
+            self.trail.add(
+                kind, command, by=proposal.proposer, approved_by=others, time_ns=at.wall_ns, records=self._state.records
+            )
         if proposal.kind is CommandKind.MEMBERS:
             self.proposals.on_epoch_ending(proposal, time_ns=at.clock_ns)
+        else:
+            self._close_overtaken(proposal.kind)
+
+    def _close_overtaken(self, kind: CommandKind) -> None:
+        """A proposal is for the state in which it was shown, so none of the same kind can be applied any more."""
+        what = "the policy" if kind is CommandKind.POLICY else "the same"
+        void = encode_error("void", f"another proposal has changed {what}: look at it, and propose again")
+        for proposal in self.proposals:
+            if not proposal.outcome and (proposal.kind is kind or (proposal.policy and kind is CommandKind.POLICY)):
+                self._work += len(proposal.command)
+                self.proposals.close(proposal, void)
 
     def _apply(self, proposal: PendingCommand, at: BatchTime) -> None:
-        """Raises ApplicationError, and changes nothing, if another command came in between."""
+        """Raises ApplicationError, and changes nothing."""
         if proposal.kind is CommandKind.POLICY:
-            self._work += _BYTE_WORK * (len(self._state.policy.record) + len(proposal.command))
-            self._state.set_policy(self._state.policy.changed(PolicyChange.decode(proposal.command)))
+            self._state.set_policy(self._changed_policy(proposal.command))
         elif proposal.kind is CommandKind.UPGRADE:
             self._state.upgrade(self._next_upgrade(proposal.command))
         else:
+            if proposal.policy:
+                self._state.set_policy(self._changed_policy(proposal.policy))
             self.reconfiguration.end_epoch(proposal, at.seq)
+
+    def _changed_policy(self, change: bytes) -> Policy:
+        """Raises ApplicationError."""
+        self._work += _BYTE_WORK * (len(self._state.policy.record) + len(change))
+        return self._state.policy.changed(PolicyChange.decode(change))
 
     def _next_upgrade(self, command: bytes) -> UpgradeCommand:
         """An upgrade is a step of the versions, or approves other code for the versions in force."""

@@ -5,17 +5,18 @@ approval counts only for the command, proposer and time limit that the administr
 the approval later.
 
 Example: north, south, east and west decide, with a threshold of 3.  North proposes a policy, which counts as north's
-approval.  South and east approve; then the command is applied.
+approval.  West votes against it, which is no veto.  South and east approve; then the command is applied.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from functools import cached_property
 from typing import Any, Final
 
+from bft.governance.roll_call import RollCall
 from bft.messagepack import pack_strict, typed_reader, unpack_bounded
 from bft.protocol.messages import Digest, Request, RequestKind
 from bft.protocol.parameters import SECOND
@@ -28,10 +29,15 @@ COMMAND_BYTES_MAX: Final = 128 << 10
 PER_MEMBER_MAX: Final = 16  # proposals, including closed proposals
 PER_MEMBER_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 VALID_NS_MAX: Final = 30 * 86_400 * SECOND
-_TAG: Final = b"bft-proposal-v2"
-_WITHDRAWAL_TAG: Final = b"bft-withdrawal-v1"
+REASON_BYTES_MAX: Final = 500
+BESIDE_BYTES_MAX: Final = 4 << 10  # of the policy's change beside a card: both go into an epoch-change proof
+_TAG: Final = b"bft-proposal-v3"
+_REJECTION_TAG: Final = b"bft-rejection-v1"
+_WITHDRAWN: Final = encode_error("withdrawn", "the proposer withdrew the proposal")
+_REJECTED: Final = encode_error("rejected", "as many members voted against it as decide")
 _VOID: Final = encode_error("void", "the members or their keys changed before it was approved: propose it again")
-_read_record: Final = typed_reader(tuple[str, int, int, int, bytes, tuple[tuple[str, bytes], ...], bytes])
+_read_signed: Final = typed_reader(tuple[str, int, int, int, bytes, bytes, bytes, tuple[tuple[str, bytes], ...]])
+_read_record: Final = typed_reader(tuple[bytes, bytes, tuple[str, ...], tuple[tuple[str, bool], ...], RollCall | None])
 
 
 class CommandKind(IntEnum):
@@ -52,33 +58,67 @@ class PendingCommand:
     until_ns: int  # likewise; later approvals do not count
     kind: CommandKind
     command: bytes
-    approvals: dict[str, bytes] = field(default_factory=dict)  # each member's signature, the proposer's first
+    approvals: dict[str, bytes] = field(default_factory=dict)  # each member's signature
     outcome: bytes = b""  # encoded, as of an operation; empty: not yet applied, withdrawn or void
+    reason: bytes = b""  # the proposer's words, in UTF-8 if the proposer is correct
+    policy: bytes = b""  # beside a change of the members: a `PolicyChange` that is applied with it
+    seconders: tuple[str, ...] = ()  # members that came to propose the same, so the proposer alone cannot withdraw it
+    against: dict[str, bool] = field(default_factory=dict)  # the members that voted no; True: after an approval
+    roll_call: RollCall | None = None  # of a change of the members that the threshold has approved
 
     @cached_property
     def digest(self) -> Digest:
         """What an approval signs."""
         times = self.since_ns.to_bytes(8, "big"), self.until_ns.to_bytes(8, "big")
-        return tagged(_TAG, bytes((self.kind,)), self.command, self.proposer.encode(), *times)
+        return tagged(_TAG, bytes((self.kind,)), self.command, self.proposer.encode(), *times, self.reason, self.policy)
+
+    @property
+    def size(self) -> int:
+        """The bytes that count for the proposer's limit."""
+        return len(self.command) + len(self.policy)
 
     def is_open(self, time_ns: int) -> bool:
-        """Whether the proposal can still be approved at ``time_ns``."""
+        """Whether the proposal can still take effect at ``time_ns``."""
         return not self.outcome and time_ns <= self.until_ns
 
     def encode(self) -> bytes:
         """Return the record of the replicated state."""
-        approvals = list(self.approvals.items())
-        return pack_strict(
-            [self.proposer, self.since_ns, self.until_ns, self.kind, self.command, approvals, self.outcome]
+        votes = self.seconders, list(self.against.items())
+        return pack_strict([self.signed_record(), self.outcome, *votes, self.roll_call])
+
+    def signed_record(self) -> bytes:
+        """The proposal with its approvals, which anybody can verify."""
+        parts = self.since_ns, self.until_ns, self.kind, self.command, self.reason, self.policy
+        return pack_strict([self.proposer, *parts, list(self.approvals.items())])
+
+    def proposing(self, signature: bytes) -> tuple[str | bytes | int, ...]:
+        """The words with which the proposer submits it; see `encode_decision`."""
+        return (
+            "propose",
+            int(self.kind),
+            self.command,
+            self.since_ns,
+            self.until_ns,
+            self.reason,
+            self.policy,
+            signature,
         )
 
     @classmethod
     def decode(cls, record: bytes) -> PendingCommand:
         """Decode a record that `encode` returned.  Raises ValueError."""
-        proposer, since_ns, until_ns, kind, command, approvals, outcome = _read_record(record)
+        signed, outcome, seconders, against, call = _read_record(record)
+        return replace(
+            cls.decode_signed(signed), outcome=outcome, seconders=seconders, against=dict(against), roll_call=call
+        )
+
+    @classmethod
+    def decode_signed(cls, record: bytes) -> PendingCommand:
+        """Decode what `signed_record` returned.  Raises ValueError."""
+        proposer, since_ns, until_ns, kind, command, reason, policy, approvals = _read_signed(record)
         if min(since_ns, until_ns) < 0:
             raise ValueError("a time is negative")
-        return cls(proposer, since_ns, until_ns, CommandKind(kind), command, dict(approvals), outcome)
+        return cls(proposer, since_ns, until_ns, CommandKind(kind), command, dict(approvals), b"", reason, policy)
 
 
 class PendingCommands:
@@ -90,11 +130,18 @@ class PendingCommands:
     def __init__(self, records: SystemRecords) -> None:
         self._records = records
         self._held: dict[Digest, PendingCommand] = {}
+        self.waiting: Final[dict[Digest, PendingCommand]] = {}  # those with a roll call and without an outcome
 
     def load(self) -> None:
         """Load the proposals from the replicated state."""
         found = [PendingCommand.decode(record) for _, record in self._records.items(SystemRecord.PENDING_COMMAND)]
         self._held = {proposal.digest: proposal for proposal in found}
+        self.waiting.clear()
+        self.waiting.update({each.digest: each for each in found if each.roll_call and not each.outcome})
+
+    def roll_calls(self, time_ns: int) -> list[tuple[PendingCommand, RollCall]]:
+        """The approved changes of members that wait for their replicas."""
+        return [(each, each.roll_call) for each in self.waiting.values() if each.roll_call and each.is_open(time_ns)]
 
     def __iter__(self) -> Iterator[PendingCommand]:
         """Yield the proposals, oldest first.
@@ -113,7 +160,7 @@ class PendingCommands:
         """Raises ApplicationError."""
         proposal = self.find(digest)
         if not proposal.is_open(time_ns):
-            why = "is over already" if proposal.outcome else "was not approved in time: propose it again"
+            why = "is over already" if proposal.outcome else "has expired: propose it again"
             raise ApplicationError("proposal_over", f"the proposal of {proposal.proposer} {why}")
         return proposal
 
@@ -123,7 +170,7 @@ class PendingCommands:
         if own and own[-1].since_ns >= new.since_ns:
             raise ApplicationError("overtaken", f"a later proposal of {new.proposer} came first: propose it again")
         closed = [held for held in own if not held.is_open(time_ns)]
-        count, size = len(own) + 1, sum([len(held.command) for held in (*own, new)])
+        count, size = len(own) + 1, sum([held.size for held in (*own, new)])
         evicted = 0
         while count > PER_MEMBER_MAX or size > PER_MEMBER_BYTES_MAX:
             if evicted == len(closed):
@@ -131,20 +178,50 @@ class PendingCommands:
                     "too_many_proposals",
                     f"{new.proposer} has {len(own) - evicted} open proposals: withdraw one, or wait until it is over",
                 )
-            count, size = count - 1, size - len(closed[evicted].command)
+            count, size = count - 1, size - closed[evicted].size
             evicted += 1
         for held in closed[:evicted]:
             self._remove(held)
         self._held[new.digest] = new
 
-    def approve(self, proposal: PendingCommand, member: str, signature: bytes) -> None:
-        """Record a verified approval; a second approval of the same member changes nothing."""
+    def approve(self, proposal: PendingCommand, member: str, signature: bytes, *, seconds: bool = False) -> None:
+        """Record a verified approval; a second one of the same member changes nothing.  Raises ApplicationError.
+
+        An approval that was taken back counts no more, because the thief of the member's CA could send it again.
+        """
+        if proposal.against.get(member):
+            raise ApplicationError("taken_back", f"{member} has taken its approval back: propose it again")
+        proposal.against.pop(member, None)
         proposal.approvals.setdefault(member, signature)
+        if seconds and member not in (proposal.proposer, *proposal.seconders):
+            proposal.seconders += (member,)
+        self._write(proposal)
+
+    def reject(self, proposal: PendingCommand, member: str, *, threshold: int) -> None:
+        """Record a verified vote against, which takes the member's approval back unless the threshold has approved.
+
+        Until then the proposal ends when all who proposed it are against it.  The threshold can end it at any time.
+        """
+        proposal.against.setdefault(member, member in proposal.approvals)
+        if proposal.roll_call is None:
+            proposal.approvals.pop(member, None)
+        if proposal.roll_call is None and proposal.against.keys() >= {proposal.proposer, *proposal.seconders}:
+            self.close(proposal, _WITHDRAWN)
+        elif len(proposal.against) >= threshold:
+            self.close(proposal, _REJECTED)
+        else:
+            self._write(proposal)
+
+    def call_roll(self, proposal: PendingCommand, call: RollCall) -> None:
+        """Record the state of an approved change's roll call."""
+        proposal.roll_call = call
+        self.waiting[proposal.digest] = proposal
         self._write(proposal)
 
     def close(self, proposal: PendingCommand, outcome: bytes) -> None:
         """Record that the command was applied with the encoded result ``outcome``, or never will be."""
         proposal.outcome = outcome
+        self.waiting.pop(proposal.digest, None)
         self._write(proposal)
 
     def on_epoch_ending(self, cause: PendingCommand, *, time_ns: int) -> None:
@@ -169,30 +246,30 @@ class PendingCommands:
             match decode_decision(request.operations[0]):
                 case ["propose", CommandKind.UPGRADE, bytes(command), *_]:
                     return command
-                case ["approve", bytes(digest), _] if digest in self._held:
+                case ["approve" | "second", bytes(digest), _] if digest in self._held:
                     proposal = self._held[digest]
                     return proposal.command if proposal.kind is CommandKind.UPGRADE and not proposal.outcome else None
         return None
 
     def _remove(self, proposal: PendingCommand) -> None:
         del self._held[proposal.digest]
+        self.waiting.pop(proposal.digest, None)
         self._records.put(SystemRecord.PENDING_COMMAND, None, proposal.digest)
 
     def _write(self, proposal: PendingCommand) -> None:
         self._records.put(SystemRecord.PENDING_COMMAND, proposal.encode(), proposal.digest)
 
 
-def withdrawal_of(digest: Digest) -> Digest:
-    """What the proposer's administrator signs to withdraw the proposal; otherwise the thief of a CA could withdraw."""
-    return tagged(_WITHDRAWAL_TAG, digest)
+def rejection_of(digest: Digest) -> Digest:
+    """What an administrator signs to vote against the proposal; otherwise the thief of a CA could vote."""
+    return tagged(_REJECTION_TAG, digest)
 
 
 def encode_decision(*words: str | bytes | int) -> bytes:
     """Return a request about proposals; the session names the member.
 
-    ("propose", kind, command, since_ns, until_ns, signature), ("approve", digest, signature), ("withdraw", digest,
-    signature) and ("show", digest) are answered with the proposal's record.  ("list",) is answered with [agreed time,
-    digest, ...].
+    `PendingCommand.proposing`, ("approve" or "second" or "reject", digest, signature) and ("show", digest) are answered
+    with the proposal's record.  ("list",) is answered with [agreed time, digest, ...].
     """
     return pack_strict(words)
 
@@ -200,7 +277,7 @@ def encode_decision(*words: str | bytes | int) -> bytes:
 def decode_decision(operation: bytes) -> list[Any]:
     """Return the words of a request about proposals; no words if the operation is no such request."""
     try:
-        words = unpack_bounded(operation, array_max=6, arrays_max=1)
+        words = unpack_bounded(operation, array_max=8, arrays_max=1)
     except ValueError:
         words = None
     # A pattern takes True for a number, but `PendingCommand.decode` does not.

@@ -46,11 +46,15 @@ class Admission(Protocol):
         ...
 
     def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
-        """Whether the member's administrator signed the digest of a proposal or of a withdrawal, in this epoch."""
+        """Whether the member's administrator signed the digest of a proposal or of a rejection, in this epoch."""
         ...
 
     def change_error(self, command: bytes, proposer: str) -> str | None:
         """Why ``command`` is no change of the members that the member can propose; the same text on every replica."""
+        ...
+
+    def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
+        """The keys of the replicas after a valid change of the members, and how many of them are a quorum."""
         ...
 
 

@@ -30,7 +30,7 @@ class Reconfiguration:
     def end_epoch(self, approved: PendingCommand, seq: Seq) -> None:
         """Record the change, with the signatures that an epoch-change proof needs."""
         self.last_seq = -(-seq // self._interval) * self._interval
-        self._records.put(SystemRecord.NEXT_EPOCH, SEQ.pack(self.last_seq) + approved.encode())
+        self._records.put(SystemRecord.NEXT_EPOCH, SEQ.pack(self.last_seq) + approved.signed_record())
 
     def load(self) -> None:
         """Load the end from the replicated state, whose record may still be the change that began this epoch."""

@@ -5,7 +5,7 @@ import socket
 import ssl
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final, NoReturn, Protocol
@@ -56,8 +56,9 @@ class Network:
         client_refusal: Callable[[Remote], str],
         proofs_since: Callable[[int], bytes],
         follow: Callable[[bytes], None],
+        peer_bounds: Mapping[int, int] | None = None,
     ) -> None:
-        """The last four are as in `ConnectionSettings`."""
+        """The last five are as in `ConnectionSettings`; by default the peers' port takes all that replicas send."""
         cluster, limits = config.cluster, Limits.of(config.cluster.parameters)
         self._addresses = {"peer": config.listen_peer, "client": config.listen_client}
         self._credentials = credentials
@@ -74,7 +75,7 @@ class Network:
             strangers=self.strangers,
         )
         self.settings: Final = {
-            "peer": common(limits.peer, refusal=peer_refusal),
+            "peer": common(peer_bounds or limits.peer, refusal=peer_refusal),
             "client": common(limits.client, refusal=client_refusal, piece_bytes=RECORD_BYTES),
         }
         self.listeners: Final[dict[str, Listener]] = {}  # by port, from `bind` on

@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 from bft.config import ClusterConfig
+from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
 from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.proofs.changes import Change, is_approval
@@ -51,3 +52,7 @@ class CertificateAdmission:
         except InvalidMessage as error:
             return str(error)
         return None
+
+    def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
+        keys = tuple([entry.public_key for entry in Change.decode(command).replicas_after(self._cluster)])
+        return keys, Quorums.of(len(keys)).quorum

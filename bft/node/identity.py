@@ -8,7 +8,7 @@ from typing import Final
 
 import structlog
 
-from bft.config import ReplicaConfig, read_file
+from bft.config import ClusterConfig, ReplicaConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.net.watched_files import WatchedFiles
 from bft_crypto import tls
@@ -61,12 +61,16 @@ class OwnIdentity:
                 f"{config.certificate} holds another key than cluster.toml pins for replica {config.id}: "
                 "give every replica its own files, and the same cluster.toml"
             )
-        if reason := self._issuer_doubt(self._in_use):  # no reason to stop: a later epoch may have the CA
+        if reason := _issuer_doubt(self._in_use, config.cluster):  # no reason to stop: a later epoch may have the CA
             _log.warning(
                 "the peers of this epoch refuse the replica's certificate: copy the one from `bft member rotate ca`",
                 reason=reason,
                 epoch=config.cluster.epoch,
             )
+
+    def doubt_in(self, cluster: ClusterConfig) -> str:
+        """Why the members of another epoch would refuse the certificate that is on disk; empty if they would not."""
+        return _issuer_doubt(self._in_files(), cluster)
 
     def server_context(self) -> ssl.SSLContext:
         """The context for the next connection that the replica accepts."""
@@ -86,7 +90,7 @@ class OwnIdentity:
         found = self._files.latest(self._config.cluster.authorities)
         if found.certificate == self._in_use.certificate:
             self._in_use = found
-        elif not self._issuer_doubt(found):
+        elif not _issuer_doubt(found, self._config.cluster):
             _log.info("took a new certificate", serial=f"{found.certificate.serial:x}")
             self._in_use = found
         return found
@@ -99,12 +103,13 @@ class OwnIdentity:
             )
         return loaded
 
-    def _issuer_doubt(self, loaded: _Loaded) -> str:
-        try:
-            verify_issued(loaded.certificate.der, self._config.cluster.authorities)
-        except InvalidCertificate as error:
-            return str(error)
-        return ""
+
+def _issuer_doubt(loaded: _Loaded, cluster: ClusterConfig) -> str:
+    try:
+        verify_issued(loaded.certificate.der, cluster.authorities)
+    except InvalidCertificate as error:
+        return str(error)
+    return ""
 
 
 def _load(config: ReplicaConfig) -> _Loaded:

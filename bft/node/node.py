@@ -23,6 +23,7 @@ from bft.errors import ConfigurationError
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.trace import Tracer
+from bft.governance.pending_commands import PendingCommand
 from bft.net.network import Network
 from bft.net.schedule import Schedule
 from bft.node.admission import CertificateAdmission
@@ -35,6 +36,7 @@ from bft.node.identity import OwnIdentity
 from bft.node.observations import Observations
 from bft.node.phases import Phase
 from bft.node.recovery import recover
+from bft.node.roll_call import RollCaller
 from bft.node.scrub import Scrubber
 from bft.node.service_watch import ServiceWatch
 from bft.node.status import StatusReport
@@ -161,6 +163,8 @@ class Node:
             proofs_since=self._epochs.since,
             follow=self._follow,
         )
+        self._roll_caller = RollCaller(config, identity, partial(self.rounds.readiness.submit, config.id))
+        self.say_ready: Final = self._roll_caller.say_ready
         self._scrubber = Scrubber(self._state, self.data.snapshots)
         runtime = runtime_of(cluster.service)
         self._state.code = "" if runtime is None else runtime.code
@@ -246,6 +250,7 @@ class Node:
     async def close(self) -> None:
         """Write the pending records, close all connections, release the data directory."""
         self.watch.close()
+        self._roll_caller.close()
         self._results.close()
         if not self.data.wal.failed.done():
             self.rounds.stop()
@@ -292,6 +297,9 @@ class Node:
     def examine(self, question: Examine, name: str, member: str) -> dict[str, Any]:
         has_replica = any(replica.member == member for replica in self.config.cluster.replicas)
         return examine(question, self._results, self._state, name, has_replica=has_replica)
+
+    def ask_newcomers(self, proposal: PendingCommand) -> None:
+        self._roll_caller.ask_newcomers(proposal, self._state.versions)
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return StateProof.of(self.config.cluster, stable, state, key, self._state.referred_key).encode()

@@ -2,7 +2,7 @@
 
 A non-member never votes, and dials the members until epoch-change proofs show an epoch that includes the replica.  A
 former member serves epoch-change proofs for a while, because some clients may know no other replica.  A joining
-replica tells an administrator which versions of execution the replica knows, so that older code is never added.
+replica answers the members' roll call, and tells an administrator which versions of execution it knows.
 """
 
 import asyncio
@@ -15,21 +15,28 @@ from typing import Any, Final
 import structlog
 
 from bft import __version__
-from bft.codec import Inspection, encode_frame
+from bft.codec import AskReady, Inspection, Limits, decode_body, encode_frame
+from bft.codec.auth import KeySigner
 from bft.config import ReplicaConfig
-from bft.errors import ConfigurationError, Removed
+from bft.errors import ConfigurationError, InvalidMessage, Removed
+from bft.governance.pending_commands import PendingCommand
+from bft.governance.roll_call import ready_statement
 from bft.governance.versions import NEWEST, Versions
 from bft.net.connection import TlsConnection
 from bft.net.network import Network
+from bft.net.warning_log import WarningLog
 from bft.node.identity import OwnIdentity
 from bft.node.monitoring_port import MonitoringServer
+from bft.proofs.changes import approved_change
 from bft.proofs.epochs import Epochs
+from bft.protocol.messages import Authenticated, Request
 from bft.rounds.ports import Remote
 from bft.service.loader import ServiceNotFound, load_service
 from bft_crypto.certificates import Role
 
 REMOVED_GRACE_S: Final = 600.0
 WAITING_TO_JOIN: Final = "waiting to be added to the cluster"  # the `recovery_state` in the status of a joining replica
+_QUESTION_S: Final = 10.0
 _NO_PART: Final = "this replica is no part of the current epoch"
 _log = structlog.get_logger()
 
@@ -44,6 +51,9 @@ class NonMember:
         except ServiceNotFound as error:
             raise ConfigurationError(f"cluster.toml: {error}") from error
         self._config = config
+        self._key = identity.key
+        self._limits = Limits.of(config.cluster.parameters)
+        self._warnings = WarningLog()
         identity.enter_epoch(config)
         self._epochs = epochs
         self._was_member = any(identity.key.public.raw in earlier.replica_keys for earlier in epochs.configs)
@@ -53,10 +63,11 @@ class NonMember:
             config,
             identity,
             self,
-            peer_refusal=lambda _: _NO_PART,
+            peer_refusal=self._peer_refusal,
             client_refusal=self._client_refusal,
             proofs_since=epochs.since,
             follow=self._follow,
+            peer_bounds=self._limits.roll_call,
         )
 
     async def run(self) -> Epochs:
@@ -87,13 +98,39 @@ class NonMember:
     def _client_refusal(self, remote: Remote) -> str:
         return _NO_PART if self._was_member or remote.subject.role is not Role.ADMIN else ""
 
+    def _peer_refusal(self, remote: Remote) -> str:
+        return _NO_PART if self._was_member or remote.replica is None else ""
+
     def on_open(self, connection: TlsConnection) -> None:
         """An administrator's only question is the status.  So the answer comes unasked, and nothing more is read."""
-        connection.send(encode_frame(Inspection(0, json.dumps(self._status()).encode())))
-        connection.close()
+        if connection.remote.subject.role is Role.ADMIN:
+            connection.send(encode_frame(Inspection(0, json.dumps(self._status()).encode())))
+            connection.close()
+        else:
+            asyncio.get_running_loop().call_later(_QUESTION_S, connection.close)
 
     def on_readable(self, connection: TlsConnection) -> None:
-        pass
+        """A replica of the present epoch asks one question."""
+        if frames := connection.read():
+            try:
+                connection.send(encode_frame(self._answer(decode_body(*frames[0], self._limits).unverified)))
+            except (InvalidMessage, ValueError) as error:
+                self._warnings.warn("roll call", "not ready for the change of members", reason=str(error))
+            connection.close()
+        elif connection.is_readable:
+            asyncio.get_running_loop().call_soon(self.on_readable, connection)
+
+    def _answer(self, question: object) -> Authenticated[Request]:
+        """Raises InvalidMessage or ValueError."""
+        cluster, key = self._config.cluster, self._key.public.raw
+        if not isinstance(question, AskReady):
+            raise InvalidMessage("a replica asks something else")
+        if key not in approved_change(question.record, cluster).apply(cluster).replica_keys:
+            raise InvalidMessage("the change does not add this replica")
+        if not self._known.includes(versions := Versions.parse(question.versions)):
+            raise InvalidMessage(f"the cluster executes by version {versions}: install a newer bft or service")
+        statement = ready_statement(key, PendingCommand.decode_signed(question.record).digest, time.time_ns())
+        return KeySigner(self._key, cluster.domain).sign(statement)
 
     def on_written(self, connection: TlsConnection) -> None:
         pass

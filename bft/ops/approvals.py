@@ -1,31 +1,41 @@
 """Proposes and approves admin commands for a member, with the administrator's key in the member's directory."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self
 
 from bft.client import Client, connect
 from bft.client.admin import VALID_NS, Admin
 from bft.config import ClusterConfig, Member
-from bft.errors import BftError, ConfigurationError, EnvironmentFailure
+from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.descriptions import identifier, state, summary
 from bft.ops.directory import ADMINISTRATOR_KEY, NEXT_ADMINISTRATOR_KEY
 from bft.ops.progress import Report, ignore
 from bft.proofs.changes import Change
-from bft.service.results import NotOk, decode_result
+from bft.service.results import NotOk, decode_result, encode_error, encode_ok
 from bft_crypto.key_files import SigningKey, open_key
 
 _POLL_S: Final = 0.5
+_ROLL_CALL_POLL_S: Final = 0.1
+_ROLL_CALL_S: Final = 10.0  # then a command says for which replicas the change waits, and ends
+_SHARED_NS_MIN: Final = 86_400 * 10**9
 
 
 class Administrator:
     """Acts for a member: a session with an admin certificate, and the key that signs.  Raises BftError."""
 
-    def __init__(self, directory: Path, client: Client, report: Report = ignore) -> None:
+    def __init__(
+        self, directory: Path, client: Client, report: Report = ignore, *, reason: str = "", timeout_s: float = 30.0
+    ) -> None:
+        """`reason` goes with every proposal.  `timeout_s` bounds the wait for the replicas of an approved change."""
+        self._reason = reason
+        self._timeout_s = timeout_s
         self.directory: Final = directory
         self.client: Final = client
         self.admin: Final = Admin(client)
@@ -34,13 +44,13 @@ class Administrator:
     @classmethod
     @asynccontextmanager
     async def open(
-        cls, path: Path, *, identity: str = "admin", timeout_s: float = 30.0, report: Report = ignore
+        cls, path: Path, *, identity: str = "admin", timeout_s: float = 30.0, report: Report = ignore, reason: str = ""
     ) -> AsyncIterator[Self]:
         """`path` is the member's directory, or the cluster.toml there."""
         directory = path if await asyncio.to_thread(path.is_dir) else path.parent
         with unusable_is_misconfigured():
             async with connect(path, identity=identity, timeout=timeout_s) as client:
-                yield cls(directory, client, report)
+                yield cls(directory, client, report, reason=reason, timeout_s=timeout_s)
 
     @property
     def cluster(self) -> ClusterConfig:
@@ -66,20 +76,55 @@ class Administrator:
                 return key
         raise ConfigurationError(f"{paths[0]} is not the key that {self.member.name} has in this cluster now")
 
-    async def propose(self, kind: CommandKind, command: bytes, *, valid_ns: int = VALID_NS) -> PendingCommand:
-        """Propose, and report the proposal.  With a threshold of 1 the command is in force on return."""
-        cluster = self.cluster
-        proposal = await self.admin.propose(kind, command, self.key, valid_ns=valid_ns)
-        if len(cluster.members) > 1:
-            self.report(summary(proposal, proposal.since_ns, cluster))
+    async def propose(
+        self, kind: CommandKind, command: bytes, *, valid_ns: int = VALID_NS, policy: bytes = b""
+    ) -> PendingCommand:
+        """Propose, and report the proposal.  With a threshold of 1 the command is in force on return.
+
+        If the same is proposed already, the member seconds that proposal, so that the approvals are not split.
+        """
+        cluster, (time_ns, found) = self.cluster, await self.admin.proposals()
+        lasting_ns = time_ns + min(valid_ns // 2, _SHARED_NS_MIN)  # so that no member cuts another's time short
+        equal = [
+            each
+            for each in found
+            if each.is_open(lasting_ns)
+            and not each.against.get(self.admin.member)
+            and _is_for(each, kind, command, policy)
+        ]
+        if equal:
+            self.report(f"{equal[0].proposer} has proposed the same, so this approves that proposal")
+            proposal = await self.admin.approve(equal[0], self.key, seconds=True)
+        else:
+            proposal = await self.admin.propose(
+                kind, command, self.key, valid_ns=valid_ns, reason=self._reason, policy=policy
+            )
+        proposal = await self._after_roll_call(proposal, _ROLL_CALL_S)
+        if len(cluster.members) > 1 or not proposal.outcome:
+            self.report(summary(proposal, time_ns, cluster))
         return await self._taken(proposal, cluster)
 
     async def approve(self, proposal: PendingCommand) -> PendingCommand:
         """Approve the proposal of another member, and report its state.  The last approval puts it in force."""
         cluster = self.cluster
-        proposal = await self.admin.approve(proposal, self.key)
+        proposal = await self._after_roll_call(await self.admin.approve(proposal, self.key), _ROLL_CALL_S)
         self.report(f"proposal {identifier(proposal)}: {state(proposal, proposal.since_ns, cluster)}")
         return await self._taken(proposal, cluster)
+
+    async def _after_roll_call(self, proposal: PendingCommand, wait_s: float) -> PendingCommand:
+        """Give the replicas of an approved change of members time to answer."""
+        cluster, until = self.cluster, time.monotonic() + wait_s
+        while proposal.roll_call is not None and not proposal.outcome and time.monotonic() < until:
+            await asyncio.sleep(_ROLL_CALL_POLL_S)
+            try:
+                proposal = await self.admin.proposal(proposal.digest) or proposal
+            except BftError:
+                if self.cluster.epoch == cluster.epoch or self.cluster.member(self.admin.member) is not None:
+                    raise
+                # The member has left, which only this proposal or one that made it void can have done.
+                is_cause = Change.decode(proposal.command).leaves == self.admin.member
+                proposal.outcome = encode_ok(b"") if is_cause else encode_error("void", "the members have changed")
+        return proposal
 
     async def enact(
         self,
@@ -99,8 +144,9 @@ class Administrator:
         if proposal is None or proposal.outcome:
             return
         name = identifier(proposal)
-        self.report(f"waiting for the approvals of {name}; if you interrupt this command, give it again")
-        while proposal is not None and not proposal.outcome:
+        if proposal.roll_call is None:
+            self.report(f"waiting for the approvals of {name}; if you interrupt this command, give it again")
+        while proposal is not None and not proposal.outcome and proposal.roll_call is None:
             check()
             await asyncio.sleep(_POLL_S)
             time_ns, found = await self.admin.proposals()
@@ -109,6 +155,10 @@ class Administrator:
                 raise BftError(f"proposal {name} was not approved in time")
         if proposal is None:
             raise BftError(f"proposal {name} is over, and forgotten: `bft audit` tells whether it was applied")
+        if not (proposal := await self._after_roll_call(proposal, self._timeout_s)).outcome:
+            raise NoQuorum(
+                f"proposal {name} {state(proposal, proposal.since_ns, cluster)}; then give this command again"
+            )
         await self._in_force(proposal, cluster)
 
     async def own_proposals(self, kind: CommandKind) -> list[PendingCommand]:
@@ -121,7 +171,7 @@ class Administrator:
     async def _taken(self, proposal: PendingCommand, cluster: ClusterConfig) -> PendingCommand:
         if proposal.outcome:
             await self._in_force(proposal, cluster)
-        else:
+        elif proposal.roll_call is None:
             self.report(f"other members approve it with: bft approve {identifier(proposal)}")
         return proposal
 
@@ -131,3 +181,12 @@ class Administrator:
         # The next epoch would refuse the requests of a member that leaves.
         if proposal.kind is CommandKind.MEMBERS and Change.decode(proposal.command).leaves != self.admin.member:
             await self.admin.end_epoch(cluster.epoch)
+
+
+def _is_for(proposal: PendingCommand, kind: CommandKind, command: bytes, policy: bytes) -> bool:
+    """Whether the proposal has this effect.  Which replica leads the next epoch first is no difference."""
+    if (proposal.kind, proposal.policy) != (kind, policy):
+        return False
+    if kind is not CommandKind.MEMBERS:
+        return proposal.command == command
+    return replace(Change.decode(proposal.command), view=0) == replace(Change.decode(command), view=0)

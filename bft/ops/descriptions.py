@@ -13,6 +13,7 @@ from bft.config.runtime import code_digest
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import PolicyChange, Rule
+from bft.governance.roll_call import RollCall
 from bft.governance.versions import UpgradeCommand
 from bft.messagepack import unpack
 from bft.ops.escaping import plain
@@ -124,14 +125,31 @@ def state(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> str
         outcome = decode_result(proposal.outcome)
         return plain(f"{outcome.code}: {outcome.message}") if isinstance(outcome, NotOk) else "applied"
     if not proposal.is_open(time_ns):
-        return "not approved in time"
+        return "not approved in time" if proposal.roll_call is None else "its replicas were not ready in time"
+    if proposal.roll_call is not None:
+        return _about_roll_call(proposal.roll_call, Change.decode(proposal.command), cluster)
     return f"needs {cluster.threshold - len(proposal.approvals)} more, until {moment(proposal.until_ns)}"
+
+
+def _about_roll_call(call: RollCall, change: Change, cluster: ClusterConfig) -> str:
+    try:
+        missing = [entry for entry in change.replicas_after(cluster) if entry.public_key in call.missing]
+    except InvalidMessage:  # the epoch has just ended
+        missing = []
+    names = ", ".join([f"replica {entry.id} of {entry.member} at {entry.peer}" for entry in missing])
+    return plain(
+        f"is approved, and waits for {call.quorum - len(call.ready)} of: {names}; it takes effect by itself once they "
+        "run there, with a certificate that counts afterwards"
+    )
 
 
 def summary(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> str:
     """Several lines with everything that an approval is for."""
     what = describe_command(proposal.kind, proposal.command)
-    lines = [f"proposal {identifier(proposal)} of {proposal.proposer}", "  what:      " + f"\n{_INDENT}  ".join(what)]
+    what += describe_command(CommandKind.POLICY, proposal.policy) if proposal.policy else []
+    lines = [f"proposal {identifier(proposal)} of {', '.join([proposal.proposer, *proposal.seconders])}"]
+    lines += [f"  reason:    {reason_of(proposal)!r}"] if proposal.reason else []
+    lines.append("  what:      " + f"\n{_INDENT}  ".join(what))
     if proposal.kind is CommandKind.MEMBERS and proposal.is_open(time_ns):
         try:
             lines.append("  effects:   " + f"\n{_INDENT}".join(effects(Change.decode(proposal.command), cluster)))
@@ -139,8 +157,14 @@ def summary(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> s
             lines.append("  effects:   none, because the members have changed")
     if proposal.kind is CommandKind.UPGRADE and (code := UpgradeCommand.decode(proposal.command).code):
         lines.append(f"  code:      {_about_code(code, cluster.service)}")
-    lines += [f"  approved:  {', '.join(proposal.approvals)}", f"  state:     {state(proposal, time_ns, cluster)}"]
-    return "\n".join(lines)
+    lines.append(f"  approved:  {', '.join(proposal.approvals)}")
+    lines += [f"  against:   {', '.join(proposal.against)}"] if proposal.against else []
+    return "\n".join([*lines, f"  state:     {state(proposal, time_ns, cluster)}"])
+
+
+def reason_of(proposal: PendingCommand) -> str:
+    """The proposer's own words, which nobody has checked: show them in quotes."""
+    return proposal.reason.decode(errors="replace")
 
 
 def _about_code(code: str, service: str) -> str:

@@ -42,7 +42,7 @@ _DIGEST_BYTES: Final = 16  # a founder that could repeat an earlier cluster's id
 # Of each member by default.  The store's limit also counts records that no quota counts: a second record for each key
 # that expires, and 25 MB of leases.  So a member can take a little over twice its quota, and the share leaves room.
 _QUOTA_BYTES: Final = 200 << 20
-_SHARE_BYTES: Final = 512 << 20
+SHARE_BYTES: Final = 512 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,16 +221,19 @@ def default_policy(members: Sequence[str]) -> Policy:
     """For one member no rules.  Each of several members gets the keys below its name, and cannot fill the store."""
     if len(members) == 1:
         return Policy()
-    rules: list[Rule] = [("access-control",), ("store-limit", len(members) * _SHARE_BYTES)]
-    for member in members:
-        prefix = f"{member}/".encode()
-        rules += [
-            ("role", f"of-{member}"),
-            ("permit", f"of-{member}", "readwrite", prefix, prefix_end(prefix)),
-            ("grant", f"{prefix_of(member)}*", f"of-{member}"),
-            ("quota", prefix, _QUOTA_BYTES, None),
-        ]
-    return Policy(rules)
+    rules: list[Rule] = [("access-control",), ("store-limit", len(members) * SHARE_BYTES)]
+    return Policy([*rules, *[rule for member in members for rule in default_rights(member)]])
+
+
+def default_rights(member: str) -> list[Rule]:
+    """A member's rules in the default policy."""
+    prefix = f"{member}/".encode()
+    return [
+        ("role", f"of-{member}"),
+        ("permit", f"of-{member}", "readwrite", prefix, prefix_end(prefix)),
+        ("grant", f"{prefix_of(member)}*", f"of-{member}"),
+        ("quota", prefix, _QUOTA_BYTES, None),
+    ]
 
 
 def risks(config: ClusterConfig) -> list[str]:

@@ -11,8 +11,10 @@ from typing import Final
 
 from bft.config import Member
 from bft.config.cards import Card, CardReplica
+from bft.config.policy import load_policy
 from bft.errors import ConfigurationError, InvalidArgument, InvalidMessage
-from bft.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import BESIDE_BYTES_MAX, CommandKind
+from bft.governance.policy import Policy
 from bft.ops.approvals import Administrator
 from bft.ops.certificates import CertificateRegistry, held_certificates
 from bft.ops.directory import (
@@ -23,12 +25,13 @@ from bft.ops.directory import (
     NEXT_CA_DIRECTORY,
     OLD_CA_DIRECTORY,
 )
-from bft.ops.founding import require_distinct_addresses, risks
+from bft.ops.founding import SHARE_BYTES, default_rights, require_distinct_addresses, risks
 from bft.proofs.changes import Change
 from bft_crypto import ca, files
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of
 from bft_crypto.key_files import SigningKey, create_key, open_key, protection_of
 from bft_crypto.keys import PublicKey
+from bft_crypto.names import member_of
 
 RENEWED: Final = "renewed"  # in a member's directory: new certificates for holders on other machines
 _CLIENTS_NOTICE_S: Final = 2.0  # running clients on this machine need a moment to take their new certificates
@@ -60,6 +63,33 @@ def planned(
     if not anyway and (dangers := [risk for risk in risks(after) if risk not in risks(cluster)]):
         raise ConfigurationError(f"afterwards {'; '.join(dangers)}. To propose it nevertheless, give --anyway")
     return change
+
+
+async def policy_beside(own: Administrator, change: Change, file: Path | None) -> bytes:
+    """The change of the policy that goes with a change of the members; empty if there is none."""
+    now, members = await own.admin.policy(), [member.name for member in own.cluster.members]
+    difference = now.change_to(_policy_after(change, now, members) if file is None else load_policy(file))
+    if len(encoded := difference.encode()) <= BESIDE_BYTES_MAX:
+        return encoded if difference.removed or difference.added else b""
+    if file is not None:
+        raise ConfigurationError(f"{file}: the difference has more than 4 KiB: apply the rest with `bft policy apply`")
+    own.report(f"the grants of {change.leaves} are too many for this proposal: remove them with `bft policy apply`")
+    return b""
+
+
+def _policy_after(change: Change, now: Policy, members: list[str]) -> Policy:
+    """A member that leaves loses its grants.  Where all members have the default rights, so has a new one."""
+    joins = change.card.member.name if change.card else ""
+    leaves = change.leaves if change.leaves != joins else ""
+    rules = [rule for rule in now.rules if not (rule[0] == "grant" and member_of(rule[1]) == leaves)]
+    is_default = all(rule in now.rules for member in members for rule in default_rights(member))
+    if joins and joins not in members and is_default:
+        taken = {rule[:2] for rule in rules}  # by an earlier member of that name
+        rules += [rule for rule in default_rights(joins) if rule[:2] not in taken]
+        limit = next((rule for rule in rules if rule[0] == "store-limit"), None)
+        if limit is not None and limit[1] < (needed := (len(members) + (not leaves)) * SHARE_BYTES):
+            rules[rules.index(limit)] = ("store-limit", needed)
+    return Policy(rules)
 
 
 def own_replicas(own: Administrator) -> list[CardReplica]:

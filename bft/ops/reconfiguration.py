@@ -29,6 +29,7 @@ from bft.net.tcp import explain
 from bft.ops import launcher
 from bft.ops.approvals import Administrator
 from bft.ops.certificates import CertificateRegistry
+from bft.ops.descriptions import identifier
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, local_epochs, replica_directory, replicas_by_key
 from bft.ops.escaping import plain
 from bft.ops.founding import own_card, settle
@@ -188,8 +189,11 @@ class OwnReplicas:
         if joining is None:
             return False
         for proposal in await self._own.own_proposals(CommandKind.MEMBERS):
-            if (card := Change.decode(proposal.command).card) is not None and joining.offer in card.replicas:
-                await self._own.admin.withdraw(proposal, self._own.key)
+            card = Change.decode(proposal.command).card
+            is_meant = card is not None and joining.offer in card.replicas
+            if is_meant and not (await self._own.admin.reject(proposal, self._own.key)).outcome:
+                others = f"the other members have to `bft reject {identifier(proposal)}` too"
+                raise InvalidArgument(f"the new replica stays for now: {others}; then give this command again")
         await self._set_aside(joining.offer.public_key)
         (self._directory / _JOINING).unlink()
         return True

@@ -149,7 +149,7 @@ def is_approval(config: ClusterConfig, name: str, digest: Digest, signature: byt
 def approved_change(record: bytes, config: ClusterConfig) -> Change:
     """The change in a proposal's record, if the threshold of the epoch's members signed.  Raises InvalidMessage."""
     try:
-        proposal = PendingCommand.decode(record)
+        proposal = PendingCommand.decode_signed(record)
     except ValueError:
         raise InvalidMessage(_MALFORMED) from None
     if proposal.kind is not CommandKind.MEMBERS:

@@ -21,7 +21,7 @@ from bft_crypto.files import sync_directory
 
 T = TypeVar("T", bound=SignedMessage)
 
-FORMAT_VERSION: Final = 2
+FORMAT_VERSION: Final = 3
 FILE_BYTES_MAX: Final = 32 << 20  # the largest part is a reply, with at most 16 MiB
 SIGNATURE_BYTES: Final = 64
 _EPOCH_PROOFS_MAX: Final = 1 << 16

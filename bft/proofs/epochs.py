@@ -6,8 +6,8 @@ the state there holds the change, and the threshold of the members signed the ch
 since then lead to the present members.
 
     proof     [checkpoints, nodes]: as in a state proof (docs/reference/files.md), from the root to the record
-    record    u64 sequence number of the checkpoint, then the proposal with its approvals (`PendingCommand.encode`),
-              whose command is a `bft.proofs.changes.Change`
+    record    u64 sequence number of the checkpoint, then the proposal with its approvals
+              (`PendingCommand.signed_record`), whose command is a `bft.proofs.changes.Change`
 """
 
 from collections.abc import Iterable, Sequence

@@ -75,6 +75,7 @@ class RequestKind(IntEnum):
     POLICY = 4  # asks for the policy
     QUERY = 5  # an ordered read: each operation goes to the service's ``query``
     NO_OP = 6  # only uses its number up
+    READY = 7  # without a session: a replica could begin the next epoch; see roll_call.py
     PROPOSAL = 8  # a member's proposal, approval or query; see pending_commands.py
     AUDIT = 9  # the number of a line of the audit trail, 8 bytes: asks for the following lines
 

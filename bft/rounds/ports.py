@@ -7,6 +7,7 @@ from typing import Any, Protocol
 from bft.codec import Examine, FrameMessage
 from bft.core.effects import Effect, Record
 from bft.core.events import Event
+from bft.governance.pending_commands import PendingCommand
 from bft.protocol.messages import (
     Authenticated,
     CheckpointCertificate,
@@ -162,6 +163,14 @@ class Process(Protocol):
 
     def examine(self, question: Examine, name: str, member: str) -> Any:
         """The answer for the administrator `name` of `member`, fit for JSON."""
+        ...
+
+    def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
+        """The replica's READY, if the proposal's roll call lacks it and the replica could begin that epoch."""
+        ...
+
+    def ask_newcomers(self, proposal: PendingCommand) -> None:
+        """Ask the new replicas that the roll call lacks, and pass their statements to `Readiness.submit`."""
         ...
 
     def defragment(self) -> None:

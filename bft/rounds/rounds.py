@@ -8,7 +8,7 @@
 """
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, cast
 
 from bft.codec import Limits, MessageType
 from bft.core import effects as fx
@@ -16,7 +16,7 @@ from bft.core.effects import Effect, Record, Rejection
 from bft.core.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.protocol.messages import CheckpointCertificate
+from bft.protocol.messages import Authenticated, CheckpointCertificate, Request, RequestKind
 from bft.protocol.parameters import MS, Parameters
 from bft.rounds.accounts import Connection, Frame
 from bft.rounds.answers import Answers
@@ -25,6 +25,7 @@ from bft.rounds.fair_share import FairShare
 from bft.rounds.gate import Gate
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Ports
+from bft.rounds.readiness import Readiness
 from bft.rounds.saves import Saves
 from bft.rounds.turns import Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
@@ -67,6 +68,7 @@ class Rounds:
             process=ports.process,
             post=self.post,
         )
+        self.readiness: Final = Readiness(core, executor, self.outgoing, ports.process, self.post)
         self._turns = Turns(self.accounts, self.shares, self.outgoing, ports.clock, self)
 
     # --- start and stop
@@ -132,8 +134,9 @@ class Rounds:
         core = self._core
         self._turns.serve(core.primary, self._now.monotonic_ns, is_behind=core.last_executed < core.stable.seq)
         self._settle()
+        roll_call_ns = self.readiness.answer_if_due(self._now.monotonic_ns)
         self._submit()
-        return self._plan_next(self._clock.monotonic_ns())
+        return self._plan_next(self._clock.monotonic_ns(), roll_call_ns)
 
     def _read_clock(self) -> Instant:
         return Instant(self._clock.monotonic_ns(), self._clock.time_ns())
@@ -164,8 +167,8 @@ class Rounds:
         """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
         self.connections.admit_by(self._executor.admin_commands.revocations.lists, is_known=self._core.knows_admission)
 
-    def _plan_next(self, now_ns: int) -> int | None:
-        due = [self._core.next_deadline_ns, self.saves.commit_if_due(now_ns)]
+    def _plan_next(self, now_ns: int, roll_call_ns: int | None) -> int | None:
+        due = [self._core.next_deadline_ns, roll_call_ns, self.saves.commit_if_due(now_ns)]
         watches = self.answers.watches
         if self.answers.waiting or watches.watchers or self.accounts.is_any_blocked:
             if sweep := self._sweep_ns <= now_ns:
@@ -187,6 +190,11 @@ class Rounds:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
             return Work.ASKED
         opened = self.gate.open(connection, frame)
+        if isinstance(opened, Received) and frame.type == MessageType.REQUEST and self._is_statement(opened):
+            self.readiness.on_statement(
+                opened.sender, cast("Authenticated[Request]", opened.message), self._now.monotonic_ns
+            )
+            return Work.ASKED
         if isinstance(opened, Received):
             effects = self._core.absorb(opened, self._now)
             self._gather(opened, effects)
@@ -200,6 +208,11 @@ class Rounds:
             if connection.is_open:
                 self.answers.on_question(connection, opened, self._now)
         return Work.ASKED
+
+    def _is_statement(self, received: Received) -> bool:
+        """Whether a peer's REQUEST is a READY for this backup, and no relay."""
+        request = cast("Authenticated[Request]", received.message).message
+        return request.kind is RequestKind.READY and self._core.primary != self._core.id
 
     def answer_waiting(self, connection: Connection) -> Work | None:
         if connection not in self.answers.waiting and connection not in self.answers.watches.watchers:

@@ -236,18 +236,18 @@ def _revoke_others(context: ClientContext) -> Strike:
 
 
 def _copy_approvals(context: ClientContext) -> Strike:
-    """Sends another member's proposal or approval as its own, withdraws the proposal, or approves it."""
+    """Sends another member's proposal or approval as its own, votes against it, or approves it."""
     operations = [r.message.operations[0] for r in context.heard if r.message.kind is RequestKind.PROPOSAL][-2:]
     for overheard in [r.message for r in context.heard if r.message.kind is RequestKind.PROPOSAL][-1:]:
         match decode_decision(overheard.operations[0]):
-            case ["propose", kind, command, since_ns, until_ns, _]:
+            case ["propose", kind, command, since_ns, until_ns, *_]:
                 proposer = context.members.member_of(overheard.client)
                 digest = PendingCommand(proposer, since_ns, until_ns, CommandKind(kind), command).digest
             case words:
                 digest = words[1]
         if context.number % 3 == 0:
             return _in_session(context, RequestKind.PROPOSAL, context.members.approve(HOSTILE, digest))
-        operations.append(context.members.withdraw(HOSTILE, digest))
+        operations.append(context.members.reject(HOSTILE, digest))
     return _in_session(context, RequestKind.PROPOSAL, context.random.choice(operations)) if operations else []
 
 

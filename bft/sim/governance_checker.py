@@ -74,5 +74,10 @@ class GovernanceChecker:
             for member in proposal.approvals:
                 if not self._members.has_signed(member, proposal.digest):
                     self._fail(f"an approval counts that {member} never signed")
-            if proposal.proposer != HOSTILE and b"withdrawn" in proposal.outcome:
+            if (call := proposal.roll_call) and not self._members.ready[proposal.digest].issuperset(call.ready):
+                self._fail("a replica counts as ready that never said so")
+            is_applied = proposal.outcome and isinstance(decode_result(proposal.outcome), Ok)
+            if call and is_applied and len(set(call.ready)) < call.quorum:
+                self._fail("the members changed before a quorum of replicas was ready")
+            if proposal.proposer != HOSTILE and (b"withdrawn" in proposal.outcome or b"rejected" in proposal.outcome):
                 self._fail(f"another member withdrew a proposal of {proposal.proposer}")

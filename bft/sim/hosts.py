@@ -13,9 +13,11 @@ from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, 
 from bft.core.events import Event, Start, StateDamaged, TransferLeadership
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
+from bft.governance.pending_commands import PendingCommand
+from bft.governance.roll_call import ready_statement
 from bft.governance.versions import UnknownVersion
 from bft.invariants import InvariantViolated
-from bft.protocol.messages import CheckpointCertificate, ClientKey, ReplicaId, Seq
+from bft.protocol.messages import Authenticated, CheckpointCertificate, ClientKey, ReplicaId, Request, Seq
 from bft.rounds.ports import Ports, Remote
 from bft.rounds.rounds import Rounds
 from bft.scheduling.disk_guard import DiskUse
@@ -158,7 +160,7 @@ class Host:
             make = partial(
                 ByzantineReplica, behaviour=self.behaviour, chance=self._behaviour_random, conspiracy=self._conspiracy
             )
-        self.executor = BatchExecutor(self._parameters, self._members.admission(), self.state)
+        self.executor = BatchExecutor(self._parameters, self._members.admission(self._parameters.n), self.state)
         core = self.core = make(
             id=self.id,
             parameters=self._parameters,
@@ -353,6 +355,16 @@ class Host:
 
     def examine(self, question: Examine, name: str, member: str) -> None:
         """No simulated client is a doctor."""
+
+    def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
+        key = symbolic_replica(self.id).key
+        if proposal.roll_call is None or key not in proposal.roll_call.missing:
+            return None
+        self._members.ready[proposal.digest].add(key)
+        return self._registry.mint(ready_statement(key, proposal.digest, self.time_ns()))
+
+    def ask_newcomers(self, proposal: PendingCommand) -> None:
+        """A simulated newcomer exists only from its epoch on."""
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return b""

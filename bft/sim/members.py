@@ -11,7 +11,7 @@ import random
 from collections import defaultdict
 from typing import Final
 
-from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision, withdrawal_of
+from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy, Rule
 from bft.protocol.messages import ClientKey, Digest, Seq
 from bft.rounds.ports import Remote
@@ -47,6 +47,7 @@ class Members:
         self.first_policy = Policy(self._first_rules(store_bytes_max))
         self.policy = self.first_policy  # the latest, which attackers read from their replica
         self.clock_ns = 0  # the latest reading of the agreed clock
+        self.ready: defaultdict[Digest, set[bytes]] = defaultdict(set)  # by proposal: the replicas that have said so
         self._member_of: dict[ClientKey, str] = {}
         self._since_ns = 0  # of the latest proposal
         self._proposals: defaultdict[bytes, list[Digest]] = defaultdict(list)  # by goal
@@ -61,9 +62,9 @@ class Members:
             rules += [("grant", f"{HOSTILE}/*", HOSTILE)]
         return rules
 
-    def admission(self) -> SymbolicAdmission:
-        """For a replica of the present epoch."""
-        return SymbolicAdmission(self.begun, members=sorted(self.present), threshold=self.threshold)
+    def admission(self, n: int) -> SymbolicAdmission:
+        """For one of the `n` replicas of the present epoch."""
+        return SymbolicAdmission(self.begun, members=sorted(self.present), threshold=self.threshold, n=n)
 
     # --- clients
 
@@ -92,17 +93,17 @@ class Members:
         """The digest of a new proposal, and the operation.  `goal`: the record that a change of the policy leads to."""
         self._since_ns = max(self._since_ns + 1, self.clock_ns - VALID_NS_MAX // 2)
         times = self._since_ns, self._since_ns + VALID_NS_MAX
-        digest = PendingCommand(member, *times, kind, command).digest
-        self._proposals[goal or command].append(digest)
-        return digest, encode_decision("propose", int(kind), command, *times, self._sign(member, digest))
+        proposal = PendingCommand(member, *times, kind, command)
+        self._proposals[goal or command].append(proposal.digest)
+        return proposal.digest, encode_decision(*proposal.proposing(self._sign(member, proposal.digest)))
 
     def approve(self, member: str, digest: Digest) -> bytes:
         """The operation."""
         return encode_decision("approve", digest, self._sign(member, digest))
 
-    def withdraw(self, member: str, digest: Digest) -> bytes:
+    def reject(self, member: str, digest: Digest) -> bytes:
         """The operation."""
-        return encode_decision("withdraw", digest, self._sign(member, withdrawal_of(digest)))
+        return encode_decision("reject", digest, self._sign(member, rejection_of(digest)))
 
     def _sign(self, member: str, digest: Digest) -> bytes:
         self._signers[digest][self.begun].add(member)

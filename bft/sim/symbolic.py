@@ -8,6 +8,7 @@ from typing import Any, Self, TypeVar, cast
 
 from bft.codec import FrameMessage, Replies
 from bft.codec.frames import frame_type
+from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision
 from bft.governance.ports import CertifiedClient, RevokedCertificates
@@ -264,9 +265,8 @@ def symbolic_proposal(
     begun: Seq = 0,
 ) -> bytes:
     """The operation with which the member proposes a command; `since_ns` grows from proposal to proposal."""
-    digest = PendingCommand(member, since_ns, since_ns + valid_ns, kind, command).digest
-    signature = symbolic_approval(digest, member, begun=begun)
-    return encode_decision("propose", int(kind), command, since_ns, since_ns + valid_ns, signature)
+    proposal = PendingCommand(member, since_ns, since_ns + valid_ns, kind, command)
+    return encode_decision(*proposal.proposing(symbolic_approval(proposal.digest, member, begun=begun)))
 
 
 def symbolic_change(begun: Seq = 0) -> bytes:
@@ -288,9 +288,13 @@ class SymbolicAuthority:
 
 
 class SymbolicAdmission:
-    """The members of the epoch that began at `begun`, with the keys of the functions above."""
+    """The members of the epoch that began at `begun`, with the keys of the functions above.
 
-    def __init__(self, begun: Seq = 0, *, members: Iterable[str] = (OWNER,), threshold: int = 1) -> None:
+    A change of the members keeps the `n` replicas.  Without replicas it waits for no roll call.
+    """
+
+    def __init__(self, begun: Seq = 0, *, members: Iterable[str] = (OWNER,), threshold: int = 1, n: int = 0) -> None:
+        self._n = n
         self._begun = begun
         self._members = {symbolic_authority(member): member for member in members}
         self.threshold = threshold
@@ -320,6 +324,10 @@ class SymbolicAdmission:
 
     def change_error(self, command: bytes, proposer: str) -> str | None:
         return None if command.startswith(symbolic_change(self._begun)) else "this is no change of the members"
+
+    def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
+        keys = tuple([symbolic_replica(replica).key for replica in range(self._n)])
+        return keys, Quorums.of(self._n).quorum if keys else 0
 
 
 def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:

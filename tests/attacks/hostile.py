@@ -273,7 +273,9 @@ class Tenant:
         """Propose an upgrade in a session that the tenant's registrations end before the backups see the batch."""
         session, most = await self.registers(), self._cluster.parameters.sessions_per_client_max
         versions, now_ns = str(self._cluster.versions).encode(), time.time_ns()
-        upgrade = encode_decision("propose", int(CommandKind.UPGRADE), versions, now_ns, now_ns + SECOND, bytes(64))
+        upgrade = encode_decision(
+            "propose", int(CommandKind.UPGRADE), versions, now_ns, now_ns + SECOND, b"", b"", bytes(64)
+        )
         registrations = [self._registration(time.time_ns()) for _ in range(most)]
         ends_the_batch = self._frame(session, 1, (bytes(self._cluster.parameters.batch_bytes_max),))
         proposal = self._frame(session, 2, (upgrade,), RequestKind.PROPOSAL)

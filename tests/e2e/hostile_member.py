@@ -116,7 +116,7 @@ class HostileMember:
                 forgery.verify(first)
 
     def locks_another_out(self) -> None:
-        """Proposes the worst, approves with every key, uses up its proposals, and withdraws the victim's proposal."""
+        """Proposes the worst, approves with every key, uses up its proposals, and votes against the victim's."""
         plan = MemberPlan(name=self.victim.name, replicas=1)
         card: Card = create_member(self.scratch / "false-card", plan)[0]
         leader = next(entry.id for entry in self.cluster.replicas if entry.member == self.own.name)
@@ -135,10 +135,9 @@ class HostileMember:
                         with pytest.raises(bft.ApplicationError, match="did not sign"):
                             await own.admin.approve(proposal, open_key(held / ADMINISTRATOR_KEY))
                 theirs = await victim.propose(CommandKind.MEMBERS, Change(3, 0, self.own.name).encode())
-                with pytest.raises(bft.ApplicationError, match="withdraws"):
-                    await own.admin.withdraw(theirs, own.key)
-                await victim.admin.withdraw(theirs, victim.key)
-                await asyncio.gather(*[own.admin.withdraw(each, own.key) for each in proposals])  # all are still open
+                assert not (await own.admin.reject(theirs, own.key)).outcome
+                await victim.admin.reject(theirs, victim.key)
+                await asyncio.gather(*[own.admin.reject(each, own.key) for each in proposals])  # all are still open
                 assert (victim.cluster.epoch, await victim.admin.policy()) == (epoch, policy)
 
         asyncio.run(attempt())

@@ -45,8 +45,11 @@ class Transcript:
         self._waiting: list[subprocess.Popen[str]] = []
         self._jobs: list[subprocess.Popen[str]] = []
 
+    def with_own_ports(self, text: str) -> str:
+        return re.sub(r"\b710(\d)\b", lambda port: str(self._base_port + int(port[1])), text)
+
     def sections_of(self, page: Path) -> dict[str, str]:
-        text = re.sub(r"\b710(\d)\b", lambda port: str(self._base_port + int(port[1])), page.read_text())
+        text = self.with_own_ports(page.read_text())
         return dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL))
 
     def follow(self, heading: str) -> None:

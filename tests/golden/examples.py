@@ -181,6 +181,7 @@ def _wire(h: History) -> Named:
         codec.ProofAnswer(9, b"proof"),
         codec.Inspect(9),
         codec.Defragment(9),
+        codec.AskReady(b"record", "1.2"),
         codec.Examine(9, 70, b"key"),
         codec.Resume(9, bytes(range(32))),
         codec.Inspection(9, b"{}"),

@@ -19,7 +19,7 @@ from bft.config import Address, ClusterConfig, Member
 from bft.config.cards import Card, CardReplica
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, withdrawal_of
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions
 from bft.node.admission import CertificateAdmission
@@ -135,7 +135,7 @@ class History:
         self._govern()
         self._write()
         self._agree(CommandKind.UPGRADE, b"1.2")
-        self._agree(CommandKind.MEMBERS, self.change.encode(), by=("south", "north"))
+        self._answer_roll_call(self._agree(CommandKind.MEMBERS, self.change.encode(), by=("south", "north")))
         self._call("north/admin", bytes(8), kind=RequestKind.AUDIT)
         self._call("north/ada", kv.encode_get(b"greeting"), kind=RequestKind.QUERY)
         self._call("north/ada", b"", kind=RequestKind.NO_OP)
@@ -165,7 +165,7 @@ class History:
         self._call("north/admin", self.commands[CommandKind.REVOKE], kind=RequestKind.REVOKE)
         self._agree(CommandKind.POLICY, Policy().change_to(POLICY).encode())
         withdrawn = self._agree(CommandKind.UPGRADE, b"1.2", by=("north",))
-        self._decide("north", "withdraw", withdrawn, self._approval("north", withdrawal_of(withdrawn)))
+        self._decide("north", "reject", withdrawn, self._approval("north", rejection_of(withdrawn)))
         self._decide("north", "show", withdrawn)
         self._decide("north", "list")
         self._call("north/ada", b"", kind=RequestKind.POLICY)
@@ -214,12 +214,16 @@ class History:
     def _approval(self, member: str, digest: bytes) -> bytes:
         return sign(key_of(member), self.config.domain, MemberStatement.APPROVAL, digest)
 
+    def _answer_roll_call(self, digest: bytes) -> None:
+        for number in range(len(self.config.replicas) + 1):
+            self._send(f"replica {number}", 0, self._now_ns, RequestKind.READY, digest)
+
     def _agree(self, kind: CommandKind, command: bytes, by: tuple[str, ...] = ("north", "south")) -> bytes:
         """The first member proposes, and the others approve; returns the proposal's digest."""
         self.commands[kind] = command
         times = self._now_ns, self._now_ns + 60 * SECOND
         digest = PendingCommand(by[0], *times, kind, command).digest
-        self._decide(by[0], "propose", int(kind), command, *times, self._approval(by[0], digest))
+        self._decide(by[0], "propose", int(kind), command, *times, b"", b"", self._approval(by[0], digest))
         for member in by[1:]:
             self._decide(member, "approve", digest, self._approval(member, digest))
         return digest

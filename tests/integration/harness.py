@@ -139,7 +139,7 @@ def give_new_key(directory: Path, replica: int, member: str = OWNER) -> PrivateK
 
 
 async def decide(directory: Path, kind: CommandKind, command: bytes, members: Sequence[str] = (OWNER,)) -> None:
-    """The first member proposes an admin command and the others approve, after which the command must be applied."""
+    """The first member proposes a command and the others approve, after which it is applied or has its roll call."""
     proposal = None
     for home in [home_of(directory, member) for member in members]:
         key = PrivateKey.load(home / "administrator.key")
@@ -147,7 +147,7 @@ async def decide(directory: Path, kind: CommandKind, command: bytes, members: Se
             admin = Admin(client)
             proposal = await (admin.propose(kind, command, key) if proposal is None else admin.approve(proposal, key))
     assert proposal is not None
-    assert isinstance(decode_result(proposal.outcome), Ok), proposal.outcome
+    assert proposal.roll_call or isinstance(decode_result(proposal.outcome), Ok), proposal.outcome
 
 
 EffectsFilter = Callable[[list[Effect], Instant], list[Effect]]

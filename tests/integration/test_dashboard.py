@@ -33,7 +33,7 @@ async def test_a_dashboard_that_starts_later_shows_earlier_batches_and_the_propo
         admin, change = Admin(client), PolicyChange(0, (), (("role", "auditor"),)).encode()
         proposal = await admin.propose(CommandKind.POLICY, change, key)
         await until(lambda: [each["id"] for each in shown(nodes)["proposals"]] == [identifier(proposal)])
-        await admin.withdraw(proposal, key)
+        await admin.reject(proposal, key)
         await until(lambda: shown(nodes)["proposals"] == [])
         await until(lambda: any(point["longest_latency_us"] for point in shown(nodes)["points"]))
         assert all(point["longest_latency_us"] / 1e6 < time.monotonic() - began for point in shown(nodes)["points"])

@@ -66,7 +66,7 @@ class Rotated:
         """The first step lacks signatures; the other steps are true."""
         config = self.world.config
         proposal = self.world.proposal(config, self.changes[0], config.members[:approvers])
-        return pack((self.world.proof(config, proposal.encode(), signers=signers), *self.epochs.proofs[1:]))
+        return pack((self.world.proof(config, proposal.signed_record(), signers=signers), *self.epochs.proofs[1:]))
 
 
 @pytest.fixture(scope="module")

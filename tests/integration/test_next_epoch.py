@@ -67,13 +67,13 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
     """
     may_save = threading.Event()
     before_each_commit(monkeypatch, may_save.wait)
-    make_cluster(tmp_path, checkpoint_interval=4, window=8)
+    make_cluster(tmp_path, checkpoint_interval=16, window=32)
     make_replica = partial(Filtered, tell_only_replica_0)
     nodes = [Node(replica_config(tmp_path, replica), make_replica=make_replica) for replica in range(4)]
     endings = [asyncio.ensure_future(ending(node)) for node in nodes]
     await decide(tmp_path, CommandKind.MEMBERS, keeping(tmp_path, 0, 1, 2))
-    await until(lambda: all(node.core.is_over for node in nodes) and nodes[0].core.stable.seq == 4)
-    state = nodes[0]._state.snapshot_at(4)
+    await until(lambda: all(node.core.is_over for node in nodes) and nodes[0].core.stable.seq == 16)
+    state = nodes[0]._state.snapshot_at(16)
     assert state is not None
     for node in nodes:
         node._follow(pack((make_epoch_proof(nodes[0].core.stable, state),)))
@@ -89,7 +89,7 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
 
     epochs = found[0].epochs  # killed now, replica 0 restarts from the disk
     again = Node(replace(replica_config(tmp_path, 0), cluster=epochs.current), epochs=epochs)
-    assert again.core.last_executed == 4
+    assert again.core.last_executed == 16
     await again.close()
 
 

@@ -33,6 +33,7 @@ _SESSIONS = "bft/execution/sessions.py"
 _EXECUTOR = "bft/execution/executor.py"
 _ADMIN_COMMANDS = "bft/governance/admin_commands.py"
 _CHANGES = "bft/proofs/changes.py"
+_ROLL_CALL = "bft/governance/roll_call.py"
 _PENDING_COMMANDS = "bft/governance/pending_commands.py"
 _REVOCATIONS = "bft/governance/revocations.py"
 _VIEW_CHANGE = "bft/core/view_change.py"
@@ -571,8 +572,8 @@ MUTANTS = (
     Mutant(
         "members: an approval is not verified",
         _ADMIN_COMMANDS,
-        "self._verify_signature(proposal.digest, member, signature)\n                self._count_approval(",
-        "self._count_approval(",
+        "self._verify_signature(proposal.digest, member, signature)\n                proposals.approve(",
+        "proposals.approve(",
     ),
     Mutant(
         "members: a proposer's signature is not verified",
@@ -588,14 +589,33 @@ MUTANTS = (
     ),
     Mutant(
         "members: a member withdraws another's proposal",
-        _ADMIN_COMMANDS,
-        "if proposal.proposer != member:",
-        "if False:",
+        _PENDING_COMMANDS,
+        " and proposal.against.keys() >= {proposal.proposer, *proposal.seconders}:",
+        ":",
+    ),
+    Mutant("members: a vote against is a veto", _PENDING_COMMANDS, "len(proposal.against) >= threshold", "True"),
+    Mutant(
+        "members: an approval that was taken back returns", _PENDING_COMMANDS, "proposal.against.get(member)", "False"
+    ),
+    Mutant("roll call: one replica less is enough", _ROLL_CALL, ">= self.quorum", ">= self.quorum - 1"),
+    Mutant(
+        "roll call: any key answers",
+        _ROLL_CALL,
+        "statement.client not in self.missing",
+        "statement.client in self.ready",
+    ),
+    Mutant("roll call: an answer counts for ever", _ROLL_CALL, "at.clock_ns > self.clock_ns + LENGTH_NS or ", ""),
+    Mutant("roll call: an old statement counts", _ROLL_CALL, " or abs(statement.number - at.wall_ns) > AGE_NS_MAX", ""),
+    Mutant(
+        "roll call: a backup leaves a peer's statement to the primary",
+        "bft/rounds/readiness.py",
+        "            self.submit(sender, statement)\n",
+        "",
     ),
     Mutant(
         "members: the thief of a CA withdraws a proposal",
         _ADMIN_COMMANDS,
-        "self._verify_signature(withdrawal_of(digest), member, signature)",
+        "self._verify_signature(rejection_of(digest), member, signature)",
         "pass",
     ),
     Mutant(
@@ -1059,14 +1079,14 @@ MUTANTS = (
     Mutant(
         "digest: a proposal's digest covers only 64 bytes of its command",
         _PENDING_COMMANDS,
-        "self.command, self.proposer.encode(), *times)",
-        "self.command[:64], self.proposer.encode(), *times)",
+        "self.command, self.proposer.encode(), *times,",
+        "self.command[:64], self.proposer.encode(), *times,",
     ),
     Mutant(
         "digest: a proposal's digest leaves out its time limit",
         _PENDING_COMMANDS,
-        "self.proposer.encode(), *times)",
-        "self.proposer.encode(), times[0])",
+        "self.proposer.encode(), *times,",
+        "self.proposer.encode(), times[0],",
     ),
     Mutant(
         "digest: a proposal's digest leaves out the kind of its command",
@@ -1083,8 +1103,8 @@ MUTANTS = (
     Mutant(
         "digest: a proposal's digest leaves out its proposer",
         _PENDING_COMMANDS,
-        "self.command, self.proposer.encode(), *times)",
-        "self.command, *times)",
+        "self.command, self.proposer.encode(), *times,",
+        "self.command, *times,",
     ),
     Mutant(
         "range: a permission inside another one cuts the outer one short", _GRANTS, "else max(last, end)", "else end"

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bft.codec import (
+    AskReady,
     Defragment,
     EpochProofs,
     Examine,
@@ -208,6 +209,7 @@ FRAMES = {
     "defragment": st.builds(Defragment, numbers),
     "examine": st.builds(Examine, numbers, numbers, st.binary(max_size=300)),
     "resume": st.builds(Resume, numbers, digests),
+    "ask-ready": st.builds(AskReady, st.binary(max_size=300), st.text("0123456789.", max_size=20)),
     "inspection": st.builds(Inspection, numbers, st.binary(max_size=300)),
     "query-answer": st.builds(QueryAnswer, numbers, numbers, blobs),
     "watch-progress": st.builds(WatchProgress, st.lists(numbers).map(tuple), numbers, numbers),

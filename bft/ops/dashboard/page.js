@@ -133,7 +133,8 @@ function showStore(store) {
 function showProposals({ proposals, threshold }) {
   const items = (proposals ?? []).map(({ id, kind, proposer, approvals, until }) => {
     const deadline = new Date(1000 * until).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
-    const title = `${KINDS[kind] ?? kind}, proposed by ${proposer}: ${approvals.length} of ${threshold} approvals`;
+    const state = approvals.length < threshold ? `${approvals.length} of ${threshold} approvals` : "waits for its replicas";
+    const title = `${KINDS[kind] ?? kind}, proposed by ${proposer}: ${state}`;
     return made("li", { title: id }, made("strong", {}, title), `${id.slice(0, 12)}… · approved by ${approvals.join(", ")} · open until ${deadline}`);
   });
   const nothing = proposals === null ? "Too few replicas answer" : "No admin command waits for approval";

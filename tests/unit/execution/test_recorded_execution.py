@@ -19,6 +19,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.governance.policy import Policy, PolicyChange, Rule
 from bft.governance.ports import CertifiedClient, RevokedCertificates
+from bft.governance.roll_call import ready_statement
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range, Txn
 from bft.protocol.messages import (
     Batch,
@@ -69,6 +70,9 @@ class Authority:
     def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
         return signature == member.encode()
 
+    def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
+        return (KEYS["ada"].public.raw, KEYS["bob"].public.raw), 2
+
     def change_error(self, command: bytes, proposer: str) -> str | None:
         return None if command else "no change"
 
@@ -117,7 +121,7 @@ class Script:
         self.now_ns += 1
         since_ns, until_ns = self.now_ns, self.now_ns + 60 * SECOND
         digest = PendingCommand("owner", since_ns, until_ns, kind, command).digest
-        return self.decide("admin", "propose", kind, command, since_ns, until_ns, b"owner"), digest
+        return self.decide("admin", "propose", kind, command, since_ns, until_ns, b"", b"", b"owner"), digest
 
     def agreed(self, kind: CommandKind, command: bytes) -> tuple[Request, Request]:
         request, digest = self.proposal(kind, command)
@@ -323,13 +327,16 @@ def _proposals(script: Script) -> Iterator[str]:
         yield batch("too many proposals", *[request for request, _ in part])
     _, digest = flood[0]
     signers = ("north/admin", b"north"), ("admin", b"north"), ("admin", b"owner"), ("admin", b"owner")
-    yield batch("withdrawals", *[decide(name, "withdraw", digest, signature) for name, signature in signers])
+    yield batch("withdrawals", *[decide(name, "reject", digest, signature) for name, signature in signers])
     yield batch("a forged approval", decide("north/admin", "approve", flood[1][1], b"owner"), decide("admin", "list"))
     yield batch("a late approval", decide("north/admin", "approve", flood[1][1], b"north"), wait_s=61)
     changes = [
         request for change in (b"", b"first", b"second") for request in script.agreed(CommandKind.MEMBERS, change)
     ]
     yield batch("the members change", *changes, decide("admin", "show", flood[9][1]))
+    (waiting, *_) = (each.digest for each in script.execution.admin_commands.proposals if each.roll_call)
+    for name, wait_s in (("ada", 0), ("eve", 0), ("bob", 31), ("ada", 0)):
+        yield batch("a roll call", ready_statement(KEYS[name].public.raw, waiting, script.now_ns), wait_s=wait_s)
     yield batch("the audit trail", script.call("admin", bytes(8), kind=RequestKind.AUDIT))
 
 

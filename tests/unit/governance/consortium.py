@@ -21,9 +21,10 @@ from bft.config.members import Member
 from bft.core.ports import ExecutedBatch
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, withdrawal_of
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy, Rule
 from bft.governance.reconfiguration import SEQ
+from bft.governance.roll_call import ready_statement
 from bft.kv import KeyValue
 from bft.node.admission import CertificateAdmission
 from bft.proofs.audit import AuditAnswer
@@ -121,7 +122,7 @@ def approval(key: str, proposal: PendingCommand, domain: Domain) -> bytes:
 
 
 def withdrawal(key: str, proposal: PendingCommand, domain: Domain) -> bytes:
-    return sign(key_of(key), domain, MemberStatement.APPROVAL, withdrawal_of(proposal.digest))
+    return sign(key_of(key), domain, MemberStatement.APPROVAL, rejection_of(proposal.digest))
 
 
 def approved(command: bytes, domain: Domain, *members: str, kind: CommandKind = CommandKind.MEMBERS) -> PendingCommand:
@@ -214,8 +215,7 @@ class Cluster:
 
     def proposing(self, draft: PendingCommand, key: str | None = None) -> tuple[str | bytes | int, ...]:
         """The words that propose the draft."""
-        signature = approval(key or draft.proposer, draft, self.config.domain)
-        return "propose", int(draft.kind), draft.command, draft.since_ns, draft.until_ns, signature
+        return draft.proposing(approval(key or draft.proposer, draft, self.config.domain))
 
     def submit(self, draft: PendingCommand, key: str | None = None) -> PendingCommand | NotOk:
         return self.decide(draft.proposer, *self.proposing(draft, key))
@@ -229,7 +229,7 @@ class Cluster:
         return self.decide(member, "approve", proposal.digest, approval(key or member, proposal, self.config.domain))
 
     def withdraw(self, member: str, proposal: PendingCommand, key: str | None = None) -> PendingCommand | NotOk:
-        return self.decide(member, "withdraw", proposal.digest, withdrawal(key or member, proposal, self.config.domain))
+        return self.decide(member, "reject", proposal.digest, withdrawal(key or member, proposal, self.config.domain))
 
     def agree(self, kind: CommandKind, command: bytes, *, by: str = "") -> PendingCommand | NotOk:
         """The member `by` and the first members by name propose and approve, as many as the threshold demands."""
@@ -239,7 +239,22 @@ class Cluster:
         for member in others:
             if isinstance(proposal, PendingCommand):
                 proposal = self.approve(member, proposal)
-        return proposal
+        return self.all_ready(proposal)
+
+    def ready(self, proposal: PendingCommand, *keys: str, wall_ns: int | None = None) -> PendingCommand:
+        """The replicas with these keys answer the roll call, in one batch."""
+        said = [
+            (key_of(key), ready_statement(key_of(key).public.raw, proposal.digest, wall_ns or self.now_ns))
+            for key in keys
+        ]
+        self.execute(*[KeySigner(key, self.config.domain).sign(statement) for key, statement in said])
+        return self.executor.admin_commands.proposals.find(proposal.digest)
+
+    def all_ready(self, proposal: PendingCommand | NotOk) -> PendingCommand | NotOk:
+        """The proposal after the founding replicas have answered its roll call, if it has one."""
+        if isinstance(proposal, NotOk) or proposal.roll_call is None:
+            return proposal
+        return self.ready(proposal, *[f"r{number}" for number in range(8)])
 
     def policy_change(self, *added: Rule, removed: Sequence[Rule] = ()) -> bytes:
         policy = self.state.policy

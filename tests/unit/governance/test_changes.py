@@ -180,7 +180,7 @@ def test_a_change_has_one_encoding(command):
 
 def test_the_signatures_of_the_threshold_prove_a_change(four):
     change = Change(2, 1, "west", card("centre", "new"))
-    assert approved_change(approved(change.encode(), four.domain, *FOUR[1:]).encode(), four) == change
+    assert approved_change(approved(change.encode(), four.domain, *FOUR[1:]).signed_record(), four) == change
 
 
 @pytest.mark.parametrize("third", ["north", "centre", "east"], ids=["twice", "a stranger", "by another's key"])
@@ -191,19 +191,19 @@ def test_only_each_members_own_signature_counts_and_the_old_threshold(four, thir
         (third, approval("centre" if third == "centre" else "north", proposal, four.domain)),
     ]
     with pytest.raises(InvalidMessage, match="2 members approved the change, and it takes 3"):
-        approved_change(pack(("north", 1, 2, int(proposal.kind), proposal.command, approvals, b"")), four)
+        approved_change(pack(("north", 1, 2, int(proposal.kind), proposal.command, b"", b"", approvals)), four)
 
 
 @pytest.mark.parametrize("domain", [Domain("other", 0), Domain("trade", 1)], ids=["cluster", "epoch"])
 def test_signatures_from_elsewhere_prove_no_change(four, domain):
     with pytest.raises(InvalidMessage, match="0 members approved"):
-        approved_change(approved(Change(3).encode(), domain, *FOUR).encode(), four)
+        approved_change(approved(Change(3).encode(), domain, *FOUR).signed_record(), four)
 
 
 def test_signatures_of_another_command_or_kind_prove_no_change(four):
     with pytest.raises(InvalidMessage, match="0 members approved"):
         approved_change(
-            replace(approved(Change(3).encode(), four.domain, *FOUR), command=Change(1).encode()).encode(), four
+            replace(approved(Change(3).encode(), four.domain, *FOUR), command=Change(1).encode()).signed_record(), four
         )
     with pytest.raises(InvalidMessage, match="no change"):
-        approved_change(approved(Change(3).encode(), four.domain, *FOUR, kind=CommandKind.POLICY).encode(), four)
+        approved_change(approved(Change(3).encode(), four.domain, *FOUR, kind=CommandKind.POLICY).signed_record(), four)

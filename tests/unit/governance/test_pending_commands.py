@@ -115,7 +115,7 @@ def test_a_plain_client_is_refused_even_with_the_administrators_signature(cluste
     for words in (
         ("list",),
         ("show", proposal.digest),
-        ("withdraw", proposal.digest, withdrawal("north", proposal, cluster.config.domain)),
+        ("reject", proposal.digest, withdrawal("north", proposal, cluster.config.domain)),
         ("approve", proposal.digest, proposal.approvals["north"]),
         cluster.proposing(cluster.draft("north", POLICY, ADD_ROLE)),
     ):
@@ -159,9 +159,61 @@ def test_a_late_approval_does_not_count(cluster):
 
 def test_only_the_proposer_withdraws(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
-    assert code(cluster.withdraw("south", proposal)) == "permission_denied"
+    assert code(cluster.withdraw("south", proposal)) == "open"
     assert code(cluster.withdraw("north", proposal)) == "withdrawn"
     assert code(cluster.approve("south", proposal)) == "proposal_over"
+
+
+def test_votes_against_are_no_veto_and_a_member_may_change_its_mind(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    assert [code(cluster.withdraw(member, proposal)) for member in ("west", "west", "south")] == ["open"] * 3
+    cluster.take_in()
+    assert [code(cluster.approve(member, proposal)) for member in ("south", "east")] == ["open", ""]
+
+
+def test_the_threshold_ends_a_proposal_by_votes_against(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    assert [code(cluster.withdraw(each, proposal)) for each in ("west", "south", "east")] == [
+        "open",
+        "open",
+        "rejected",
+    ]
+
+
+def test_an_approval_that_was_taken_back_neither_counts_nor_returns_by_a_replay(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    cluster.approve("south", proposal)
+    for _ in range(2):
+        cluster.withdraw("south", proposal)
+    assert code(cluster.approve("east", proposal)) == "open"
+    assert code(cluster.approve("south", proposal)) == "taken_back"
+
+
+def test_a_member_cannot_veto_a_command_by_proposing_it_first_and_withdrawing_it(cluster):
+    proposal = cluster.propose("west", POLICY, ADD_ROLE)
+    cluster.decide("north", "second", proposal.digest, approval("north", proposal, cluster.config.domain))
+    cluster.take_in()
+    assert code(cluster.withdraw("west", proposal)) == "open"
+    assert [code(cluster.approve(member, proposal)) for member in ("south", "east")] == ["open", ""]
+
+
+@pytest.mark.parametrize(
+    ("kind", "parts", "refusal"),
+    [
+        (MEMBERS, {"reason": bytes(501)}, "bad_operation"),
+        (POLICY, {"policy": ADD_ROLE}, "bad_operation"),
+        (
+            MEMBERS,
+            {"policy": PolicyChange(0, (), tuple([("role", f"r{n:03}") for n in range(500)])).encode()},
+            "bad_operation",
+        ),
+        (MEMBERS, {"policy": PolicyChange(0, (), (("grant", "ada", "unknown"),)).encode()}, "bad_policy"),
+    ],
+    ids=["long reason", "two policies", "long policy", "wrong policy"],
+)
+def test_a_wrong_part_beside_the_command_is_refused_at_once(cluster, kind, parts, refusal):
+    draft = cluster.draft("north", kind, ADD_ROLE if kind is POLICY else NOTHING_NEW.encode())
+    assert code(cluster.submit(replace(draft, **parts))) == refusal
 
 
 def test_a_thief_of_a_ca_does_not_withdraw_the_proposal_that_replaces_the_ca(cluster):
@@ -174,7 +226,7 @@ def test_a_thief_of_a_ca_does_not_withdraw_the_proposal_that_replaces_the_ca(clu
         withdrawal("north", proposal, Domain("other", 0)),
         proposal.approvals["north"],
     ):
-        assert code(cluster.decide("north", "withdraw", proposal.digest, signature)) == "not_signed"
+        assert code(cluster.decide("north", "reject", proposal.digest, signature)) == "not_signed"
     assert code(cluster.approve("south", proposal)) == "open"
 
 
@@ -259,7 +311,8 @@ def test_of_two_changes_that_wait_only_one_ends_the_epoch(cluster):
     first, second = (cluster.propose("north", MEMBERS, Change(threshold).encode()) for threshold in (2, 4))
     for proposal in (first, second):
         cluster.approve("south", proposal)
-    assert [code(cluster.approve("east", proposal)) for proposal in (first, second)] == ["", "proposal_over"]
+        cluster.approve("east", proposal)
+    assert [code(cluster.all_ready(cluster.approve("west", each))) for each in (first, second)] == ["", "proposal_over"]
 
 
 def test_the_others_replace_a_member_that_lost_everything(cluster):

@@ -13,13 +13,15 @@ SHOWN = PendingCommand("north", 1, 9, CommandKind.POLICY, bytes(COMMAND_BYTES_MA
     "change",
     [
         {"kind": CommandKind.MEMBERS},
+        {"reason": b"why"},
+        {"policy": b"rights"},
         {"command": b"x" + SHOWN.command[1:]},
         {"command": SHOWN.command[:-1] + b"x"},
         {"proposer": "south"},
         {"since_ns": 2},
         {"until_ns": 10},
     ],
-    ids=["kind", "first byte", "last byte", "proposer", "beginning", "time limit"],
+    ids=["kind", "reason", "policy", "first byte", "last byte", "proposer", "beginning", "time limit"],
 )
 def test_proposals_that_differ_in_one_part_have_different_digests(change):
     assert replace(SHOWN, **change).digest != SHOWN.digest

@@ -97,8 +97,8 @@ def test_a_change_fits_only_the_revision_that_its_approvers_saw(cluster):
     waiting = cluster.propose("west", POLICY, command)
     cluster.change_policy(("role", "between"))
     cluster.change_policy(removed=[("role", "between")])
-    cluster.approve("north", waiting)
-    assert code(cluster.approve("south", waiting)) == "policy_changed"
+    assert code(cluster.decide("north", "show", waiting.digest)) == "void"
+    assert code(cluster.approve("south", waiting)) == "proposal_over"
     assert code(cluster.submit(cluster.draft("west", POLICY, command))) == "policy_changed"
     assert "late" not in cluster.state.policy.roles
 

@@ -46,7 +46,7 @@ def change(number: int = 1, command: bytes = CHANGE) -> Authenticated[Request]:
 def recorded(stage: Stage) -> tuple[int, bytes]:
     """The epoch's end, and the change."""
     record = stage.executor.state.records.get(SystemRecord.NEXT_EPOCH) or b""
-    return SEQ.unpack_from(record)[0], PendingCommand.decode(record[SEQ.size :]).command
+    return SEQ.unpack_from(record)[0], PendingCommand.decode_signed(record[SEQ.size :]).command
 
 
 def put(number: int) -> Authenticated[Request]:

@@ -52,7 +52,7 @@ def replaced(epochs: Epochs, replica: int, *, end: int = 128, signers: int = 3) 
     """The epochs, and one more in which the replica has another key."""
     config = epochs.current
     change = approved(Change(3, 2, card=card(*REPLACEMENTS[replica])).encode(), config.domain, *FOUR)
-    state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + change.encode()})
+    state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + change.signed_record()})
     return epochs.extended((make_epoch_proof(certified(config, state.root, signers, end), state),))
 
 

@@ -213,7 +213,7 @@ def decided(kind: CommandKind, command: bytes) -> PendingCommand | NotOk:
         assert summary(proposal, cluster.now_ns, cluster.config).replace("\n", "").isprintable()
         cluster.take_in()
         cluster.approve("south", proposal)
-        proposal = cluster.approve("east", proposal)
+        proposal = cluster.all_ready(cluster.approve("east", proposal))
         if cluster.executor.epoch_end is not None:
             cluster.next_epoch()
         cluster.take_in()
@@ -277,7 +277,7 @@ def test_any_request_of_one_member_gets_the_same_result_at_every_replica_and_cha
     decisions = [
         cluster.proposing(cluster.draft("north", CommandKind.POLICY, command)),
         ("approve", waiting.digest, approval("north", waiting, cluster.config.domain)),
-        ("withdraw", waiting.digest, withdrawal("north", waiting, cluster.config.domain)),
+        ("reject", waiting.digest, withdrawal("north", waiting, cluster.config.domain)),
         ("show", waiting.digest),
         ("list",),
     ]

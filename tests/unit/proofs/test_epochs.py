@@ -63,7 +63,7 @@ class World:
 
     def after(self, epochs: Epochs, change: Change) -> Epochs:
         """The epochs after a change that enough members approved."""
-        return epochs.extended((self.proof(epochs.current, self.proposal(epochs.current, change).encode()),))
+        return epochs.extended((self.proof(epochs.current, self.proposal(epochs.current, change).signed_record()),))
 
     def certificate(
         self, config: ClusterConfig, root: bytes, signers: int, seq: int = SEQUENCE
@@ -94,7 +94,7 @@ def change(world):
 
 
 def follow(world: World, proposal: PendingCommand, **options: int) -> Epochs:
-    return Epochs((world.config,)).extended((world.proof(world.config, proposal.encode(), **options),))
+    return Epochs((world.config,)).extended((world.proof(world.config, proposal.signed_record(), **options),))
 
 
 def test_the_proofs_of_all_epochs_lead_to_the_present_replicas(world, tmp_path):

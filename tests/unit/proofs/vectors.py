@@ -132,7 +132,7 @@ class Consortium:
         """`change` may be a proposal, or a proposal's record.  `early`: the checkpoint is so far before the end."""
         proposal = self.proposal(config, change) if isinstance(change, Change) else change
         end = 128 * (config.epoch + 1) + early
-        record = end.to_bytes(8) + (proposal if isinstance(proposal, bytes) else proposal.encode())
+        record = end.to_bytes(8) + (proposal if isinstance(proposal, bytes) else proposal.signed_record())
         state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): record, b"other": b"record"})
         return make_epoch_proof(self.certificate(config, end - early, state.root, signers), state)
 

@@ -9,6 +9,8 @@ from bft.core.events import Event, Start
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import PendingCommand
+from bft.governance.roll_call import ready_statement
 from bft.kv import KeyValue
 from bft.protocol.messages import (
     Authenticated,
@@ -141,7 +143,7 @@ class Machine:
         self.parameters = Parameters(n=n, **parameters)
         self.state = SlowState(service or KeyValue())
         self.state.on_read = lambda: self.work(self.query_ns)
-        self.executor = executor = BatchExecutor(self.parameters, SymbolicAdmission(), self.state)
+        self.executor = executor = BatchExecutor(self.parameters, SymbolicAdmission(n=n), self.state)
         signer = SymbolicSigner(self.registry, me)
         self.core = Replica(id=me, parameters=self.parameters, signer=signer, executor=executor, state=self.state)
         ports = Ports(process=self, clock=self, disk=self, opener=self.registry, encode=seal)
@@ -179,6 +181,14 @@ class Machine:
 
     def examine(self, question: Examine, name: str, member: str) -> list[object]:
         return [question.seq, name, member]
+
+    def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
+        key = symbolic_replica(self.core.id).key
+        is_wanted = proposal.roll_call is not None and key in proposal.roll_call.missing
+        return self.registry.mint(ready_statement(key, proposal.digest, self.time_ns())) if is_wanted else None
+
+    def ask_newcomers(self, proposal: PendingCommand) -> None:
+        pass
 
     def defragment(self) -> None:
         self.disk_calls.append(("defragment", 0))

@@ -1,0 +1,58 @@
+"""The roll call: an approved change of members waits until a quorum of the next epoch's replicas is ready.
+
+A replica says so with a request of the kind READY, which names the proposal and which the replica's own key signs.  The
+statements count only if they are ordered within `LENGTH_NS` of each other, so a replica that was ready yesterday does
+not count today.  The first statement after that time begins the call anew, and the others then answer again.
+
+Example: replica 3 is down, and the members admit a fifth.  Replicas 0, 1 and 2 answer, and nothing more is sent.  When
+the newcomer starts, its statement begins a new call, replicas 0, 1 and 2 answer again, and the four are a quorum.
+"""
+
+from typing import Final, NamedTuple, Self
+
+from bft.protocol.messages import ClientKey, Digest, Request, RequestKind
+from bft.protocol.parameters import SECOND
+
+LENGTH_NS: Final = 30 * SECOND  # on the agreed clock, which no faulty primary advances
+# On wall clocks, because the agreed clock stands still in an outage.  Far more than a faulty primary can shift them.
+AGE_NS_MAX: Final = 300 * SECOND
+
+
+class BatchTime(NamedTuple):
+    """When an admin command is applied."""
+
+    seq: int
+    clock_ns: int  # the agreed clock, which no faulty primary advances
+    wall_ns: int  # the wall clock of the batch's primary
+
+
+class RollCall(NamedTuple):
+    """Part of a proposal's record, from the approval that reaches the threshold."""
+
+    replicas: tuple[bytes, ...]  # the keys of the next epoch
+    quorum: int  # of that epoch
+    ready: tuple[bytes, ...]
+    clock_ns: int  # when the call began
+    wall_ns: int
+
+    @property
+    def missing(self) -> list[bytes]:
+        """The keys of the replicas that have not answered the latest call."""
+        return [key for key in self.replicas if key not in self.ready]
+
+    @property
+    def is_complete(self) -> bool:
+        return len(self.ready) >= self.quorum
+
+    def answered(self, statement: Request, at: BatchTime) -> Self:
+        """The call after a READY for its proposal, which anybody may have signed or replayed."""
+        if statement.client not in self.missing or abs(statement.number - at.wall_ns) > AGE_NS_MAX:
+            return self
+        if at.clock_ns > self.clock_ns + LENGTH_NS or at.wall_ns > self.wall_ns + AGE_NS_MAX:
+            return self._replace(ready=(statement.client,), clock_ns=at.clock_ns, wall_ns=at.wall_ns)
+        return self._replace(ready=(*self.ready, statement.client))
+
+
+def ready_statement(key: ClientKey, proposal: Digest, wall_ns: int) -> Request:
+    """What the replica with `key` signs to say that it could begin the epoch of `proposal` now."""
+    return Request(key, 0, wall_ns, 0, RequestKind.READY, (proposal,))

@@ -1,0 +1,133 @@
+"""A node's part in a roll call: whether the replica could begin the next epoch, and the questions to newcomers.
+
+A newcomer has no connection yet, so each replica asks it at the address on its card, and with the CAs of the next
+epoch.  An answer therefore shows that the two could connect in that epoch.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from bft.codec import AskReady, Limits, MessageType, encode_frame
+from bft.codec.auth import Authenticator, KeySigner
+from bft.config import ClusterConfig, ReplicaConfig, ReplicaEntry
+from bft.errors import InvalidMessage
+from bft.governance.pending_commands import PendingCommand
+from bft.governance.roll_call import AGE_NS_MAX, ready_statement
+from bft.governance.versions import Versions
+from bft.net.connection import ConnectionSettings, TlsConnection
+from bft.net.tcp import explain
+from bft.net.warning_log import WarningLog
+from bft.node.identity import OwnIdentity
+from bft.proofs.changes import Change
+from bft.protocol.messages import Authenticated, Digest, Request
+
+_ANSWER_S: Final = 10.0
+
+
+class RollCaller:
+    """Of one node, until `close`.  `submit` gets the verified statements of newcomers."""
+
+    def __init__(
+        self, config: ReplicaConfig, identity: OwnIdentity, submit: Callable[[Authenticated[Request]], None]
+    ) -> None:
+        self._config = config
+        self._identity = identity
+        self._submit = submit
+        self._limits = Limits.of(config.cluster.parameters)
+        self._asking: dict[tuple[Digest, bytes], asyncio.Task[None]] = {}
+        self._warnings = WarningLog()
+
+    def close(self) -> None:
+        for task in list(self._asking.values()):
+            task.cancel()
+
+    def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
+        """The replica's statement, if the call lacks it and the replica could begin the epoch as it runs now."""
+        config, key = self._config, self._identity.key
+        if proposal.roll_call is None or key.public.raw not in proposal.roll_call.missing:
+            return None
+        following = Change.decode(proposal.command).apply(config.cluster)
+        address = following.replicas[following.replica_keys.index(key.public.raw)].peer
+        if address not in (config.cluster.replicas[config.id].peer, config.listen_peer):
+            return None  # the replica moves once the others have begun
+        if reason := self._identity.doubt_in(following):
+            event = "a change of members waits: copy the replica's certificate from `bft member rotate ca`"
+            self._warnings.warn("own", event, reason=reason)
+            return None
+        return KeySigner(key, config.cluster.domain).sign(
+            ready_statement(key.public.raw, proposal.digest, time.time_ns())
+        )
+
+    def ask_newcomers(self, proposal: PendingCommand, versions: Versions) -> None:
+        """Begin to ask the new replicas that the call lacks."""
+        cluster = self._config.cluster
+        missing = set(proposal.roll_call.missing if proposal.roll_call else ()) - set(cluster.replica_keys)
+        if not (missing := {key for key in missing if (proposal.digest, key) not in self._asking}):
+            return
+        # The newcomer is still in this epoch.
+        expected = replace(Change.decode(proposal.command).apply(cluster), epoch=cluster.epoch)
+        for entry in [entry for entry in expected.replicas if entry.public_key in missing]:
+            self._asking[proposal.digest, entry.public_key] = asyncio.ensure_future(
+                self._ask(expected, entry, proposal, versions)
+            )
+
+    async def _ask(
+        self, expected: ClusterConfig, entry: ReplicaEntry, proposal: PendingCommand, versions: Versions
+    ) -> None:
+        try:
+            async with asyncio.timeout(_ANSWER_S):
+                body = await self._exchange(expected, entry, AskReady(proposal.signed_record(), str(versions)))
+            opener = Authenticator(expected.domain, self._config.cluster.replica_keys, self._limits)
+            statement = opener.open_request(entry.public_key, body)
+            if statement.message != ready_statement(entry.public_key, proposal.digest, statement.message.number):
+                raise InvalidMessage("it answers something else")
+            if abs(statement.message.number - time.time_ns()) > AGE_NS_MAX:
+                raise InvalidMessage("its clock is wrong")
+            self._submit(statement)
+        except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
+            reason = str(error) if isinstance(error, InvalidMessage) else explain(error)
+            event = "a change of members waits for a new replica"
+            self._warnings.warn(entry.public_key.hex(), event, address=str(entry.peer), reason=reason)
+        finally:
+            del self._asking[proposal.digest, entry.public_key]
+
+    async def _exchange(self, expected: ClusterConfig, entry: ReplicaEntry, question: AskReady) -> bytes:
+        """The body of the newcomer's REQUEST.  Raises InvalidMessage, or what `TlsConnection.dial` raises."""
+        settings = ConnectionSettings(expected, self._identity.subject, self._limits, self._limits.roll_call)
+        handler = _Asking(question)
+        context = self._identity.client_contexts()[0]
+        connection = await TlsConnection.dial(entry.peer, entry.id, context, settings, handler)
+        try:
+            await asyncio.shield(connection.lost)
+        finally:
+            connection.close()
+        if handler.answer is None:
+            raise InvalidMessage(connection.reason or "it is not ready, and its log says why")
+        return handler.answer
+
+
+class _Asking:
+    """The handler of a connection that carries one question."""
+
+    def __init__(self, question: AskReady) -> None:
+        self._question = question
+        self.answer: bytes | None = None
+
+    def on_open(self, connection: TlsConnection) -> None:
+        connection.send(encode_frame(self._question))
+        connection.flush()
+
+    def on_readable(self, connection: TlsConnection) -> None:
+        if frames := connection.read():
+            self.answer = frames[0][1] if frames[0][0] == MessageType.REQUEST else None
+            connection.close()
+        elif connection.is_readable:
+            asyncio.get_running_loop().call_soon(self.on_readable, connection)
+
+    def on_written(self, connection: TlsConnection) -> None:
+        pass
+
+    on_closed = on_written

@@ -1,0 +1,73 @@
+"""Has the replica answer the roll call of an approved change of members; see `bft.governance.roll_call`.
+
+A statement goes to all backups, and each waits for it as for a client's request.  Otherwise a faulty primary could
+leave out one replica's statement, lose only that replica's trust, and so prevent its own removal.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from bft.core.events import ClientRequest, Event
+from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
+from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request
+from bft.protocol.parameters import SECOND
+from bft.rounds.outgoing import Outgoing
+from bft.rounds.ports import Process
+
+REPEAT_NS: Final = 2 * SECOND  # until the replica looks again whether it is ready, and asks a newcomer again
+_PEER_PAUSE_NS: Final = REPEAT_NS // 2  # between two statements that are taken from one peer, for one change
+
+
+class Readiness:
+    """Does nothing while no change waits."""
+
+    def __init__(
+        self,
+        core: Replica,
+        executor: BatchExecutor,
+        outgoing: Outgoing,
+        process: Process,
+        post: Callable[[Event], None],
+    ) -> None:
+        self._core = core
+        self._executor = executor
+        self._proposals = executor.admin_commands.proposals
+        self._outgoing = outgoing
+        self._process = process
+        self._post = post
+        self._due_ns: dict[tuple[Digest, int], int] = {}  # by proposal, and the beginning of its call
+        self._paused_until_ns: dict[tuple[ReplicaId, Digest], int] = {}
+
+    def answer_if_due(self, now_ns: int) -> int | None:
+        """Returns when to call again; times are monotonic."""
+        if not (self._proposals.waiting or self._due_ns):
+            return None
+        core, earlier, self._due_ns = self._core, self._due_ns, {}
+        for proposal, call in self._proposals.roll_calls(self._executor.time_ns):
+            name = proposal.digest, call.clock_ns
+            self._due_ns[name] = earlier.get(name, now_ns)
+            if self._due_ns[name] > now_ns:
+                continue
+            self._due_ns[name] = now_ns + REPEAT_NS
+            self._process.ask_newcomers(proposal)
+            if core.readable and not core.recovery_state and (own := self._process.say_ready(proposal)):
+                self.submit(core.id, own)
+                self._outgoing.send(
+                    [peer for peer in range(core.quorums.n) if peer not in (core.id, core.primary)], own
+                )
+        return min(self._due_ns.values(), default=None)
+
+    def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now_ns: int) -> None:
+        """As a backup, take a peer's READY.  A correct primary orders it, whatever it says."""
+        message = statement.message
+        self._paused_until_ns = {name: until for name, until in self._paused_until_ns.items() if until > now_ns}
+        proposal, name = self._proposals.waiting.get(message.operations[0]), (sender, message.operations[0])
+        is_wanted = proposal and proposal.roll_call and message.client in proposal.roll_call.missing
+        if is_wanted and name not in self._paused_until_ns:
+            self._paused_until_ns[name] = now_ns + _PEER_PAUSE_NS
+            self.submit(sender, statement)
+
+    def submit(self, source: ReplicaId, statement: Authenticated[Request]) -> None:
+        """Have a verified READY ordered.  Each source is a tenant of its own, with a name that no client has."""
+        self._post(ClientRequest(statement, f"replica {source}"))

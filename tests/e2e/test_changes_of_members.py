@@ -1,0 +1,101 @@
+"""No approved change stops a working cluster, and the runbooks for a stolen key and a member that is gone work."""
+
+import contextlib
+import json
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bft.ops import approvals, launcher
+from tests.e2e.harness import ROOT, wait_until
+from tests.e2e.transcript import Transcript
+
+pytestmark = pytest.mark.e2e
+
+MEMBERS = ("east", "north", "south", "west")
+_APPROVE = "{0}$ bft approve --cluster {0}\napprove it? [y/N]: y\n"
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Iterator[Transcript]:
+    """A consortium with the default policy."""
+    with contextlib.closing(Transcript(ROOT / "docs" / "operating" / "troubleshooting.md", tmp_path)) as page:
+        for step in (
+            "bft member init {0} --base-port 710{1}\n{0}$ cp {0}/{0}.card ../public",
+            "bft cluster found {0} ../public/*.card",
+            "bft cluster up {0}",
+        ):
+            for number, member in enumerate(MEMBERS):
+                typed(page, f"{member}$ {step.format(member, number)}")
+        yield page
+
+
+def typed(page: Transcript, block: str) -> str:
+    """The output of the last command."""
+    page.run(page.with_own_ports(block).rstrip() + "\n")
+    return page.typed[-1].output
+
+
+def proposals(page: Transcript) -> list[dict[str, str]]:
+    found: list[dict[str, str]] = json.loads(typed(page, "south$ bft proposals --all --json --cluster south"))
+    return found
+
+
+def test_a_fifth_member_joins_only_once_its_replica_runs_while_another_is_down(page, monkeypatch):
+    monkeypatch.setattr(approvals, "_ROLL_CALL_S", 0)
+    typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
+    admit = "{0}$ bft member admit ../centre/centre/centre.card --reason 'five are better' --cluster {0}"
+    assert "  reason:    'five are better'" in typed(page, admit.format("north"))
+    assert "north has proposed the same" in typed(page, admit.format("south"))
+    typed(page, _APPROVE.format("east"))
+    wait_until(lambda: "waits for 1 of: replica 3 of west" in proposals(page)[0]["state"])
+    typed(page, "north$ bft kv put north/price 1 --cluster north")
+    typed(page, "centre$ bft member join centre ../north/north/cluster.toml\ncentre$ bft cluster up centre")
+    wait_until(lambda: proposals(page)[0]["state"] == "applied")
+    typed(page, "centre$ bft kv put centre/price 2 --cluster centre")
+
+
+@pytest.mark.slow
+def test_the_threshold_withdraws_a_change_that_waits(page):
+    typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
+    typed(page, "north$ bft member admit ../centre/centre/centre.card --cluster north\n" + _APPROVE.format("south"))
+    (name,) = re.findall(r"proposal (\w+): is approved, and waits", typed(page, _APPROVE.format("east")))
+    assert "stays open" in typed(page, f"north$ bft withdraw {name} --cluster north")
+    assert "1 more end it" in typed(page, f"south$ bft reject {name} --cluster south")
+    assert "is withdrawn" in typed(page, f"east$ bft reject {name} --cluster east")
+
+
+@pytest.mark.slow
+def test_an_old_ca_is_given_up_only_once_the_replicas_have_their_new_certificates(tmp_path):
+    with contextlib.closing(Transcript(ROOT / "docs" / "operating" / "troubleshooting.md", tmp_path)) as page:
+        typed(page, "owner$ bft cluster init prod --base-port 7100")
+        (tmp_path / "far" / "away").mkdir(parents=True)
+        machines = [
+            Path(shutil.move(path, tmp_path / "far" / "away")) for path in sorted(tmp_path.glob("*/*/replica-*"))
+        ]
+        for machine in machines:
+            launcher.start(machine)
+        typed(page, "owner$ bft kv put k before --cluster prod\nowner$ bft member rotate ca --cluster prod")
+        finish = "owner$ bft member rotate ca --finish --cluster prod --timeout 5"
+        typed(page, f"{finish}\nerror: proposal ... is approved, and waits for 3 of: replica 0 ...")
+        typed(page, "owner$ bft kv put k meanwhile --cluster prod")
+        for machine in machines:
+            shutil.copy(tmp_path / "owner" / "prod" / "renewed" / f"{machine.name}.crt", machine / "replica.crt")
+        typed(page, f"{finish}0\nthe old CA counts no more\nowner$ bft kv put k after --cluster prod")
+
+
+@pytest.mark.slow
+def test_the_runbook_for_a_stolen_key_locks_the_thief_out(page):
+    page.follow("A key is stolen")
+    typed(page, "north$ bft proposals --cluster north --timeout 5\nerror: ...")
+
+
+@pytest.mark.slow
+def test_the_runbook_for_a_member_that_is_gone_leaves_no_right_to_its_name(page):
+    page.follow("A member is gone")
+    assert (
+        "west/*" not in typed(page, "north$ bft policy show --cluster north").partition("[grants]")[2].split("\n\n")[0]
+    )

@@ -1,0 +1,136 @@
+"""An approved change of members takes effect only when a quorum of the next epoch is ready, all at about one time."""
+
+from dataclasses import replace
+
+import pytest
+
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.roll_call import AGE_NS_MAX, LENGTH_NS
+from bft.ops.descriptions import state
+from bft.proofs.changes import Change
+from bft.protocol.messages import RequestKind
+from tests.unit.governance.consortium import DAY_NS, Cluster, card, code
+
+ADMISSION = Change(3, card=card("centre", "new"))
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    return Cluster()
+
+
+def approved(cluster: Cluster, change: Change = ADMISSION, policy: bytes = b"") -> PendingCommand:
+    draft = replace(cluster.draft("north", CommandKind.MEMBERS, change.encode()), policy=policy)
+    cluster.submit(draft)
+    cluster.approve("south", draft)
+    proposal = cluster.approve("east", draft)
+    assert isinstance(proposal, PendingCommand)
+    return proposal
+
+
+def test_three_of_five_replicas_begin_no_epoch_and_the_change_says_for_whom_it_waits(cluster):
+    waiting = cluster.ready(approved(cluster), "r0", "r1", "r2", "r2")
+    assert (code(waiting), cluster.executor.epoch_end) == ("open", None)
+    said = state(waiting, cluster.now_ns, cluster.config)
+    assert "waits for 1 of: replica 3 of west" in said
+    assert "replica 4 of centre" in said
+
+
+def test_a_newcomer_completes_the_quorum_before_it_is_a_member_also_at_a_replica_that_has_loaded_the_call(cluster):
+    proposal = cluster.ready(approved(cluster), "r0", "r1", "r2")
+    cluster.take_in()
+    assert code(cluster.ready(proposal, "new")) == ""
+    cluster.next_epoch()
+    assert len(cluster.config.replicas) == 5
+
+
+def test_only_the_replicas_of_the_next_epoch_count(cluster):
+    proposal = approved(cluster, Change(2, leaves="west"))
+    assert code(cluster.ready(proposal, "r3", "stranger", "north", "r0")) == "open"
+
+
+def test_a_statement_counts_only_for_the_change_that_it_names(cluster):
+    first, second = approved(cluster), approved(cluster, Change(4))
+    cluster.ready(first, "r0", "r1")
+    assert code(cluster.ready(second, "r2")) == "open"
+
+
+def test_a_replica_that_was_ready_a_while_ago_has_to_say_so_again(cluster):
+    proposal = cluster.ready(approved(cluster), "r0", "r1", "r2")
+    cluster.now_ns += LENGTH_NS
+    assert code(cluster.ready(proposal, "new")) == "open"
+    assert code(cluster.ready(proposal, "r0", "r1", "r2")) == ""
+
+
+def test_a_statement_that_a_faulty_primary_has_kept_does_not_count(cluster):
+    proposal = cluster.ready(approved(cluster), "r0", "r1", "r2")
+    assert code(cluster.ready(proposal, "r3", wall_ns=cluster.now_ns - AGE_NS_MAX)) == "open"
+
+
+def test_a_faulty_replica_cannot_begin_the_call_again_and_again(cluster):
+    proposal = approved(cluster)
+    call = cluster.ready(proposal, "r0", "r3").roll_call
+    cluster.now_ns += 2 * LENGTH_NS
+    assert cluster.ready(proposal, "r3").roll_call == call
+
+
+def test_a_statement_before_the_last_approval_counts_for_nothing(cluster):
+    proposal = cluster.propose("north", CommandKind.MEMBERS, Change(4).encode())
+    assert code(cluster.ready(proposal, "r0", "r1", "r2", "r3")) == "open"
+
+
+def test_a_further_approval_does_not_begin_the_call_again(cluster):
+    proposal = cluster.ready(approved(cluster), "r0", "r1", "r2")
+    cluster.approve("west", proposal)
+    assert code(cluster.ready(proposal, "new")) == ""
+
+
+def test_a_change_that_has_waited_beyond_its_time_takes_no_effect(cluster):
+    proposal = approved(cluster)
+    cluster.now_ns += DAY_NS
+    assert code(cluster.ready(proposal, "r0", "r1", "r2", "r3")) == "open"
+
+
+def test_a_waiting_change_blocks_no_other_proposal(cluster):
+    proposal = approved(cluster)
+    cluster.change_policy(("role", "meanwhile"))
+    cluster.change_members(Change(4))
+    assert code(cluster.ready(proposal, "r0", "r1", "r2", "r3")) == "void"
+
+
+def test_only_the_threshold_withdraws_an_approved_change(cluster):
+    proposal = approved(cluster)
+    assert [code(cluster.withdraw(each, proposal)) for each in ("north", "south", "west")] == [
+        "open",
+        "open",
+        "rejected",
+    ]
+    assert code(cluster.ready(proposal, "r0", "r1", "r2", "r3")) == "rejected"
+
+
+def test_the_proof_of_a_change_holds_although_an_approver_has_voted_against_it_since(cluster):
+    proposal = approved(cluster)
+    cluster.withdraw("north", proposal)
+    cluster.all_ready(proposal)
+    cluster.next_epoch()
+    assert cluster.config.member("centre") is not None
+
+
+def test_a_member_gets_its_rights_when_it_joins_and_no_earlier(cluster):
+    proposal = approved(cluster, policy=cluster.policy_change(("grant", "centre/*", "root")))
+    assert not cluster.state.policy.holders
+    cluster.all_ready(proposal)
+    assert list(cluster.state.policy.holders) == ["centre/*"]
+    assert [line.kind for line in cluster.trail().lines] == [CommandKind.POLICY, CommandKind.MEMBERS]
+
+
+def test_rights_that_were_shown_under_another_policy_are_not_given(cluster):
+    proposal = approved(cluster, policy=cluster.policy_change(("grant", "centre/*", "root")))
+    cluster.change_policy(("role", "meanwhile"))
+    assert code(cluster.all_ready(proposal)) == "void"
+
+
+def test_a_client_that_says_ready_in_its_session_changes_nothing(cluster):
+    proposal = cluster.ready(approved(cluster), "r0", "r1", "r2")
+    assert code(cluster.call("west/admin", proposal.digest, kind=RequestKind.READY)) == ""
+    assert cluster.executor.epoch_end is None

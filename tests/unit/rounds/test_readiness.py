@@ -1,0 +1,59 @@
+"""A replica answers a roll call by itself, and no primary can leave a statement out unnoticed."""
+
+import pytest
+
+from bft.governance.pending_commands import CommandKind
+from bft.governance.roll_call import ready_statement
+from bft.protocol.messages import Authenticated, Request, RequestKind
+from bft.protocol.parameters import SECOND
+from bft.rounds.readiness import REPEAT_NS
+from bft.sim.symbolic import symbolic_change, symbolic_proposal, symbolic_replica
+from tests.unit.rounds.machine import Machine
+
+
+@pytest.fixture
+def backup() -> Machine:
+    """Replica 1, just after the approval of a change of members."""
+    machine = Machine()
+    admin = machine.client("admin")
+    session = machine.session(admin)
+    proposal = symbolic_proposal(CommandKind.MEMBERS, symbolic_change(), since_ns=machine.executor.time_ns)
+    machine.order(machine.registry.mint(Request(admin.remote.key, session, 1, 0, RequestKind.PROPOSAL, (proposal,))))
+    return machine
+
+
+def statement(machine: Machine, replica: int, *, late_ns: int = 0) -> Authenticated[Request]:
+    (digest,) = machine.executor.admin_commands.proposals.waiting
+    return machine.registry.mint(ready_statement(symbolic_replica(replica).key, digest, machine.time_ns() + late_ns))
+
+
+def told(machine: Machine, peer: int) -> list[Authenticated[Request]]:
+    """The statements that the peer was sent, each once."""
+    return list(map(machine.registry.mint, dict.fromkeys(machine.outbound[peer].heard(Request))))
+
+
+def test_a_replica_tells_the_primary_and_all_backups_that_it_is_ready(backup):
+    assert [[each.message.client for each in told(backup, peer)] for peer in (0, 2, 3)] == [[b"replica 1"]] * 3
+
+
+def test_a_replica_that_is_on_the_roll_says_no_more(backup):
+    backup.order(*told(backup, 0))
+    backup.run(5 * REPEAT_NS)
+    assert len(told(backup, 2)) == 1
+    assert (backup.core.view, backup.core.active) == (0, True)
+
+
+def test_a_backup_demands_of_the_primary_the_statement_of_a_peer(backup):
+    backup.order(*told(backup, 0))
+    backup.inbound[2].say(theirs := statement(backup, 2))
+    backup.run(SECOND // 2)
+    assert theirs in told(backup, 0)
+
+
+def test_a_peer_gets_one_statement_ordered_at_a_time_and_none_that_the_call_does_not_lack(backup):
+    backup.order(own := told(backup, 0)[0])
+    flood = [statement(backup, replica, late_ns=late_ns) for replica in (1, 7, 3) for late_ns in range(1, 9)]
+    backup.inbound[3].say(*flood)
+    backup.inbound[2].say(true := statement(backup, 3))
+    backup.run(SECOND * 9 // 10)
+    assert {each.digest for each in told(backup, 0)} == {own.digest, flood[16].digest, true.digest}

@@ -8,7 +8,6 @@ import click
 from bft.cli.calls import admin_options, as_member, proposal_options
 from bft.cli.options import file_argument
 from bft.cli.output import Group, examples, print_json
-from bft.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from bft.ops.approvals import Administrator
@@ -23,6 +22,7 @@ def policy() -> None:
 
     \b
     A policy is a TOML file:
+      revision = 3                 # of which the file is an edit; by default 0
       access_control = true        # false: every client may do everything
       store_limit = "4 GiB"
       [roles.orders]
@@ -47,38 +47,41 @@ def show(*, as_json: bool, **where: Any) -> None:
     from bft.config.policy import policy_document
 
     found = as_member(where, lambda own: own.admin.policy())
+    document = {"revision": found.revision} | policy_document(found)
     if as_json:
-        print_json(policy_document(found))
+        print_json(document)
     else:
-        click.echo(f"# revision {found.revision}\n{tomli_w.dumps(policy_document(found))}", nl=False)
+        click.echo(tomli_w.dumps(document), nl=False)
 
 
 @policy.command(epilog=examples("bft policy apply policy.toml --cluster mycluster"))
 @file_argument
-@click.option("--dry-run", is_flag=True, help="Only show the difference.")
+@click.option("--dry-run", is_flag=True, help="Only show the difference and its effects.")
 @proposal_options
 def apply(file: Path, *, dry_run: bool, valid_ns: int, **where: Any) -> None:
     """Show how FILE differs from the policy in force, and propose the difference.
 
     The cluster applies all of the difference at once, as soon as enough members have approved. A rule that FILE lacks
-    is removed. Lower limits delete nothing: the store only refuses to grow.
+    is removed. Lower limits delete nothing: the store only refuses to grow. FILE is refused unless its `revision` is
+    the one in force, because an older file would undo the changes since.
     """
     from bft.config.policy import load_policy
-    from bft.governance.pending_commands import COMMAND_BYTES_MAX, CommandKind
+    from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions import describe_policy_change
+    from bft.ops.policy_effects import policy_effects
+    from bft.ops.policy_file import change_from_file
 
-    wanted = load_policy(file)
+    load_policy(file)  # a mistake is told before the cluster is asked
 
     async def propose(own: "Administrator") -> None:
-        await own.admin.proposals()  # refuses a plain client, which would compare with a part of the policy
-        change = (await own.admin.policy()).change_to(wanted)
+        now, change = await change_from_file(file, own.admin)
         if not (change.removed or change.added):
             click.echo("nothing to do: this policy is in force")
             return
-        if len(change.encode()) > COMMAND_BYTES_MAX:
-            raise ConfigurationError(f"{file}: the difference has more than 128 KiB: apply the policy in several steps")
-        if dry_run or len(own.cluster.members) == 1:  # otherwise the proposal is shown
+        if dry_run or own.cluster.threshold == 1:  # otherwise the open proposal is shown
+            effects = policy_effects(now, change, [member.name for member in own.cluster.members])
             click.echo("\n  ".join(describe_policy_change(change)))
+            click.echo("\n  ".join(["effects:", *effects]))
         if not dry_run and (await own.propose(CommandKind.POLICY, change.encode(), valid_ns=valid_ns)).outcome:
             click.echo(f"revision {change.revision + 1} is in force")
 

@@ -22,13 +22,15 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
     """Show the members' open proposals, each with everything that an approval signs."""
     from bft.governance.pending_commands import CommandKind
-    from bft.ops.descriptions import describe_command, identifier, reason_of, state, summary
+    from bft.ops.descriptions import describe_command, effects_of, identifier, reason_of, state, summary
 
     async def show(own: "Administrator") -> None:
         time_ns, found = await own.admin.proposals()
         shown = [each for each in found if with_closed or each.is_open(time_ns)]
+        policy = await own.admin.policy()
         if not as_json:
-            click.echo("\n\n".join([summary(each, time_ns, own.cluster) for each in shown]) or "no proposal is open")
+            texts = [summary(each, time_ns, own.cluster, policy) for each in shown]
+            click.echo("\n\n".join(texts) or "no proposal is open")
             return
         print_json(
             [
@@ -38,6 +40,7 @@ def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
                     "what": describe_command(each.kind, each.command),
                     "reason": reason_of(each),
                     "policy": describe_command(CommandKind.POLICY, each.policy) if each.policy else [],
+                    "effects": effects_of(each, time_ns, own.cluster, policy),
                     "approved": list(each.approvals),
                     "against": list(each.against),
                     "open": each.is_open(time_ns),
@@ -73,7 +76,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
         if not wanted:
             click.echo("nothing waits for you")
         for each in wanted:
-            click.echo(summary(each, time_ns, own.cluster))
+            click.echo(summary(each, time_ns, own.cluster, await own.admin.policy()))
             if yes or click.confirm("approve it?"):
                 await own.approve(each)
 

@@ -1,5 +1,6 @@
 """A policy as TOML: the file of `bft policy`, and the table [policy] of cluster.toml.
 
+    revision = 3                       # only in a file: the revision of which the file is an edit; by default 0
     access_control = true              # false: every client may do everything
     store_limit = "4 GiB"
 
@@ -38,8 +39,12 @@ _PLAIN: Final = "".join([character for character in punctuation if character not
 
 
 def load_policy(path: Path) -> Policy:
-    """Read a file.  Raises ConfigurationError or EnvironmentFailure."""
-    return read_policy(read_toml(path), str(path))
+    """Read a file, with the revision that it names.  Raises ConfigurationError or EnvironmentFailure."""
+    values = dict(read_toml(path))
+    revision = values.pop("revision", 0)
+    if type(revision) is not int or not 0 <= revision < 1 << 63:
+        raise ConfigurationError(f'{path}: "revision" must be the number that `bft policy show` printed')
+    return Policy(read_policy(values, str(path)).rules, revision)
 
 
 def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
@@ -104,6 +109,14 @@ def keys_document(start: bytes, end: bytes | None) -> str | dict[str, str]:
     if end == prefix_end(start):
         return key_text(start) + "*"
     return {"from": key_text(start)} | ({} if end is None else {"to": key_text(end)})
+
+
+def keys_text(start: bytes, end: bytes | None) -> str:
+    """A range of keys for people, who must not take a range without an end for a prefix."""
+    keys = keys_document(start, end)
+    if isinstance(keys, str):
+        return f'"{keys}"'
+    return f'all keys from "{keys["from"]}" ' + (f'to "{keys["to"]}"' if "to" in keys else "TO THE LAST KEY")
 
 
 def size_text(size: int) -> str:

@@ -112,7 +112,7 @@ class Policy:
             if len(self._grants) >= _GRANTS_MAX:
                 self._grants.clear()
                 self._of_roles.clear()
-            roles = self._roles_of(name)
+            roles = self.roles_of(name)
             if roles not in self._of_roles:
                 permissions = [permission for role in sorted(roles) for permission in self.roles.get(role, ())]
                 self._of_roles[roles] = Grants(name, roles, permissions)
@@ -122,7 +122,7 @@ class Policy:
     def visible_to(self, name: str) -> "Policy":
         """The roles and permissions of `name` alone."""
         rules: list[Rule] = [("access-control",)] if self.enabled else []
-        for role in self._roles_of(name):
+        for role in self.roles_of(name):
             rules += [("grant", name, role), *([("role", role)] if role != ROOT else [])]
             rules += [("permit", role, access, *keys) for keys, access in self.roles.get(role, ())]
         return Policy(rules, self.revision)
@@ -144,7 +144,8 @@ class Policy:
             raise ApplicationError("bad_policy", "the change is not the difference between two policies")
         return after
 
-    def _roles_of(self, name: str) -> frozenset[str]:
+    def roles_of(self, name: str) -> frozenset[str]:
+        """The roles that are granted to the name, or to all clients of its member."""
         return frozenset((*self.holders.get(name, ()), *self.holders.get(prefix_of(member_of(name)) + "*", ())))
 
     def _permissions(self, role: str) -> list[tuple[Range, str]]:

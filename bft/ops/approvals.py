@@ -84,6 +84,7 @@ class Administrator:
         If the same is proposed already, the member seconds that proposal, so that the approvals are not split.
         """
         cluster, (time_ns, found) = self.cluster, await self.admin.proposals()
+        in_force = await self.admin.policy()
         lasting_ns = time_ns + min(valid_ns // 2, _SHARED_NS_MIN)  # so that no member cuts another's time short
         equal = [
             each
@@ -101,7 +102,7 @@ class Administrator:
             )
         proposal = await self._after_roll_call(proposal, _ROLL_CALL_S)
         if len(cluster.members) > 1 or not proposal.outcome:
-            self.report(summary(proposal, time_ns, cluster))
+            self.report(summary(proposal, time_ns, cluster, in_force))
         return await self._taken(proposal, cluster)
 
     async def approve(self, proposal: PendingCommand) -> PendingCommand:

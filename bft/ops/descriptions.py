@@ -8,16 +8,17 @@ from typing import Final
 
 from bft.config import ClusterConfig
 from bft.config.cards import Card
-from bft.config.policy import key_text, keys_document, size_text
+from bft.config.policy import key_text, keys_text, size_text
 from bft.config.runtime import code_digest
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import CommandKind, PendingCommand
-from bft.governance.policy import PolicyChange, Rule
+from bft.governance.policy import Policy, PolicyChange, Rule
 from bft.governance.roll_call import RollCall
 from bft.governance.versions import UpgradeCommand
 from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.ops.founding import risks
+from bft.ops.policy_effects import policy_effects, waiting_rights
 from bft.proofs.changes import Change
 from bft.service.results import NotOk, decode_result
 
@@ -53,11 +54,7 @@ def _about_rule(rule: Rule) -> str:
         case ("role", role):
             return f"role {role}"
         case ("permit", role, access, start, end):
-            keys = keys_document(start, end)
-            shown = (
-                f'"{keys}"' if isinstance(keys, str) else " ".join([f'{word} "{key}"' for word, key in keys.items()])
-            )
-            return f"role {role} may {_ACCESSES[access]} {shown}"
+            return f"role {role} may {_ACCESSES[access]} {keys_text(start, end)}"
         case ("grant", name, role):
             return f"grant of the role {role} to {name}"
         case ("quota", prefix, size, keys):
@@ -111,7 +108,8 @@ def effects(change: Change, now: ClusterConfig) -> list[str]:
         found.append(f"it takes {after.threshold} members to decide, and not {now.threshold}")
     if after.threshold == len(after.members) > 1:
         found.append("all members have to approve, so one lost key ends all changes")
-    return [plain(line) for line in (*found, *[f"RISK: {risk}" for risk in risks(after)])]
+    found += [f"RISK: {risk}" for risk in risks(after)]
+    return [plain(line) for line in sorted(found, key=lambda line: not line.startswith(("ANOTHER KEY", "RISK")))]
 
 
 def identifier(proposal: PendingCommand) -> str:
@@ -143,28 +141,49 @@ def _about_roll_call(call: RollCall, change: Change, cluster: ClusterConfig) -> 
     )
 
 
-def summary(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> str:
-    """Several lines with everything that an approval is for."""
+def reason_of(proposal: PendingCommand) -> str:
+    """The proposer's own words, which nobody has checked: show them in quotes."""
+    return proposal.reason.decode(errors="replace")
+
+
+def effects_of(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, policy: Policy) -> list[str]:
+    """What an open proposal would do to the present epoch and to the policy in force."""
+    members = [member.name for member in cluster.members]
+    if not proposal.is_open(time_ns):
+        return []
+    if proposal.kind is CommandKind.POLICY:
+        return policy_effects(policy, PolicyChange.decode(proposal.command), members)
+    if proposal.kind is not CommandKind.MEMBERS:
+        return []
+    try:
+        change = Change.decode(proposal.command)
+        found = effects(change, cluster)
+    except InvalidMessage:  # the epoch has just ended
+        return ["none, because the members have changed"]
+    if change.card is not None and change.card.member.name not in members:
+        rights = waiting_rights(policy, change.card.member.name, members)
+        found += [f"by the policy in force, {line}" for line in rights]
+        members.append(change.card.member.name)
+    if proposal.policy:
+        found += policy_effects(policy, PolicyChange.decode(proposal.policy), members)
+    return found
+
+
+def summary(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, policy: Policy) -> str:
+    """Several lines with everything that an approval is for.  The effects come last, next to the question."""
     what = describe_command(proposal.kind, proposal.command)
     what += describe_command(CommandKind.POLICY, proposal.policy) if proposal.policy else []
     lines = [f"proposal {identifier(proposal)} of {', '.join([proposal.proposer, *proposal.seconders])}"]
     lines += [f"  reason:    {reason_of(proposal)!r}"] if proposal.reason else []
     lines.append("  what:      " + f"\n{_INDENT}  ".join(what))
-    if proposal.kind is CommandKind.MEMBERS and proposal.is_open(time_ns):
-        try:
-            lines.append("  effects:   " + f"\n{_INDENT}".join(effects(Change.decode(proposal.command), cluster)))
-        except InvalidMessage:  # the epoch has just ended
-            lines.append("  effects:   none, because the members have changed")
     if proposal.kind is CommandKind.UPGRADE and (code := UpgradeCommand.decode(proposal.command).code):
         lines.append(f"  code:      {_about_code(code, cluster.service)}")
     lines.append(f"  approved:  {', '.join(proposal.approvals)}")
     lines += [f"  against:   {', '.join(proposal.against)}"] if proposal.against else []
-    return "\n".join([*lines, f"  state:     {state(proposal, time_ns, cluster)}"])
-
-
-def reason_of(proposal: PendingCommand) -> str:
-    """The proposer's own words, which nobody has checked: show them in quotes."""
-    return proposal.reason.decode(errors="replace")
+    lines.append(f"  state:     {state(proposal, time_ns, cluster)}")
+    if found := effects_of(proposal, time_ns, cluster, policy):
+        lines.append("  effects:   " + f"\n{_INDENT}".join(found))
+    return "\n".join(lines)
 
 
 def _about_code(code: str, service: str) -> str:

@@ -197,7 +197,7 @@ def test_a_fresh_backup_without_the_right_names_the_right(scene: Scene, tmp_path
     cluster.bft("backup", "verify", tmp_path / "backup", "--cluster", scene.oldest)
     policy.write_text(cluster.bft("policy", "show", "--cluster", cluster.directory))
     assert "nothing to do" in cluster.bft(*apply)
-    policy.write_text("access_control = false\n")
+    policy.write_text("revision = 1\naccess_control = false\n")
     cluster.bft(*apply)
 
 

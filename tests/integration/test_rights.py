@@ -59,7 +59,7 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
 
         certificate, _ = await backup.read()
         assert open_certificate(certificate, cluster).seq > 0
-        await apply(tmp_path, POLICY + QUOTA)
+        await apply(tmp_path, "revision = 1\n" + POLICY + QUOTA)
         with pytest.raises(bft.ApplicationError, match="the quota of 'north/' is 1 keys, and this would make it 2"):
             await north.put(b"north/more", b"")
         await until_all_executed(nodes)
@@ -67,7 +67,7 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
         await look_at_the_audit_trail(tmp_path, capfd)
         assert await asyncio.to_thread(main.run, ["policy", "show", "--cluster", str(tmp_path)]) == ExitCode.OK
         shown = capfd.readouterr().out
-        assert tomllib.loads(shown) == tomllib.loads(POLICY + QUOTA + NEW_ROLE)
+        assert tomllib.loads(shown) == tomllib.loads("revision = 3\n" + POLICY + QUOTA + NEW_ROLE)
 
 
 async def look_at_the_audit_trail(directory, capfd):
@@ -84,7 +84,7 @@ async def look_at_the_audit_trail(directory, capfd):
     assert "+ access control" in listed
     assert '+ quota of "north/*": 1 MiB, 1 keys' in listed
     await audit(directory, "--as", "admin", "--save", saved)
-    await apply(directory, POLICY + QUOTA + NEW_ROLE)
+    await apply(directory, "revision = 2\n" + POLICY + QUOTA + NEW_ROLE)
     assert "+ role new" in await audit(directory, "--as", "admin", "--save", saved)
     assert len(list(saved.iterdir())) == 2
     checked = await audit(keys, "--check", saved)
@@ -101,3 +101,28 @@ async def test_an_administrator_that_may_not_read_all_keys_reads_no_backup(tmp_p
     async with running_cluster(tmp_path), bft.connect(tmp_path, identity="admin", timeout=60):
         with pytest.raises(NotAuthorised, match="a backup takes the right to read all keys"):
             await StateReader(cluster, identity_of(tmp_path, "admin"), open_certificate, lambda *_: None).read()
+
+
+@pytest.mark.parametrize("is_shown", [True, False], ids=["printed by show", "written by hand"])
+async def test_a_file_from_before_another_change_gives_no_right_back(tmp_path, capfd, is_shown):
+    async def policy(*words: object) -> tuple[int, str]:
+        capfd.readouterr()
+        code = await asyncio.to_thread(main.run, ["policy", *map(str, words), "--cluster", str(tmp_path)])
+        return code, "".join(capfd.readouterr())
+
+    make_cluster(tmp_path)
+    stale = tmp_path / "stale.toml"
+    async with running_cluster(tmp_path):
+        await apply(tmp_path, POLICY)
+        _, shown = await policy("show")
+        stale.write_text(shown + '[quotas."a/"]\nkeys = 1\n' if is_shown else POLICY + QUOTA)
+        await apply(tmp_path, "revision = 1\n" + POLICY.replace(', admin = ["root"]', ""))
+        assert "admin loses the role root" in capfd.readouterr().out
+        assert await policy("apply", tmp_path / "policy.toml") == (0, "nothing to do: this policy is in force\n")
+
+        code, said = await policy("apply", stale)
+        assert (code, "revision 2 is in force" in said) == (ExitCode.CONFIGURATION, True)
+        stale.write_text((await policy("show"))[1] + '[quotas."a/"]\nkeys = 1\n')  # as the message says
+        assert 'effects:\n  the quota of "a/*" goes' in (await policy("apply", stale, "--dry-run"))[1]
+        assert (await policy("apply", stale))[0] == ExitCode.OK
+        assert "root" not in (await policy("show"))[1]

@@ -537,6 +537,12 @@ MUTANTS = (
         "if False:",
     ),
     Mutant(
+        "policy: a stale file undoes later changes",
+        "bft/ops/policy_file.py",
+        "if wanted.revision != now.revision and",
+        "if False and",
+    ),
+    Mutant(
         "members: an impossible change ends the epoch",
         _ADMIN_COMMANDS,
         "elif error := self._admission.change_error(proposal.command, proposal.proposer):",

@@ -35,20 +35,20 @@ def permitting(start: bytes, end: bytes) -> PendingCommand:
 
 def test_what_a_long_key_hides_is_shown_too(trade):
     start, end = b"offer/" + b"x" * 100 + b"a", b"offer/" + b"x" * 100 + b"c"
-    shown = summary(permitting(start, end), 0, trade)
+    shown = summary(permitting(start, end), 0, trade, Policy())
     assert start.decode() in shown
     assert end.decode() in shown
 
 
 def test_a_key_in_a_proposal_steers_no_terminal_and_fakes_no_line(trade):
-    lines = summary(permitting(b"\x1b[2J\n  state: applied", b"\xff"), 0, trade).split("\n")
+    lines = summary(permitting(b"\x1b[2J\n  state: applied", b"\xff"), 0, trade, Policy()).split("\n")
     assert all(line.isprintable() for line in lines)
-    assert len(lines) == len(summary(permitting(b"a", b"c"), 0, trade).split("\n"))
+    assert len(lines) == len(summary(permitting(b"a", b"c"), 0, trade, Policy()).split("\n"))
 
 
 def test_a_new_member_is_shown_with_every_key_and_address(trade):
     card = Card.load(Path("fifth/fifth.card"))
-    shown = summary(proposal(CommandKind.MEMBERS, Change(3, card=card).encode()), 0, trade)
+    shown = summary(proposal(CommandKind.MEMBERS, Change(3, card=card).encode()), 0, trade, Policy())
     keys = (card.member.administrator, card.member.authorities[0].public_raw, card.replicas[0].public_key)
     assert all(key.hex() in shown for key in keys)
     assert all(
@@ -59,14 +59,16 @@ def test_a_new_member_is_shown_with_every_key_and_address(trade):
 def test_another_key_or_threshold_does_not_hide_in_a_card(bft, trade):
     bft("member", "init", "impostor", "--name", "south", "--base-port", "2")
     change = Change(1, card=Card.load(Path("impostor/south.card")))
-    shown = summary(proposal(CommandKind.MEMBERS, change.encode()), 0, trade)
+    shown = summary(proposal(CommandKind.MEMBERS, change.encode()), 0, trade, Policy())
     assert "ANOTHER KEY VOTES for south" in shown
     assert "it takes 1 members to decide, and not 3" in shown
     assert "RISK: with a threshold of 1" in shown
 
 
 def test_a_threshold_that_needs_everybody_is_pointed_out(trade):
-    assert "one lost key ends all changes" in summary(proposal(CommandKind.MEMBERS, Change(4).encode()), 0, trade)
+    assert "one lost key ends all changes" in summary(
+        proposal(CommandKind.MEMBERS, Change(4).encode()), 0, trade, Policy()
+    )
 
 
 def test_a_proposal_tells_what_it_waits_for(trade):

@@ -210,7 +210,8 @@ def decided(kind: CommandKind, command: bytes) -> PendingCommand | NotOk:
     cluster = with_twin()
     proposal = cluster.submit(cluster.draft("north", kind, command))
     if isinstance(proposal, PendingCommand):
-        assert summary(proposal, cluster.now_ns, cluster.config).replace("\n", "").isprintable()
+        shown = summary(proposal, cluster.now_ns, cluster.config, cluster.state.policy)
+        assert shown.replace("\n", "").isprintable()
         cluster.take_in()
         cluster.approve("south", proposal)
         proposal = cluster.all_ready(cluster.approve("east", proposal))

@@ -1,0 +1,208 @@
+"""What a change of the policy does to each client and each member, in plain words.
+
+A rule alone says little: a grant gives whatever its role has, and a range may run through other members' keys.  So the
+effects compare the rights of each name before and after the change.
+
+A key belongs to the member below whose name it lies.  Any other key belongs to the members whose roles may write it.
+"""
+
+from collections.abc import Iterator, Sequence
+from enum import IntEnum, auto
+from typing import Final, NamedTuple
+
+from bft.config.policy import key_text, keys_text, size_text
+from bft.governance.policy import Policy, PolicyChange
+from bft.kv import prefix_end
+from bft.service import ApplicationError
+from bft.service.grants import ACCESSES, ROOT, Range
+from bft.state.quotas import Limits
+from bft_crypto.names import OWNER, member_of, prefix_of
+
+_RANGES_SHOWN: Final = 8  # in a line; the members whose keys they are always stand there in full
+
+
+class _Danger(IntEnum):
+    """The order of the lines."""
+
+    NO_ACCESS_CONTROL = auto()
+    ROOT = auto()
+    WRITES_OTHERS_KEYS = auto()
+    READS_OTHERS_KEYS = auto()
+    NO_QUOTA = auto()
+    LOSS = auto()
+    LIMIT = auto()
+    GAIN = auto()
+
+
+_Effect = tuple[_Danger, str]
+
+
+class _Rights(NamedTuple):
+    """The roles of a name, and the sets of keys that it may read and write."""
+
+    roles: frozenset[str] = frozenset()
+    read: int = 0
+    write: int = 0
+
+    def without(self, other: "_Rights") -> "_Rights":
+        return _Rights(self.roles - other.roles, self.read & ~other.read, self.write & ~other.write)
+
+    def by_access(self) -> list[tuple[str, int]]:
+        both = self.read & self.write
+        return [("read and write", both), ("write", self.write ^ both), ("read", self.read ^ both)]
+
+
+def policy_effects(now: Policy, change: PolicyChange, members: Sequence[str]) -> list[str]:
+    """The lines that say what `change` does to the policy in force, the dangerous ones first.
+
+    Takes any change that decodes.  Read `now` after the change, so that `now` is not the older of the two.
+    """
+    if change.revision > now.revision:
+        return [f"UNKNOWN, because revision {change.revision} of the policy is not known here: look again"]
+    try:
+        after = now.changed(change)
+    except ApplicationError as error:
+        return [f"none, because {error.message}"]
+    keys = _Keys(now, after, members)
+    found = [*_about_access_control(now, after), *_about_names(now, after, keys), *_about_limits(now, after, keys)]
+    return _in_order(found) or ["no client gains or loses a right"]
+
+
+def waiting_rights(now: Policy, newcomer: str, members: Sequence[str]) -> list[str]:
+    """The rights that the policy in force already has for a member that joins, such as those of an earlier member."""
+    if not now.enabled:
+        return [f"ACCESS CONTROL IS OFF: every client of {newcomer} may read and write all keys"]
+    keys = _Keys(now, now, [*members, newcomer])
+    names = [name for name in sorted(now.holders) if member_of(name) == newcomer]
+    return _in_order([effect for name in names for effect in _gains(name, keys.rights(now, name), keys)])
+
+
+def _in_order(effects: list[_Effect]) -> list[str]:
+    return [line for _, line in sorted(effects, key=lambda effect: effect[0])]
+
+
+class _Keys:
+    """Sets of keys as integers: bit i stands for the keys from the i-th bound of any range up to the next bound.
+
+    A hostile proposal may give thousands of names thousands of ranges each, and integers compare those at once.
+    """
+
+    def __init__(self, now: Policy, after: Policy, members: Sequence[str]) -> None:
+        self.members: Final = members
+        homes = {member: _below(prefix_of(member).encode()) for member in members if member != OWNER}
+        ranges = [*homes.values()]
+        for policy in (now, after):
+            ranges += [keys for permissions in policy.roles.values() for keys, _ in permissions]
+            ranges += map(_below, policy.quotas)
+        self._bounds = sorted({b"", *[bound for keys in ranges for bound in keys if bound is not None]})
+        self._places = {bound: place for place, bound in enumerate([*self._bounds, None])}
+        self._of_roles = {policy.revision: self._roles_in(policy) for policy in (now, after)}
+        self._owned = {member: self.within(homes[member]) if member in homes else 0 for member in members}
+        elsewhere = ~sum(self._owned.values())
+        for name, roles in now.holders.items():
+            if member_of(name) in self._owned:
+                for role in set(roles) - {ROOT}:
+                    self._owned[member_of(name)] |= self._of_roles[now.revision][role].write & elsewhere
+
+    def _roles_in(self, policy: Policy) -> dict[str, _Rights]:
+        everything = self.within((b"", None))
+        found = {ROOT: _Rights(read=everything, write=everything)}
+        for role, permissions in policy.roles.items():
+            sets = {"read": 0, "write": 0}
+            for keys, granted in permissions:
+                for access in ACCESSES[granted]:
+                    sets[access] |= self.within(keys)
+            found[role] = _Rights(read=sets["read"], write=sets["write"])
+        return found
+
+    def within(self, keys: Range) -> int:
+        return (1 << self._places[keys[1]]) - (1 << self._places[keys[0]])
+
+    def rights(self, policy: Policy, name: str) -> _Rights:
+        """The rights by grant, of which there are none without access control."""
+        roles, read, write = policy.roles_of(name) if policy.enabled else frozenset(), 0, 0
+        for role in roles:
+            held = self._of_roles[policy.revision][role]
+            read, write = read | held.read, write | held.write
+        return _Rights(roles, read, write)
+
+    def owners(self, keys: int) -> list[str]:
+        return [member for member, owned in self._owned.items() if owned & keys]
+
+    def text(self, keys: int) -> str:
+        starts, ends = keys & ~(keys << 1), ~keys & (keys << 1)
+        bounds, shown = self._bounds, list[str]()
+        while starts and len(shown) < _RANGES_SHOWN:
+            start, end = (starts & -starts).bit_length() - 1, (ends & -ends).bit_length() - 1
+            shown.append(keys_text(bounds[start], bounds[end] if end < len(bounds) else None))
+            starts, ends = starts & (starts - 1), ends & (ends - 1)
+        return ", ".join(shown) + f", and {starts.bit_count()} more ranges" * bool(starts)
+
+
+def _below(prefix: bytes) -> Range:
+    return prefix, prefix_end(prefix)
+
+
+def _about_access_control(now: Policy, after: Policy) -> Iterator[_Effect]:
+    if now.enabled and not after.enabled:
+        yield _Danger.NO_ACCESS_CONTROL, "ACCESS CONTROL IS SWITCHED OFF: every client may read and write all keys"
+    elif not after.enabled:
+        yield _Danger.NO_ACCESS_CONTROL, "access control stays off: every client may read and write all keys"
+    elif not now.enabled:
+        yield _Danger.LOSS, "access control is switched on: a client keeps only the rights that these lines name"
+
+
+def _about_names(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
+    """A client has a line only where it differs from all clients of its member."""
+    if not after.enabled:
+        return
+    for name in sorted({*now.holders, *after.holders}):
+        before, then = keys.rights(now, name), keys.rights(after, name)
+        gained, lost, kept = then.without(before), before.without(then), _Rights()
+        if name != (everybody := prefix_of(member_of(name)) + "*"):
+            all_before, all_then = keys.rights(now, everybody), keys.rights(after, everybody)
+            all_lost = all_before.without(all_then)
+            kept = all_lost.without(lost)
+            gained, lost = gained.without(all_then.without(all_before)), lost.without(all_lost)
+        yield from _gains(name, gained, keys)
+        for verb, rights in (("loses", lost), ("keeps", kept)):
+            yield from [(_Danger.LOSS, f"{name} {verb} the role {role}") for role in sorted(rights.roles)]
+            for access, some in rights.by_access():
+                if some:
+                    yield _Danger.LOSS, f"{name} {verb} the right to {access} {keys.text(some)}"
+
+
+def _gains(name: str, gained: _Rights, keys: _Keys) -> Iterator[_Effect]:
+    member = member_of(name)
+    who = name if member in keys.members else f"{name}, once {member} is a member,"
+    if ROOT in gained.roles:
+        yield _Danger.ROOT, f"{who} BECOMES ROOT: it may read and write all keys, and has every role"
+        return
+    for access, some in gained.by_access():
+        if others := [owner for owner in keys.owners(some) if owner != member]:
+            danger = _Danger.READS_OTHERS_KEYS if access == "read" else _Danger.WRITES_OTHERS_KEYS
+            yield danger, f"{who} MAY {access.upper()} KEYS OF {', '.join(others)}: {keys.text(some)}"
+        elif some:
+            yield _Danger.GAIN, f"{who} may {access} {keys.text(some)}"
+    yield from [(_Danger.GAIN, f"{who} gets the role {role}") for role in sorted(gained.roles)]
+
+
+def _about_limits(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
+    if now.store_bytes_max != after.store_bytes_max:
+        sizes = size_text(now.store_bytes_max), size_text(after.store_bytes_max)
+        yield _Danger.LIMIT, f"the limit of the store goes from {sizes[0]} to {sizes[1]}"
+    for prefix in sorted({*now.quotas, *after.quotas}):
+        before, then = now.quotas.get(prefix, (None, None)), after.quotas.get(prefix, (None, None))
+        owners = ", ".join(keys.owners(keys.within(_below(prefix))))
+        quota = f'the quota of "{key_text(prefix)}*"' + f" (keys of {owners})" * (owners not in ("", OWNER))
+        steps = f"from {_limits_text(before)} to {_limits_text(then)}"
+        if any(old is not None and new is None for old, new in zip(before, then, strict=True)):
+            yield _Danger.NO_QUOTA, f"A LIMIT IS SWITCHED OFF: {quota} goes {steps}"
+        elif before != then:
+            yield _Danger.LIMIT, f"{quota} goes {steps}"
+
+
+def _limits_text(limits: Limits) -> str:
+    size, count = limits
+    parts = ([] if size is None else [size_text(size)]) + ([] if count is None else [f"{count} keys"])
+    return " and ".join(parts) or "none"

@@ -1,0 +1,28 @@
+"""Turns an edited policy file into a change of the policy in force."""
+
+from pathlib import Path
+
+from bft.client.admin import Admin
+from bft.config.policy import load_policy
+from bft.errors import ConfigurationError
+from bft.governance.pending_commands import COMMAND_BYTES_MAX
+from bft.governance.policy import Policy, PolicyChange
+
+
+async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChange]:
+    """The policy in force, and the change to the file's rules, which is empty if they are in force.  Raises BftError.
+
+    Refuses a file that was made from another revision, because the file would undo every change since.
+    """
+    wanted = load_policy(path)
+    await admin.proposals()  # refuses a plain client, which would compare with a part of the policy
+    now = await admin.policy()
+    change = now.change_to(wanted)
+    if wanted.revision != now.revision and (change.removed or change.added):
+        raise ConfigurationError(
+            f"{path} is an edit of revision {wanted.revision} of the policy, but revision {now.revision} is in force, "
+            "so the file could undo other changes: make your edit again in what `bft policy show` prints now"
+        )
+    if len(change.encode()) > COMMAND_BYTES_MAX:
+        raise ConfigurationError(f"{path}: the difference has more than 128 KiB: apply the policy in several steps")
+    return now, change

@@ -69,6 +69,22 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
     click.echo(f"the card's fingerprint: {card.fingerprint}")
 
 
+@member.command("card", epilog=examples("bft member card east.card"))
+@click.argument("path", metavar="CARD", type=PATH)
+def show_card(path: Path) -> None:
+    """Check a card, and show its fingerprint, keys and addresses.
+
+    Anybody can make a card with any name, so compare the fingerprint with the card's owner, in another way than the
+    card came. The comment in the file proves nothing.
+    """
+    from bft.config.cards import Card
+    from bft.ops.descriptions import describe_card
+
+    card = Card.load(path)
+    click.echo("\n  ".join([f"the card of {card.member.name}", *describe_card(card)[1:]]))
+    click.echo(f"the card's fingerprint: {card.fingerprint}")
+
+
 @member.command(epilog=examples("bft member join east from-north/cluster.toml"))
 @click.argument("directory", metavar="DIR", type=PATH)
 @click.argument("source", metavar="CLUSTER.TOML", type=PATH)

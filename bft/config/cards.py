@@ -9,6 +9,7 @@ card, a CA's certificate is self-signed, and a replica's key signs the member's 
 
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
@@ -31,6 +32,7 @@ BYTES_MAX: Final = 24 << 10  # so that a card fits into an epoch-change proof
 MEMBER_KEYS: Final = ("name", "administrator", "authorities")
 _DOMAIN: Final = Domain("", 0)  # a card is older than the cluster
 _MALFORMED: Final = "this is no card"
+_MADE_NS_END: Final = 1 << 63
 _read_body: Final = typed_reader(
     tuple[str, bytes, int, tuple[bytes, ...], tuple[tuple[bytes, str, str, str, bytes], ...]]
 )
@@ -94,6 +96,12 @@ class Card:
         """For people to compare."""
         return fingerprint(sha256(self.encode()))
 
+    @property
+    def keys(self) -> list[bytes]:
+        """All public keys on the card."""
+        authorities = [authority.public_raw for authority in self.member.authorities]
+        return [self.member.administrator, *authorities, *[replica.public_key for replica in self.replicas]]
+
     def _body(self) -> bytes:
         member = self.member
         replicas = [(each.public_key, *map(str, each[1:4]), each.proof) for each in self.replicas]
@@ -104,21 +112,30 @@ class Card:
 
     @classmethod
     def decode(cls, encoded: bytes) -> Self:
-        """Read and verify any bytes.  Raises ValueError, with a text that depends on no library."""
+        """Read any bytes, and check every field.  Raises ValueError, with a text that depends on no library.
+
+        An approved card stays in every later receipt, and its addresses reach every client.
+        """
         body, signature = encoded[:-SIGNATURE_SIZE], encoded[-SIGNATURE_SIZE:]
         if len(encoded) > BYTES_MAX:
             raise ValueError(f"a card has at most {BYTES_MAX} bytes")
         try:
             name, administrator, made_ns, authorities, offered = _read_body(body)
-            replicas = [
-                CardReplica(PublicKey(key).raw, _address(peer), _address(client), _address(admin), proof)
-                for key, peer, client, admin, proof in offered
-            ]
-            card = cls(Member(name, administrator, tuple(map(read_authority, authorities))), tuple(replicas), made_ns)
+            member = Member(name, administrator, tuple(map(read_authority, authorities)))
+            keys = [PublicKey(key).raw for key, *_ in offered]
         except ValueError:
             raise ValueError(_MALFORMED) from None
+        replicas = [
+            CardReplica(key, _address(peer), _address(client), _address(admin), proof)
+            for key, (_, peer, client, admin, proof) in zip(keys, offered, strict=True)
+        ]
+        card = cls(member, tuple(replicas), made_ns)
         if card._body() != body or not verify(administrator, _DOMAIN, MemberStatement.CARD, body, signature):
             raise ValueError("the administrator's key on the card did not sign the card")
+        if not 0 <= made_ns < _MADE_NS_END:
+            raise ValueError("the card's date is not between 1970 and 2262")
+        if any(len(replica.proof) not in (0, SIGNATURE_SIZE) for replica in replicas):
+            raise ValueError("the proof of a replica's key on the card is no signature")
         return replace(card, signature=signature)
 
     # --- as a file
@@ -159,7 +176,8 @@ def member_document(member: Member) -> dict[str, Any]:
 
 
 def _address(text: str) -> Address:
-    """Only ASCII: which other characters are blanks depends on Python's version, and some look like others."""
-    if not (text.isascii() and text.isprintable()):
-        raise ValueError(_MALFORMED)
-    return Address.parse(text)
+    """An address that can be dialled.  The refusal does not quote the text, which may be anything."""
+    with suppress(ValueError):
+        if (address := Address.parse(text)).port:
+            return address
+    raise ValueError("an address on the card has no valid host or no port")

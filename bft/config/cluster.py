@@ -103,6 +103,7 @@ class ClusterConfig:
     policy: Policy = field(default_factory=Policy)  #: that the cluster begins with, unless restored
     genesis_root: bytes | None = None  #: of the restored state that the cluster begins with; None: of nothing
     fingerprint: str = field(default="", compare=False)  #: of the bytes of cluster.toml, as `sha256sum` begins
+    retired_keys: frozenset[bytes] = field(default=frozenset(), compare=False)  #: that only earlier epochs had
 
     @property
     def domain(self) -> Domain:
@@ -118,6 +119,12 @@ class ClusterConfig:
     def replica_keys(self) -> tuple[bytes, ...]:
         """The pinned public keys, by replica id."""
         return tuple(replica.public_key for replica in self.replicas)
+
+    @property
+    def keys(self) -> frozenset[bytes]:
+        """The public keys of all administrators, CAs and replicas."""
+        administrators = [member.administrator for member in self.members]
+        return frozenset([*administrators, *[each.public_raw for each in self.authorities], *self.replica_keys])
 
     @property
     def authorities(self) -> tuple[Authority, ...]:

@@ -49,6 +49,7 @@ class CertificateAdmission:
             change = Change.decode(command)
             change.apply(self._cluster)
             change.validate_proposer(proposer, self._cluster)
+            change.validate_keys(self._cluster)
         except InvalidMessage as error:
             return str(error)
         return None

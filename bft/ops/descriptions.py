@@ -17,7 +17,7 @@ from bft.governance.roll_call import RollCall
 from bft.governance.versions import UpgradeCommand
 from bft.messagepack import unpack
 from bft.ops.escaping import plain
-from bft.ops.founding import risks
+from bft.ops.founding import risks, shared_addresses
 from bft.ops.policy_effects import policy_effects, waiting_rights
 from bft.proofs.changes import Change
 from bft.service.results import NotOk, decode_result
@@ -71,8 +71,9 @@ def _about_members(change: Change) -> list[str]:
 
 
 def describe_card(card: Card) -> list[str]:
-    """Everything on a card but the date and the signatures, which the fingerprint covers."""
-    lines = [f"card {card.fingerprint}", f"administrator's key {card.member.administrator.hex()}"]
+    """Everything on a card but the signatures, which the fingerprint covers."""
+    lines = [f"card {card.fingerprint}", f"made {moment(card.made_ns)}"]
+    lines.append(f"administrator's key {card.member.administrator.hex()}")
     lines += [f"CA's key {authority.public_raw.hex()}" for authority in card.member.authorities]
     for replica in card.replicas:
         lines += [
@@ -109,6 +110,7 @@ def effects(change: Change, now: ClusterConfig) -> list[str]:
     if after.threshold == len(after.members) > 1:
         found.append("all members have to approve, so one lost key ends all changes")
     found += [f"RISK: {risk}" for risk in risks(after)]
+    found += [f"RISK: two replicas have the address {address}" for address in shared_addresses(after.replicas)]
     return [plain(line) for line in sorted(found, key=lambda line: not line.startswith(("ANOTHER KEY", "RISK")))]
 
 

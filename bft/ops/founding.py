@@ -12,7 +12,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from bft.config import ClusterConfig, ReplicaEntry, dump_replica, load_cluster, read_file
+from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, load_cluster, read_file
 from bft.config.cards import SUFFIX, Card, CardReplica
 from bft.config.cluster import Option
 from bft.config.members import validate_members
@@ -126,6 +126,7 @@ def join(directory: Path, source: Path) -> ClusterConfig:
             f"the cluster has this card of {card.member.name} already: a founder gives `bft cluster found`"
         )
     try:
+        Change(1, card=card).validate_keys(epochs.current)
         numbers = {entry.public_key: entry.id for entry in Change(1, card=card).replicas_after(epochs.current)}
     except InvalidMessage as error:
         raise ConfigurationError(str(error)) from error
@@ -259,13 +260,16 @@ def risks(config: ClusterConfig) -> list[str]:
     return dangers
 
 
+def shared_addresses(replicas: Sequence[ReplicaEntry]) -> list[Address]:
+    """The addresses for peers or clients that are there more than once."""
+    counts = Counter([each for entry in replicas for each in (entry.peer, entry.client)])
+    return [address for address, count in counts.items() if count > 1]
+
+
 def require_distinct_addresses(replicas: Sequence[ReplicaEntry]) -> None:
     """Raises ConfigurationError."""
-    for address, count in Counter([each for entry in replicas for each in (entry.peer, entry.client)]).items():
-        if count > 1:
-            raise ConfigurationError(
-                f"two replicas have the address {address}: one needs another --host or --base-port"
-            )
+    if shared := shared_addresses(replicas):
+        raise ConfigurationError(f"two replicas have the address {shared[0]}: one needs another --host or --base-port")
 
 
 def newest_versions(service: str) -> Versions:

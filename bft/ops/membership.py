@@ -53,6 +53,7 @@ def planned(
     cluster = own.cluster
     change = Change(threshold or cluster.threshold, 0, leaves, card)
     try:
+        change.validate_keys(cluster)
         keys = [entry.public_key for entry in change.replicas_after(cluster)]
         leaders = [cluster.replica_keys[own.client.status().primary], *cluster.replica_keys]
         change = replace(change, view=next((keys.index(key) for key in leaders if key in keys), 0))

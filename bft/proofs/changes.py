@@ -71,7 +71,7 @@ class Change:
         _require_enough_staying(len(config.replicas), previous)
         if not 0 <= self.view < len(replicas) or previous[self.view] is None:
             raise InvalidMessage(f"replica {self.view} cannot lead the next epoch")
-        return replace(
+        after = replace(
             config,
             epoch=config.epoch + 1,
             members=tuple([members[name] for name in sorted(members)]),
@@ -80,6 +80,7 @@ class Change:
             parameters=replace(config.parameters, n=len(replicas), begins=Beginning(seq, root, self.view, previous)),
             genesis_root=None,
         )
+        return replace(after, retired_keys=(config.retired_keys | config.keys) - after.keys)
 
     def validate_proposer(self, proposer: str, config: ClusterConfig) -> None:
         """Only a member itself proposes a card with its present administrator's key.  Raises InvalidMessage.
@@ -92,6 +93,14 @@ class Change:
         if member.administrator == self.card.member.administrator and member.name != proposer:
             raise InvalidMessage(
                 f"this may be an old card of {member.name}: {member.name} proposes it, or makes a card with new keys"
+            )
+
+    def validate_keys(self, config: ClusterConfig) -> None:
+        """A retired key never returns, in any role, because it may have been stolen.  Raises InvalidMessage."""
+        if self.card is not None and not config.retired_keys.isdisjoint(self.card.keys):
+            name = self.card.member.name
+            raise InvalidMessage(
+                f"the card of {name} has a key that this cluster has retired: {name} makes a card with new keys"
             )
 
     def replicas_after(self, config: ClusterConfig) -> tuple[ReplicaEntry, ...]:

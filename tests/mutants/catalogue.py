@@ -543,6 +543,24 @@ MUTANTS = (
         "if False and",
     ),
     Mutant(
+        "members: a retired key returns",
+        _CHANGES,
+        "not config.retired_keys.isdisjoint(self.card.keys):",
+        "False:",
+    ),
+    Mutant(
+        "members: a key is retired for one epoch only",
+        _CHANGES,
+        "(config.retired_keys | config.keys) - after.keys",
+        "config.keys - after.keys",
+    ),
+    Mutant(
+        "members: a card has any date",
+        "bft/config/cards.py",
+        "if not 0 <= made_ns < _MADE_NS_END:",
+        "if False:",
+    ),
+    Mutant(
         "members: an impossible change ends the epoch",
         _ADMIN_COMMANDS,
         "elif error := self._admission.change_error(proposal.command, proposal.proposer):",

@@ -95,7 +95,7 @@ def test_a_card_with_the_ca_of_another_member_is_refused(card):
 
 @pytest.mark.parametrize("host", ["n\u043erth.example", "north\x1b.example", "north\u2028.example", "n" * 254])
 def test_an_address_that_could_deceive_an_approver_is_refused(card, host):
-    with pytest.raises(ValueError, match="no card"):
+    with pytest.raises(ValueError, match="an address on the card"):
         Card.signed(card.member, [OFFER._replace(peer=Address(host, 1))], ADMINISTRATOR, made_ns=7)
 
 

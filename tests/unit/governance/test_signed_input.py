@@ -251,6 +251,7 @@ OWN_TEXTS = re.compile(
     r"this is no (card|change of the members)|the administrator's key on the card did not sign the card"
     r"|[a-z]+ is no member|the threshold is from 1 .*|replica -?\d+ cannot lead the next epoch|nothing proves that .*"
     r"|\d replicas stay, .*|\d of 4 replicas leave, .*|a key is there twice: .*|this may be an old card of .*"
+    r"|the card's date is not .*|an address on the card has .*|the proof of a replica's key .*"
 )
 
 

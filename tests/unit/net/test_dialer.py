@@ -82,5 +82,5 @@ async def test_a_host_that_the_resolver_cannot_encode_does_not_end_the_dialling(
     """A reconfiguration can name such a host, and every replica would dial the host."""
     make_cluster(tmp_path)
     dialer = dialer_of(tmp_path)
-    dialer._address = Address.parse("a..b:1")
+    dialer._address = Address("a..b", 1)
     assert "unexpected Unicode" in await dialer._dial_once()

@@ -19,7 +19,8 @@ def ca() -> None:
 @ca.command(epilog=examples("bft ca show mycluster", "bft ca show mycluster --json"))
 @cluster_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def show(directory: Path, as_json: bool) -> None:
+@click.option("--metrics", is_flag=True, help="Print when each holder's certificate expires, for Prometheus.")
+def show(directory: Path, *, as_json: bool, metrics: bool) -> None:
     """List the members' CAs, the certificates in DIR, and any other that your CA issued.
 
     Certificates that are revoked or expire within 30 days are marked. --json adds files, serial numbers and
@@ -29,6 +30,14 @@ def show(directory: Path, as_json: bool) -> None:
     from bft.ops.certificates import listed
     from bft.ops.observation import open_present
 
+    if metrics:
+        from bft.node.metrics import certificate_exposition
+        from bft.ops.expiry import expiries
+
+        directory.stat()
+        ends_s = {each.holder: each.not_after // 10**9 for each in expiries(directory)}
+        click.echo(certificate_exposition(ends_s), nl=False)
+        return
     found = list(listed(directory, open_present(directory).config))
     if as_json:
         print_json(found)
@@ -80,33 +89,42 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
 )
 @click.option("--days", type=click.IntRange(1, 825), default=90, show_default=True, help="Days of validity.")
 @click.option("--out", type=PATH, default=Path(), help="Directory for the files. Default: the current.")
-def gateway(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Path) -> None:
+@click.option("--public-key", metavar="PEM", type=PATH, help="Certify a key that stays with its holder; makes no key.")
+def gateway(
+    directory: Path, name: str, *, hosts: tuple[str, ...], days: int, out: Path, public_key: Path | None
+) -> None:
     """Make a key and a certificate for a gateway that other machines reach, or for a gateway's client.
 
     With --host the command also writes NAME-ca.crt, which the clients have to trust. Any one such file verifies all
     gateways of this CA, also after a renewal.
 
     The replicas do not accept such certificates. `bft etcd` and `bft http` let in only the clients that --admit names:
-    to revoke a client's certificate, restart the gateway without that file.
+    to revoke a client's certificate, restart the gateway without that file. A new certificate for the same name and
+    key needs no other --admit.
     """
-    from bft.ops.certificates import CertificateRegistry
+    from bft.ops.certificates import CertificateRegistry, read_public_key
     from bft_crypto.files import replace
+    from bft_crypto.gateway_certificates import read_gateway_key
     from bft_crypto.names import is_name
 
     if not is_name(name):
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
+    public = None if public_key is None else read_public_key(public_key, read_gateway_key)
+    out.stat()  # before the CA notes a certificate that nobody gets
     with CertificateRegistry.open(directory) as registry:
         try:
-            key, certificate = registry.authority.issue_gateway(name, hosts, days=days)
+            if public is None:
+                key, certificate = registry.authority.issue_gateway(name, hosts, days=days)
+                replace(out / f"{name}.key", key, mode=0o600)
+            else:
+                certificate = registry.authority.certify_gateway(name, hosts, public, days=days)
         except ValueError as error:
             raise click.UsageError(str(error)) from error
+        replace(out / f"{name}.crt", certificate, mode=0o644)
         if hosts:
             replace(out / f"{name}-ca.crt", registry.authority.gateway_pem, mode=0o644)
-    replace(out / f"{name}.key", key, mode=0o600)
-    replace(out / f"{name}.crt", certificate, mode=0o644)
-    click.echo(
-        f"{name}: {out / name}.crt, {out / name}.key" + (f"; clients trust {out / name}-ca.crt" if hosts else "")
-    )
+    files = f"{out / name}.crt" + f", {out / name}.key" * (public is None)
+    click.echo(f"{name}: {files}" + (f"; clients trust {out / name}-ca.crt" if hosts else ""))
 
 
 @ca.command(cls=AfterDirectory, epilog=examples("bft ca renew mycluster alice admin"))

@@ -178,7 +178,7 @@ def rotate(key: str, *, finish: bool, **where: Any) -> None:
     """Replace your administrator's key or your CA, and wait for the other members' approval.
 
     A CA is replaced in two steps, so that clients keep working. First both CAs count, and the new CA certifies all your
-    replicas and clients again. After an interrupt, give the command again.
+    replicas, clients, gateways and gateways' callers again. After an interrupt, give the command again.
     """
     from bft.ops import membership
 
@@ -193,8 +193,8 @@ def rotate(key: str, *, finish: bool, **where: Any) -> None:
     else:
         elsewhere = as_member(where, membership.begin_ca_rotation)
         click.echo("both CAs count, and the replicas and clients in this directory have their new certificates")
-        for path in elsewhere:
-            click.echo(f"copy {path} to its holder, as replica.crt or client.crt")
+        for step in elsewhere:
+            click.echo(step)
         click.echo("when all holders have theirs, give up the old CA: bft member rotate ca --finish")
 
 

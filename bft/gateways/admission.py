@@ -131,8 +131,8 @@ def _accept_strangers(
     loop = asyncio.get_running_loop()
     accounts: WeakValueDictionary[bytes, Account] = WeakValueDictionary()
 
-    def serve(certificate: bytes, name: object) -> asyncio.Protocol:
-        return Served(accept, accounts.setdefault(certificate, Account(f"the client {name!r}", limits)))
+    def serve(holder: bytes, name: object) -> asyncio.Protocol:
+        return Served(accept, accounts.setdefault(holder, Account(f"the client {name!r}", limits)))
 
     async def shake_hands(sock: socket.socket, host: str) -> None:
         try:
@@ -223,8 +223,8 @@ class _Stranger(asyncio.Protocol):
         tls = transport.get_extra_info("ssl_object")
         certificate = tls.getpeercert(binary_form=True)
         name = dict(part[0] for part in tls.getpeercert()["subject"]).get("commonName")
-        if self._credentials.admits(certificate):
-            protocol = self._serve(certificate, name)
+        if holder := self._credentials.admitted(certificate):
+            protocol = self._serve(holder, name)
             transport.set_protocol(protocol)
             protocol.connection_made(transport)
         else:

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cryptography import x509
-from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from bft.errors import ConfigurationError
 from bft.net.watched_files import WatchedFiles
@@ -26,7 +27,7 @@ class _Own(NamedTuple):
 
 
 class Credentials:
-    """Mutual TLS. A client needs a valid certificate of a member's CA that is also one of the admitted certificates.
+    """Mutual TLS. A client needs a valid certificate of a member's CA, with the holder of an admitted certificate.
 
     The operator names certificates, and not names, because a CA's key alone can certify any name.  Each new connection
     is judged by the files as they are then, and by the present members.
@@ -60,9 +61,13 @@ class Credentials:
             _log.warning("clients refuse the gateway: %s", _expired(self._certificate, own.not_after))
         return own.context
 
-    def admits(self, certificate: bytes) -> bool:
-        """Whether the operator named this certificate, which is in DER."""
-        return any(each.latest() == certificate for each in self._admitted)
+    def admitted(self, certificate: bytes) -> bytes | None:
+        """The holder of this verified certificate in DER, if the operator named a certificate of the same holder."""
+        try:
+            holder = _holder(x509.load_der_x509_certificate(certificate))
+        except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):  # any member's CA may have signed anything
+            return None
+        return holder if any(each.latest() == holder for each in self._admitted) else None
 
     def _load(self) -> _Own:
         try:
@@ -82,7 +87,17 @@ def _expired(path: Path, not_after: datetime) -> str:
 
 
 def _read_admitted(path: Path) -> bytes:
-    return _read_certificate(path, "give --admit a client's .crt file").public_bytes(Encoding.DER)
+    advice = "give --admit a client's .crt file"
+    try:
+        return _holder(_read_certificate(path, advice))
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise ConfigurationError(f"{path} has no usable key: {advice}") from error
+
+
+def _holder(certificate: x509.Certificate) -> bytes:
+    """The member, the name and the key.  All three outlast a renewal, and a rotation of the member's CA."""
+    key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return certificate.issuer.public_bytes() + certificate.subject.public_bytes() + key
 
 
 def _read_certificate(path: Path, advice: str) -> x509.Certificate:

@@ -190,7 +190,7 @@ class TlsConnection:
             messages = self._greeting.on_certificate(None, str(error))
         else:
             key, replica = shown.public_key.raw, cluster.replica_of(shown)
-            self.remote = Remote(shown.subject_identity, key, shown.authority, shown.serial, replica)
+            self.remote = Remote(shown.subject_identity, key, shown.authority, shown.serial, replica, shown.not_after)
             messages = self._greeting.on_certificate(self.remote, self._settings.refusal(self.remote))
         self._say(messages)
 

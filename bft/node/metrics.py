@@ -1,6 +1,6 @@
 """The status as Prometheus metrics, computed at each scrape so that the hot path pays nothing."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -43,6 +43,27 @@ def exposition(status: dict[str, Any]) -> bytes:
     return generate_latest(registry)
 
 
+def certificate_exposition(ends_s: Mapping[str, int]) -> bytes:
+    """The ends of certificates by holder, under the name of the replicas' metric, in the text format of Prometheus."""
+
+    class Ends(Collector):
+        def collect(self) -> Iterator[Metric]:
+            yield _expiries(ends_s)
+
+    registry = CollectorRegistry()
+    registry.register(Ends())
+    return generate_latest(registry)
+
+
+def _expiries(ends_s: Mapping[str, int]) -> Metric:
+    family = GaugeMetricFamily(
+        "bft_certificate_expiry_timestamp_seconds", "When a holder's certificate expires", labels=["holder"]
+    )
+    for holder, end_s in ends_s.items():
+        family.add_metric([holder], end_s)
+    return family
+
+
 class StatusCollector(Collector):
     """Turns `status()` into metrics."""
 
@@ -78,6 +99,7 @@ class StatusCollector(Collector):
             queues.add_metric([name], size)
         yield queues
         yield from self._waits()
+        yield _expiries({each["name"]: each["not_after"] for each in status["certificates"]})
         phases = GaugeMetricFamily(
             "bft_phase_seconds", "Median time of sampled batches from one phase to the next", labels=["phase"]
         )

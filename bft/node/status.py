@@ -2,7 +2,8 @@
 
 import os
 import time
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
@@ -22,10 +23,12 @@ from bft.protocol.messages import DiskRoom
 from bft.protocol.parameters import MS, SECOND
 from bft.protocol.samples import Standing
 from bft.rounds.accounts import Account, Resource
+from bft.rounds.ports import Remote
 from bft.rounds.rounds import Rounds
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
+_CERTIFICATES_MAX: Final = 16  # of a member
 _WAITS_MAX: Final = 16  # tenants; so many that ten tenants with long queues do not hide another tenant
 
 
@@ -33,6 +36,15 @@ def longest_waits_ms(waits_ns: dict[str, int]) -> dict[str, int]:
     """The few tenants that have waited longest, the longest wait first."""
     longest = Counter(waits_ns).most_common(_WAITS_MAX)
     return {tenant: wait_ns // MS for tenant, wait_ns in longest}
+
+
+def first_to_expire(clients: Iterable[Remote]) -> list[dict[str, Any]]:
+    """The names whose certificates end first, a few of each member, so that no member hides another's."""
+    of_members: defaultdict[str, dict[str, int]] = defaultdict(dict)
+    for client in sorted(clients, key=lambda each: each.not_after):
+        if len(ends := of_members[client.subject.member]) < _CERTIFICATES_MAX:
+            ends.setdefault(client.subject.name, max(0, client.not_after // SECOND))
+    return [{"name": name, "not_after": end} for ends in of_members.values() for name, end in ends.items()]
 
 
 def _account(account: Account) -> dict[str, int]:
@@ -122,6 +134,7 @@ class StatusReport:
                 for peer, dialer in network.dialers.items()
             ],
             "clients": rounds.accounts.total[Resource.CONNECTIONS],
+            "certificates": first_to_expire([each.remote for each in connections.of_clients]),
             "accounts": self._accounts(),
             "queues": {
                 "strangers": len(network.strangers),

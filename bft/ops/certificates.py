@@ -1,17 +1,24 @@
 """Issues, lists, renews and revokes the certificates of a member's CA."""
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 from bft.client.identity import CERTIFICATE_FILE, KEY_FILE
 from bft.config import ClusterConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, CLIENTS, OLD_CA_DIRECTORY, REPLICA_CERTIFICATE
-from bft_crypto.ca import LEAF_DAYS, CertificateAuthority, read_issued, read_public, read_revocations
+from bft_crypto.ca import (
+    LEAF_DAYS,
+    CertificateAuthority,
+    read_gateway_certificates,
+    read_issued,
+    read_public,
+    read_revocations,
+)
 from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject, verify_issued
 from bft_crypto.digests import sha256
 from bft_crypto.files import replace
@@ -19,7 +26,8 @@ from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
 from bft_crypto.names import is_name, prefix_of
 from bft_crypto.revocation import RevocationList, verify_revocations
 
-_SOON_NS: Final = 30 * 86_400 * 10**9
+_Key = TypeVar("_Key")
+SOON_NS: Final = 30 * 86_400 * 10**9  # so long before an expiry the warnings begin
 _SERIAL_BITS: Final = 159  # RFC 5280 §4.1.2.2
 _NOT_REVOKED: Final = "a replica's key is pinned: `bft cluster reconfigure --replace` puts a new one in its place"
 
@@ -56,11 +64,7 @@ class CertificateRegistry:
 
     def certify(self, name: str, role: Role, public_key: Path, *, days: int) -> Path:
         """Write DIR/NAME.crt for a key that stays with the owner. Raises ConfigurationError or EnvironmentFailure."""
-        try:
-            public = PublicKey.from_pem(read_file(public_key))
-        except InvalidKey as error:
-            advice = "`openssl pkey -in client.key -pubout` prints one"
-            raise ConfigurationError(f"{public_key}: {error}: {advice}") from error
+        public = read_public_key(public_key, PublicKey.from_pem)
         path = self._directory / f"{name}.crt"
         replace(path, self.authority.issue_client(name, public, role, days=days), mode=0o644)
         return path
@@ -121,6 +125,14 @@ class CertificateRegistry:
             return self.authority.revoke(serials, besides=held)
         except ValueError as error:
             raise ConfigurationError(str(error)) from error
+
+
+def read_public_key(path: Path, read: Callable[[bytes], _Key]) -> _Key:
+    """The key in the file of --public-key.  Raises ConfigurationError or EnvironmentFailure."""
+    try:
+        return read(read_file(path))
+    except InvalidKey as error:
+        raise ConfigurationError(f"{path}: {error}: `openssl pkey -in client.key -pubout` prints one") from error
 
 
 def unknown_client(name: str) -> InvalidArgument | EnvironmentFailure:
@@ -187,6 +199,16 @@ def listed(directory: Path, cluster: ClusterConfig) -> Iterator[dict[str, Any]]:
                 "sha256": certificate.fingerprint.hex(),
                 "file": str(path),
             }
+        for path, other in [each for place in places for each in read_gateway_certificates(place)]:
+            yield {
+                "identity": f"{'gateway' if other.hosts else 'caller'} {other.label}",
+                "public_key": sha256(other.raw_key).hex(),  # all keys of a curve begin alike
+                "serial": f"{other.serial:x}",
+                "not_after": _date(other.not_after),
+                "status": _time_left(other.not_after),
+                "sha256": sha256(other.der).hex(),
+                "file": str(path),
+            }
 
 
 def held_certificates(directory: Path) -> Iterator[tuple[Path, Certificate]]:
@@ -224,8 +246,12 @@ def _status(certificate: Certificate, cluster: ClusterConfig) -> str:
         return "of no member's CA"
     if certificate.subject_identity.role is Role.REPLICA and cluster.replica_of(certificate) is None:
         return "not in the cluster"
-    left_ns = certificate.not_after - time.time_ns()
-    return "expired" if left_ns < 0 else "expires soon" if left_ns < _SOON_NS else "valid"
+    return _time_left(certificate.not_after)
+
+
+def _time_left(not_after: int) -> str:
+    left_ns = not_after - time.time_ns()
+    return "expired" if left_ns < 0 else "expires soon" if left_ns < SOON_NS else "valid"
 
 
 def _date(moment_ns: int) -> str:

@@ -16,6 +16,7 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.divergence import explain_divergence
+from bft.ops.expiry import expiring
 from bft.ops.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge, stuck
 from bft.ops.observation import Observation, administrator_of, check_certificate, observe
 from bft.ops.stopped_replicas import HANGS, explain_silence
@@ -51,6 +52,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *_nearly_full(observations, weak=quorums.weak),
         *_near_quota(observations, weak=quorums.weak),
         *_revocations_differ(cluster, observations, weak=quorums.weak),
+        *expiring(cluster.directory, observations, weak=quorums.weak),
         *differences,
         *silences,
     ]

@@ -11,10 +11,10 @@ from typing import Final
 
 from bft.config import Member
 from bft.config.cards import Card, CardReplica
-from bft.config.policy import load_policy
 from bft.errors import ConfigurationError, InvalidArgument, InvalidMessage
 from bft.governance.pending_commands import BESIDE_BYTES_MAX, CommandKind
 from bft.governance.policy import Policy
+from bft.ops import gateway_certificates
 from bft.ops.approvals import Administrator
 from bft.ops.certificates import CertificateRegistry, held_certificates
 from bft.ops.directory import (
@@ -26,6 +26,7 @@ from bft.ops.directory import (
     OLD_CA_DIRECTORY,
 )
 from bft.ops.founding import SHARE_BYTES, default_rights, require_distinct_addresses, risks
+from bft.ops.policy_file import change_from_file
 from bft.proofs.changes import Change
 from bft_crypto import ca, files
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of
@@ -68,8 +69,11 @@ def planned(
 
 async def policy_beside(own: Administrator, change: Change, file: Path | None) -> bytes:
     """The change of the policy that goes with a change of the members; empty if there is none."""
-    now, members = await own.admin.policy(), [member.name for member in own.cluster.members]
-    difference = now.change_to(_policy_after(change, now, members) if file is None else load_policy(file))
+    if file is None:
+        now = await own.admin.policy()
+        difference = now.change_to(_policy_after(change, now, [member.name for member in own.cluster.members]))
+    else:
+        _, difference = await change_from_file(file, own.admin)
     if len(encoded := difference.encode()) <= BESIDE_BYTES_MAX:
         return encoded if difference.removed or difference.added else b""
     if file is not None:
@@ -136,8 +140,8 @@ async def rotate_administrator(own: Administrator) -> None:
     files.sync_directory(own.directory)
 
 
-async def begin_ca_rotation(own: Administrator) -> list[Path]:
-    """Add a new CA beside the old, and certify every valid key again; return the certificates for other machines."""
+async def begin_ca_rotation(own: Administrator) -> list[str]:
+    """Add a new CA beside the old, and certify every valid key again; return which file has to go where."""
     directory = own.directory
     present, following, old = (directory / name for name in (CA_DIRECTORY, NEXT_CA_DIRECTORY, OLD_CA_DIRECTORY))
     if old.exists() and len(own.member.authorities) == 1:
@@ -161,7 +165,7 @@ async def begin_ca_rotation(own: Administrator) -> list[Path]:
     return _certify_again(own)
 
 
-def _certify_again(own: Administrator) -> list[Path]:
+def _certify_again(own: Administrator) -> list[str]:
     """Only the keys that the old CA's directory lists: a thief's certificates end with the old CA."""
     directory, registry = own.directory, CertificateRegistry(own.directory)
     old = directory / OLD_CA_DIRECTORY
@@ -185,7 +189,8 @@ def _certify_again(own: Administrator) -> list[Path]:
         path = here.get(holder, directory / RENEWED / f"{name}.crt")
         days = max(1, -(-(certificate.not_after - time.time_ns()) // _DAY_NS))
         files.replace(path, registry.issue_again(certificate, days=days), mode=0o644)
-        elsewhere += [] if holder in here else [path]
+        elsewhere += [] if holder in here else [f"copy {path} to its holder, as replica.crt or client.crt"]
+    elsewhere += gateway_certificates.certify_again(directory, registry.authority, directory / RENEWED)
     _write_ca_file(directory, own.member)
     return elsewhere
 
@@ -195,12 +200,18 @@ async def finish_ca_rotation(own: Administrator) -> None:
     old, new = own.directory / OLD_CA_DIRECTORY, ca.read_public(own.directory / CA_DIRECTORY)
     if not old.exists():
         raise InvalidArgument("there is no old CA to give up: `bft member rotate ca` makes a new one first")
+    holders = gateway_certificates.of_old_ca(own.directory)
     if own.member.authorities != (new,):
+        if callers := ", ".join([each.name for each in holders if not each.hosts]):
+            own.report(f"gateways will refuse these callers unless they have their new certificates: {callers}")
         with suppress(OSError):
             since_s = time.time() - (own.directory / CA_FILE).stat().st_mtime  # written after the certificates
             await asyncio.sleep(_CLIENTS_NOTICE_S - max(since_s, 0))
         await enact_card(own, next_card(own, member=replace(own.member, authorities=(new,))))
     _write_ca_file(own.directory, own.member)
+    if any(each.hosts for each in holders) and (own.directory / CA_DIRECTORY / ca.GATEWAY_CA_FILE).exists():
+        trusted = gateway_certificates.write_trusted(own.directory, own.directory / RENEWED, CA_DIRECTORY)
+        own.report(f"copy {trusted} to every caller of a gateway again: until then a caller still trusts the old CA")
     shutil.rmtree(old)
 
 

@@ -18,6 +18,7 @@ _NATURAL_END: Final = 1 << 64
 _TIME_END: Final = 1 << 33  # seconds since 1970; as far as dates are sure to go
 _TEXT_MAX: Final = 300
 _COUNTERS_MAX: Final = 100
+_CERTIFICATES_MAX: Final = 16 * MEMBERS_MAX
 _QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
 _ADVICE: Final = "does it run another version?"
 
@@ -86,6 +87,12 @@ def _name(value: Any) -> str:
     if type(value) is not str or not _NAME.fullmatch(value):
         raise ValueError
     return value
+
+
+def _client_name(value: Any) -> str:
+    if type(value) is not str:
+        raise ValueError
+    return "/".join(map(_name, value.split("/", 1)))
 
 
 def _whole_text(value: Any) -> str:
@@ -198,6 +205,7 @@ _STATUS: Final[dict[str, Reader]] = {
         "closed_connections": _counters,
         "convictions": _by_replica,
         "revocations": _list(_list(_text, at_most=2), at_most=MEMBERS_MAX * AUTHORITIES_MAX),  # CA's key, list's hash
+        "certificates": _list(_object({"name": _client_name, "not_after": _natural}), at_most=_CERTIFICATES_MAX),
         "queues": _counters,
         "waits_ms": _counters,
         "disk": _counters,

@@ -43,6 +43,7 @@ class Remote:
     authority: bytes  # the key of the CA
     serial: int
     replica: ReplicaId | None  # for which the members pinned the key
+    not_after: int = 0  # the certificate's end in ns since 1970, only for the status
 
 
 class Transport(Protocol):

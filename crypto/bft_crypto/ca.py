@@ -26,6 +26,7 @@ from bft_crypto.certificates import (
     read_authority,
 )
 from bft_crypto.files import locked, replace, write_new
+from bft_crypto.gateway_certificates import GatewayCertificate, GatewayKey
 from bft_crypto.key_files import Protection, SigningKey, create_key, library_key, open_key
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.names import is_member_name
@@ -35,6 +36,8 @@ KEY_FILE = "ca.key"
 CERTIFICATE_FILE = "ca.crt"
 REVOCATIONS_FILE = "revoked.crl"
 ISSUED = "issued"  # a copy of every certificate, by serial number, so that a lost one can still be revoked
+GATEWAYS = "gateways"  # the latest certificate of each gateway, and of each caller of a gateway
+GATEWAY_CA_FILE = "gateway-ca.crt"
 LEAF_DAYS = 825
 
 # RFC 5280 §4.1.2.5.  The members pin the keys of CAs and replicas, so an expiry would protect nothing, and would stop
@@ -142,19 +145,26 @@ class CertificateAuthority:
         return pem
 
     def issue_gateway(self, name: str, hosts: Sequence[str], *, days: int) -> tuple[bytes, bytes]:
-        """Key and certificate as PEM for a gateway's port: a server's at `hosts`, or without hosts a client's.
-
-        Many libraries know no Ed25519, so the key is a P-256 key, and `gateway_pem` verifies a server's certificate.  A
-        client only passes its own certificate on.  Replicas refuse both kinds, and no copy is kept, because nothing
-        checks them for revocation.
-        """
+        """A new key and its `certify_gateway`, as PEM.  Many libraries know no Ed25519, so the key is a P-256 key."""
         key = ec.generate_private_key(ec.SECP256R1())
+        pem = self.certify_gateway(name, hosts, key.public_key(), days=days)
+        return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), pem
+
+    def certify_gateway(self, name: str, hosts: Sequence[str], public: GatewayKey, *, days: int) -> bytes:
+        """PEM certificate for a gateway's port: a server's at `hosts`, or without hosts a client's.
+
+        `gateway_pem` verifies a server's certificate.  A client only passes its own certificate on.  Replicas refuse
+        both kinds.  The CA keeps the latest certificate of each holder, for a rotation and for warnings of the expiry.
+        """
         usages = (ExtendedKeyUsageOID.SERVER_AUTH,) if hosts else _CLIENT_ONLY
         names = [host_name(host) for host in dict.fromkeys(hosts)]
-        serial = x509.random_serial_number()
         issuer = self._gateway_issuer() if hosts else self._issuer
-        pem = _issue(issuer, _name(name, unit="gateway"), serial, key.public_key(), names, usages, days=days)
-        return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), pem
+        pem = _issue(issuer, _name(name, unit="gateway"), x509.random_serial_number(), public, names, usages, days=days)
+        if hosts:  # a rotation needs the certificate, also if the key is lost by then
+            replace(self._directory / GATEWAY_CA_FILE, issuer.certificate.public_bytes(Encoding.PEM), mode=0o644)
+        (self._directory / GATEWAYS).mkdir(exist_ok=True)
+        replace(self._directory / GATEWAYS / f"{GatewayCertificate.from_pem(pem).label}.crt", pem, mode=0o644)
+        return pem
 
     def keep(self, pem: bytes, serial: int) -> None:
         """Keep a copy of a certificate that this CA issued, durable on return."""
@@ -224,6 +234,11 @@ def read_issued(directory: Path) -> Iterator[tuple[Path, Certificate]]:
         yield path, certificate
 
 
+def read_gateway_certificates(directory: Path) -> Iterator[tuple[Path, GatewayCertificate]]:
+    """The latest certificate of each gateway and caller, with the path.  Raises InvalidCertificate or OSError."""
+    return ((path, GatewayCertificate.load(path)) for path in sorted((directory / GATEWAYS).glob("*.crt")))
+
+
 def read_revocations(directory: Path, authority: Authority) -> RevocationList | None:
     """The latest list that the CA in `directory` signed, read without its key; None before the first.
 
@@ -237,7 +252,7 @@ def _issue(
     issuer: _Issuer,
     subject: x509.Name,
     serial: int,
-    public: Ed25519PublicKey | ec.EllipticCurvePublicKey,
+    public: GatewayKey,
     names: Sequence[x509.GeneralName],
     usages: Sequence[x509.ObjectIdentifier],
     *,

@@ -50,6 +50,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The quota of {{ $labels.unit }} of {{ $labels.scope }} is nearly used up. Delete something there, or raise the quota with `bft policy apply`."
+      - alert: BftCertificateExpiresSoon
+        # By the word of f + 1 replicas, or of `bft ca show --metrics` under any other job.
+        expr: >
+          count by (holder) (bft_certificate_expiry_timestamp_seconds{job="bft"} - time() < 30 * 86400)
+          > scalar(floor((count(up{job="bft"}) - 1) / 3))
+          or count by (holder) (bft_certificate_expiry_timestamp_seconds{job!="bft"} - time() < 30 * 86400)
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.holder }} expires within 30 days; `bft doctor` says how to renew it."
       - alert: BftServiceFails
         expr: >
           sum by (occasion) (increase(bft_service_failures_total[30m]) > bool 0)

@@ -2,15 +2,21 @@
 
 import asyncio
 import os
+import re
 import shutil
 import signal
+import ssl
 import sys
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPSConnection
 from subprocess import PIPE, Popen
 
 import pytest
 
 import bft
+from bft.config import load_cluster
 from tests.e2e.harness import ENVIRONMENT, Cluster, load, read_back, wait_until
+from tests.unit.etcd.served import free_address
 
 WRITER = """
 import sys, bft
@@ -62,3 +68,55 @@ def test_a_replica_and_a_client_that_missed_the_whole_rotation_come_back_with_th
         wait_until(lambda: all(row["reachable"] for row in running.status()["replicas"]))
         print(file=client.stdin, flush=True)
         assert int(client.stdout.readline()) == first + 1
+
+
+@pytest.mark.slow
+def test_a_gateways_caller_is_served_at_each_step_of_a_rotation(running: Cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    home, address = running.directory, free_address()
+    renewed, gateway = home / "renewed", [sys.executable, "-m", "bft.cli.main", "http", str(home), "--listen", address]
+    running.bft("ca", "gateway", home, "gateway", "--host", "127.0.0.1")
+    running.bft("ca", "gateway", home, "alice")
+    shutil.copy("alice.crt", "admitted.crt")
+
+    def is_served(certificate: str = "alice.crt", trusted: str = "gateway-ca.crt") -> bool:
+        context = ssl.create_default_context(cafile=trusted)
+        context.load_cert_chain(certificate, "alice.key")
+        with suppress(OSError), closing(HTTPSConnection(address, context=context, timeout=30)) as connection:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == 200
+        return False
+
+    options = ["--certificate", "gateway.crt", "--key", "gateway.key", "--admit", "admitted.crt"]
+    with Popen([*gateway, *options], env=ENVIRONMENT) as serving:
+        try:
+            wait_until(is_served)
+            shutil.copy("gateway-ca.crt", "old-ca.crt")
+            said = running.bft("member", "rotate", "ca", "--cluster", home)
+            assert running.bft("member", "rotate", "ca", "--cluster", home) == said
+            assert is_served()
+            steps = zip(re.findall(r"copy (\S+)", said), ("alice.crt", "gateway-ca.crt", "gateway.crt"), strict=True)
+            for source, target in steps:
+                shutil.copy(source, target)
+                assert is_served()
+            assert "new certificates: alice" in running.bft("member", "rotate", "ca", "--finish", "--cluster", home)
+            shutil.copy(renewed / "gateway-ca.crt", "gateway-ca.crt")
+            wait_until(lambda: not is_served("admitted.crt"))
+            assert is_served()
+            assert not is_served(trusted="old-ca.crt")
+            assert (tmp_path / "gateway-ca.crt").read_text().count("BEGIN") == 1
+        finally:
+            serving.terminate()
+
+
+@pytest.mark.slow
+def test_doctor_and_metrics_warn_of_a_client_that_has_not_got_its_renewed_certificate(running: Cluster, tmp_path):
+    running.bft("ca", "issue", running.directory, "alice", "--days", "1", "--out", tmp_path / "alice")
+    running.bft("ca", "renew", running.directory, "alice")
+    admin = load_cluster(running.directory).replicas[0].admin
+    with bft.sync.connect(running.directory, identity=tmp_path / "alice") as client:
+        client.put(b"key", b"")
+        assert "the client alice uses a certificate that expires" in running.bft("doctor", running.directory)
+        with closing(HTTPConnection(str(admin), timeout=30)) as connection:
+            connection.request("GET", "/metrics")
+            assert b'bft_certificate_expiry_timestamp_seconds{holder="alice"}' in connection.getresponse().read()

@@ -543,6 +543,18 @@ MUTANTS = (
         "if False and",
     ),
     Mutant(
+        "members: a gateway admits any key with an admitted name",
+        "bft/gateways/credentials.py",
+        "certificate.subject.public_bytes() + key",
+        "certificate.subject.public_bytes()",
+    ),
+    Mutant(
+        "members: another member's CA prolongs a gateway's caller",
+        "bft/gateways/credentials.py",
+        "return certificate.issuer.public_bytes() + ",
+        "return ",
+    ),
+    Mutant(
         "members: a retired key returns",
         _CHANGES,
         "not config.retired_keys.isdisjoint(self.card.keys):",

@@ -21,6 +21,7 @@ def exported(**changes: Any) -> CollectorRegistry:
     status |= {"stable_checkpoint": {"seq": 0}, "active": True, "recovery_state": ""}
     status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"scope": "a", "unit": "keys", "used": 0, "limit": 1}]}
     status |= {"waits_ms": {}, "request_timeout_ms": 2000}
+    status |= {"certificates": [{"name": "alice", "not_after": 1}]}
     status |= {"service_failures": [{"occasion": "timer", "count": 0}]}
     registry = CollectorRegistry()
     registry.register(metrics.StatusCollector(status | changes))

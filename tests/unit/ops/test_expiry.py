@@ -1,0 +1,105 @@
+"""Doctor and metrics warn of every certificate that ends soon, and no longer after the remedy that they name."""
+
+import re
+import shlex
+import time
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa, x25519
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from bft.cli.main import run
+from bft.config import Address
+from bft.errors import ExitCode
+from bft.node.status import first_to_expire
+from bft.ops.certificates import CertificateRegistry
+from bft.ops.expiry import expiring
+from bft.ops.observation import Observation
+from bft.rounds.ports import Remote
+from bft_crypto.certificates import Role, Subject
+from bft_crypto.gateway_certificates import GatewayCertificate
+
+HOME = Path("c")
+
+
+@pytest.fixture(autouse=True)
+def _cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    bft("cluster init c --base-port 1")
+
+
+def bft(line: str) -> None:
+    assert run(shlex.split(line)) == ExitCode.OK
+
+
+def findings(*reports: list[dict[str, object]]) -> list[str]:
+    at = Address("a", 1)
+    return expiring(HOME, [Observation(0, at, at, {"certificates": each}, "") for each in reports], weak=2)
+
+
+@pytest.mark.parametrize(
+    ("command", "holder"),
+    [
+        ("ca renew c admin", "admin"),
+        ("ca issue c alice --out elsewhere", "alice"),
+        ("ca gateway c alice", "caller alice"),
+        ("ca gateway c front --host 10.0.0.5 --host b.example", "gateway front@10.0.0.5"),
+    ],
+)
+def test_the_doctor_warns_a_month_ahead_until_its_advice_is_followed(command, holder):
+    bft(f"{command} --days 29")
+    (finding,) = findings()
+    assert finding.startswith(f"the certificate of {holder} expires at ")
+    bft(re.findall("`bft (.*)`", finding)[0])
+    assert findings() == []
+
+
+def test_a_revoked_certificate_brings_no_warning():
+    bft("ca issue c alice --days 1")
+    with CertificateRegistry.open(HOME) as registry:
+        registry.revoke(registry.find(["alice"], []))
+    assert findings() == []
+
+
+def test_a_connected_client_is_named_by_the_word_of_a_weak_quorum_only():
+    report: list[dict[str, object]] = [{"name": "south/alice", "not_after": int(time.time()) + 86_400}]
+    assert findings(report * 2, []) == []
+    assert findings(report, report)[0].startswith("the client south/alice uses a certificate that expires at")
+
+
+def test_no_member_hides_the_clients_of_another_in_the_status():
+    names = [*[f"west/{number}" for number in range(100)], "south/alice"]
+    told = first_to_expire([Remote(Subject(Role.CLIENT, name), b"", b"", 0, None, at) for at, name in enumerate(names)])
+    assert (len(told), told[-1]["name"]) == (17, "south/alice")
+
+
+def test_the_cas_metrics_and_list_cover_the_holders_that_no_replica_sees(capsys):
+    bft("ca gateway c alice --days 2")
+    bft("ca show c --metrics")
+    shown = capsys.readouterr().out
+    ends = dict(re.findall(r'bft_certificate_expiry_timestamp_seconds\{holder="(.*)"\} (.*)', shown))
+    assert set(ends) == {"admin", "default", "caller alice"}
+    assert float(ends["caller alice"]) == GatewayCertificate.load(Path("alice.crt")).not_after // 10**9
+    bft("ca show c")
+    assert re.search("caller alice .* expires soon", capsys.readouterr().out)
+
+
+@pytest.mark.parametrize(
+    ("make", "is_taken"),
+    [
+        (lambda: ec.generate_private_key(ec.SECP384R1()), True),
+        (ed25519.Ed25519PrivateKey.generate, True),
+        (lambda: rsa.generate_private_key(65537, 2048), True),
+        (lambda: rsa.generate_private_key(65537, 1024), False),  # noqa: S505 (too weak, and so refused)
+        (lambda: ec.generate_private_key(ec.SECP256K1()), False),
+        (x25519.X25519PrivateKey.generate, False),
+    ],
+)
+def test_a_caller_brings_its_own_key_if_tls_can_use_it(make, is_taken):
+    public = make().public_key()
+    Path("alice.pub").write_bytes(public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
+    code = run(["ca", "gateway", "c", "alice", "--public-key", "alice.pub"])
+    assert code == (ExitCode.OK if is_taken else ExitCode.CONFIGURATION)
+    assert not Path("alice.key").exists()
+    assert not is_taken or GatewayCertificate.load(Path("alice.crt")).key == public

@@ -1,5 +1,7 @@
 """The `bft` command: finds the subcommand, and turns every failure into one line and an exit code."""
 
+import os
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -130,6 +132,10 @@ def _showing_client_log() -> Iterator[None]:
 
 def main() -> NoReturn:
     """The console script."""
+    # The kernel drops a signal for a container's first process unless the process has a handler.  This handler does
+    # what the kernel does to any other process, until a command that has something to finish sets its own.
+    if os.getpid() == 1:
+        signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     sys.exit(run(sys.argv[1:]))
 
 

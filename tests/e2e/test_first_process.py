@@ -1,0 +1,48 @@
+"""SIGTERM ends a command that is a container's first process, for which the kernel has no default action."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.harness import ENVIRONMENT, make, wait_until
+from tests.unit.etcd.served import free_address
+
+CONTAINER = ["unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-child"]
+
+
+def handles_sigterm(pid: int) -> bool:
+    caught = Path(f"/proc/{pid}/status").read_text().partition("SigCgt:")[2].split()[0]
+    return bool(int(caught, 16) >> (signal.SIGTERM - 1) & 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "command",
+    [
+        "http DIR --listen ADDRESS --timeout 600",
+        "etcd DIR --listen ADDRESS",
+        "kv watch key --cluster DIR --timeout 600",
+        "kv lock key --cluster DIR --timeout 600 -- true",
+        "member rotate ca --cluster DIR --timeout 600",
+        "replica run DIR/replica-0",
+        "sim --seeds 100000",
+    ],
+)
+def test_sigterm_ends_a_command_that_waits_or_works(tmp_path: Path, command: str) -> None:
+    if subprocess.run(" ".join([*CONTAINER, "true"]), shell=True, check=False).returncode:  # noqa: S602
+        pytest.skip("needs unshare, and the right to make namespaces")
+    words = command.replace("DIR", str(make(tmp_path / "c").directory)).replace("ADDRESS", free_address()).split()
+    with subprocess.Popen([*CONTAINER, sys.executable, "-m", "bft.cli.main", *words], env=ENVIRONMENT) as container:
+        try:
+            children = Path(f"/proc/{container.pid}/task/{container.pid}/children")
+            wait_until(lambda: any(handles_sigterm(int(pid)) for pid in children.read_text().split()))
+            with pytest.raises(subprocess.TimeoutExpired):  # so that the signal meets the command's own work
+                container.wait(2)
+            os.kill(int(children.read_text()), signal.SIGTERM)
+            assert container.wait(60) in (0, 128 + signal.SIGTERM)
+        finally:
+            container.kill()

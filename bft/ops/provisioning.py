@@ -22,6 +22,7 @@ from bft_crypto.certificates import Role
 from bft_crypto.key_files import Protection, SigningKey, create_key, open_key
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER, is_member_name
+from bft_crypto.pkcs11_keys import no_keys_left_on_failure
 
 PORTS_APART: Final = 100  # peers at the base port and up, clients 100 above, monitoring 200 above
 _UNFINISHED: Final = ".unfinished"
@@ -156,10 +157,11 @@ def create_atomically(directory: Path, write: Callable[[Path], T]) -> T:
         shutil.rmtree(left)
     staging = Path(tempfile.mkdtemp(prefix=f".{directory.name}.", suffix=_UNFINISHED, dir=directory.parent))
     try:
-        made = write(staging)
-        (staging / ".gitignore").write_text(_GIT_IGNORES)
-        sync_tree(staging)  # without the files everything that the cluster acknowledges is lost
-        staging.rename(directory)
+        with no_keys_left_on_failure():
+            made = write(staging)
+            (staging / ".gitignore").write_text(_GIT_IGNORES)
+            sync_tree(staging)  # without the files everything that the cluster acknowledges is lost
+            staging.rename(directory)
         sync_directory(directory.parent)
     except BaseException:
         shutil.rmtree(staging, ignore_errors=True)

@@ -30,6 +30,7 @@ from bft_crypto.gateway_certificates import GatewayCertificate, GatewayKey
 from bft_crypto.key_files import Protection, SigningKey, create_key, library_key, open_key
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.names import is_member_name
+from bft_crypto.pkcs11_keys import no_keys_left_on_failure
 from bft_crypto.revocation import REVOCATIONS_BYTES_MAX, RevocationList, verify_revocations
 
 KEY_FILE = "ca.key"
@@ -79,9 +80,10 @@ class CertificateAuthority:
         certificate_path = directory / CERTIFICATE_FILE
         if certificate_path.exists():
             raise FileExistsError(f"{certificate_path} exists: a CA is never overwritten")
-        key = create_key(directory / KEY_FILE, protection or Protection())
-        certificate = _self_signed(key, member)
-        write_new(certificate_path, certificate.public_bytes(Encoding.PEM), mode=0o644)
+        with no_keys_left_on_failure():
+            key = create_key(directory / KEY_FILE, protection or Protection())
+            certificate = _self_signed(key, member)
+            write_new(certificate_path, certificate.public_bytes(Encoding.PEM), mode=0o644)
         return cls(read_public(directory), certificate, key, directory)
 
     @classmethod

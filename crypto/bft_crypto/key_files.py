@@ -34,7 +34,7 @@ from bft_crypto.asn1 import element, integer, sequence
 from bft_crypto.files import UnsafeFile, read_secret, replace, write_new
 from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
 from bft_crypto.passphrases import NEW_PASSPHRASE, PASSPHRASE, choose_passphrase, with_passphrase
-from bft_crypto.pkcs11_keys import SCHEME, TokenKey, Uri
+from bft_crypto.pkcs11_keys import SCHEME, TokenKey, Uri, no_keys_left_on_failure
 
 _BEGIN_ENCRYPTED: Final = b"-----BEGIN ENCRYPTED PRIVATE KEY-----"
 _END_ENCRYPTED: Final = b"-----END ENCRYPTED PRIVATE KEY-----"
@@ -78,8 +78,9 @@ def create_key(path: Path, protection: Protection = Protection()) -> SigningKey:
     if os.path.lexists(path):  # before anybody types a secret, and before a token gets a key that no file names
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
     if protection.token is not None:
-        held = TokenKey.generate(Uri.parse(protection.token), f"bft {path.name}")
-        write_new(path, _public_pem(held.public) + f"{held.uri}\n".encode(), mode=0o600)
+        with no_keys_left_on_failure():
+            held = TokenKey.generate(Uri.parse(protection.token), f"bft {path.name}")
+            write_new(path, _public_pem(held.public) + f"{held.uri}\n".encode(), mode=0o600)
         return held
     key = PrivateKey.generate()
     text = _encrypt(key, choose_passphrase(path, PASSPHRASE)) if protection.passphrase else key.to_pem()

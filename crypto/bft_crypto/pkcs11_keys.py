@@ -7,7 +7,8 @@ import os
 import secrets
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 from urllib.parse import quote, unquote, unquote_to_bytes
@@ -36,6 +37,7 @@ _REASONS: Final = {
 
 # A login holds for the whole process, and the end of one session would log out the others.
 _one_session: Final = threading.Lock()
+_made: Final[ContextVar[list["Uri"]]] = ContextVar("made")  # the keys of the innermost `no_keys_left_on_failure`
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +107,8 @@ class TokenKey:
                 public_template={attribute.EC_PARAMS: _CURVE},
                 private_template={attribute.PRIVATE: True, attribute.SENSITIVE: True, attribute.EXTRACTABLE: False},
             )
+            if (made := _made.get(None)) is not None:
+                made.append(uri)
             point = bytes(public[attribute.EC_POINT])
         # Some tokens wrap the point in DER.  The length tells, because a bare point may begin with the same two bytes.
         key = cls(uri, PublicKey(point if len(point) == PUBLIC_KEY_SIZE else point.removeprefix(_OCTET_STRING)))
@@ -120,6 +124,25 @@ class TokenKey:
         if not verify(self.public.raw, data, signature):
             raise InvalidKey(f"{self.uri.token}: the token's signature does not verify under the key {self.public}")
         return signature
+
+
+@contextmanager
+def no_keys_left_on_failure() -> Iterator[None]:
+    """If the block raises, destroy the keys that it made in tokens, and no others.  Blocks may be nested."""
+    made: list[Uri] = []
+    outer, before = _made.get([]), _made.set(made)
+    try:
+        yield
+    except BaseException:
+        for uri in made:
+            # A token that is gone keeps the key, and the first error is the one to tell.
+            with suppress(InvalidKey), _session(uri.token, writable=True) as session:
+                for half in list(session.get_objects({_library().Attribute.ID: uri.key_id})):
+                    half.destroy()
+        raise
+    finally:
+        _made.reset(before)
+    outer += made
 
 
 def _library() -> Any:

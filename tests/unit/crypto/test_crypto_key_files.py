@@ -6,11 +6,14 @@ import subprocess
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from bft.errors import ConfigurationError
+from bft.ops.provisioning import MemberPlan, create_member
 from bft_crypto import key_files, passphrases
 from bft_crypto.key_files import Protection, create_key, library_key, open_key, protect_key, protection_of
 from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
@@ -292,6 +295,35 @@ def test_a_key_in_a_token_cannot_be_extracted_and_is_hidden_without_the_pin(path
         assert key[Attribute.NEVER_EXTRACTABLE]
         assert key[Attribute.ALWAYS_SENSITIVE]
         assert key[Attribute.PRIVATE]
+
+
+def ids_in(softhsm):
+    from pkcs11 import Attribute
+
+    with softhsm.get_token(token_label="north").open(user_pin="1234") as session:
+        return sorted([each[Attribute.ID] for each in session.get_objects()])
+
+
+def test_a_token_that_cannot_sign_keeps_no_key(tmp_path, token, softhsm, monkeypatch):
+    import pkcs11
+
+    before = ids_in(softhsm)
+    monkeypatch.setattr(pkcs11, "Mechanism", type("Wrong", (), {"EDDSA": pkcs11.Mechanism.AES_CBC}))
+    with pytest.raises(ConfigurationError):
+        create_member(tmp_path / "north", MemberPlan(name="north", protection=token))
+    assert ids_in(softhsm) == before
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_a_member_that_is_not_made_removes_its_new_keys_and_no_others(tmp_path, token, softhsm, monkeypatch, is_kept):
+    create_member(tmp_path / "old", MemberPlan(name="north", protection=token))
+    before = ids_in(softhsm)
+    monkeypatch.setattr("bft.ops.provisioning.sync_tree", Mock(side_effect=KeyboardInterrupt))
+    plan = MemberPlan(name="north", protection=token, keep=tmp_path / "old" if is_kept else None)
+    with pytest.raises(KeyboardInterrupt):
+        create_member(tmp_path / "new", plan)
+    assert ids_in(softhsm) == before
+    assert signs(tmp_path / "old" / "administrator.key")
 
 
 def test_a_key_signs_again_after_a_wrong_pin(path, token, monkeypatch):

@@ -266,14 +266,20 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
     from bft.cli.output import print_json, print_table
     from bft.ops.health import cluster_status
     from bft.ops.observation import open_present
+    from bft_crypto.names import OWNER
 
     condition = cluster_status(open_present(directory, identity))
     if as_json:
         print_json(condition)
     else:
-        columns = ("replica#", "address", "view#", "executed#", "stable#", "state root", "")
+        columns = ["replica#", "address", "view#", "executed#", "stable#", "state root", ""]
         convicted = {accused for row in condition["replicas"] for accused in row["evidence"]}
-        print_table(columns, [_cells(row, condition["primary"], convicted) for row in condition["replicas"]])
+        rows = [_cells(row, condition["primary"], convicted) for row in condition["replicas"]]
+        if any(row["member"] != OWNER for row in condition["replicas"]):
+            columns.insert(1, "member")
+            for cells, row in zip(rows, condition["replicas"], strict=True):
+                cells.insert(1, row["member"])
+        print_table(columns, rows)
         click.echo(f"cluster {condition['cluster']} {condition['summary']}")
         for finding in condition["findings"]:
             click.echo(f"  {current_hints().complete(finding)}")

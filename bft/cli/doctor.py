@@ -25,10 +25,12 @@ def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
     from bft.config import short_id
     from bft.ops.diagnosis import diagnose
     from bft.ops.observation import open_present
+    from bft_crypto.names import OWNER
 
     cluster = open_present(directory, identity)
     verdict, notes = diagnose(cluster)
     findings, notes = ([current_hints().complete(line) for line in lines] for lines in (verdict.findings, notes))
+    members = [entry.member for entry in cluster.config.replicas]
     if as_json:
         print_json(
             {
@@ -39,6 +41,7 @@ def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
                 "summary": verdict.summary,
                 "findings": findings,
                 "notes": notes,
+                "members": members,
             }
         )
     else:
@@ -47,6 +50,8 @@ def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
             click.echo(f"  {finding}")
         for note in notes:
             click.echo(f"  note: {note}")
+        if set(members) != {OWNER}:
+            click.echo("  who runs which replica: " + ", ".join([f"{i} {name}" for i, name in enumerate(members)]))
     if not verdict.progress:
         return ExitCode.UNAVAILABLE
     return ExitCode.DIVERGED if verdict.is_diverged else ExitCode.OK

@@ -52,7 +52,7 @@ def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> 
     """The verdict and every replica's own report, for programs."""
     verdict = judge(observations, cluster.config.parameters)
     quorums = Quorums.of(cluster.config.parameters.n)
-    rows = [observation.row(quorums) for observation in observations]
+    rows = [o.row(quorums) | {"member": cluster.config.replicas[o.id].member} for o in observations]
     view = _working_view([o for o in observations if o.reachable])
     return {
         "cluster": cluster.config.cluster,

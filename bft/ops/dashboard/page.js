@@ -160,7 +160,8 @@ function roleOf(replica, now) {
 
 function cardOf(replica, now) {
   const [role, badness] = roleOf(replica, now);
-  const card = made("article", { class: badness }, made("h3", {}, made("em", {}, role), `Replica ${replica.id}`));
+  const name = `Replica ${replica.id}${replica.member === "owner" ? "" : ` of ${replica.member}`}`;
+  const card = made("article", { class: badness }, made("h3", {}, made("em", {}, role), name));
   if (!replica.reachable) {
     card.append(made("p", {}, replica.trouble));
     return card;

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -215,3 +216,10 @@ def test_keys_in_a_token_are_in_no_file_and_sign_only_with_the_pin(tmp_path):
     wrong = run(*bft, "ca", "issue", "north", "alice", pin="4321")
     assert (wrong.returncode, wrong.stderr.count("\n")) == (ExitCode.CONFIGURATION, 1)
     assert run(*bft, "ca", "issue", "north", "alice").returncode == ExitCode.OK
+
+
+def test_status_and_doctor_name_the_member_of_a_replica_that_does_not_answer(bft, cards):
+    found(bft, "north", *cards)
+    assert re.search(r"2 +south +127.0.0.1:2 .* no answer", bft("cluster", "status", "north").out)
+    assert json.loads(bft("cluster", "status", "north", "--json").out)["replicas"][2]["member"] == "south"
+    assert "0 east, 1 north, 2 south, 3 west" in bft("doctor", "north").out

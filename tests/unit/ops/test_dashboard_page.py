@@ -17,6 +17,7 @@ N = 4
 def replica(number: int) -> dict[str, Any]:
     return {
         "id": number,
+        "member": "owner",
         "reachable": True,
         "view": 0,
         "primary": 0,
@@ -133,3 +134,11 @@ def test_a_replicas_card_shows_the_longest_wait_and_no_name_that_the_replica_cho
     cards = shown([now])["replicas"]
     assert "92.0 s" in cards
     assert "alice" not in str(cards)
+
+
+def test_a_replica_is_shown_with_its_member_unless_one_organisation_runs_all():
+    now = answer(1)
+    now["replicas"][2]["member"] = "south"
+    cards = shown([now])["replicas"]
+    assert "Replica 2 of south" in cards
+    assert "owner" not in cards

@@ -1,0 +1,23 @@
+"""Whom --admit lets in."""
+
+from bft.gateways.credentials import Credentials
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import der_of_pem
+from bft_crypto.gateway_certificates import GatewayCertificate
+from tests.unit.etcd.test_etcd_credentials import issue
+
+
+def test_a_caller_is_admitted_by_its_member_its_name_and_its_key(tmp_path):
+    old, new = (CertificateAuthority.create(tmp_path / name, "north") for name in ("old", "new"))
+    south = CertificateAuthority.create(tmp_path / "south", "south")
+    alice, _ = issue(tmp_path, old, "alice")
+    credentials = Credentials(*issue(tmp_path, old, "gateway"), [alice], [old.public], http2=True)
+    key = GatewayCertificate.load(alice).key
+
+    def holder(pem: bytes) -> bytes | None:
+        return credentials.admitted(der_of_pem(pem))
+
+    assert holder(new.certify_gateway("alice", [], key, days=1)) == holder(alice.read_bytes()) is not None
+    assert holder(new.certify_gateway("bob", [], key, days=1)) is None
+    assert holder(south.certify_gateway("alice", [], key, days=1)) is None
+    assert holder(old.issue_gateway("alice", [], days=1)[1]) is None

@@ -2,7 +2,7 @@
 
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,14 +12,23 @@ from bft.cli.options import (
     REPLICAS,
     anyway_option,
     cluster_directory,
-    file_argument,
     key_options,
     key_protection,
     keys_option,
-    offline,
     place_options,
 )
 from bft.cli.output import Group, examples, print_json, show_members, show_transfer, warn_of_retired
+
+if TYPE_CHECKING:
+    from bft.ops.backup_replay import BackedUpState
+
+_files_argument = click.argument("files", metavar="FILE...", type=PATH, nargs=-1, required=True)
+_until_option = click.option(
+    "--until",
+    metavar="BATCH",
+    type=click.IntRange(0),
+    help="Execute no later batch, such as one that halts the service.",
+)
 
 
 class _TakeByDefault(Group):
@@ -34,11 +43,13 @@ class _TakeByDefault(Group):
 @click.group(
     cls=_TakeByDefault,
     epilog=examples(
-        "bft backup mycluster --out state.backup", "bft backup verify state.backup --cluster mycluster/cluster.toml"
+        "bft backup mycluster --out state.backup",
+        "bft backup mycluster/replica-1 --out state.backup",
+        "bft backup verify state.backup --cluster mycluster/cluster.toml",
     ),
 )
 def backup() -> None:
-    """Copy the certified state of a running cluster to a file (DIR --out FILE), or verify a backup."""
+    """Copy the data of a cluster or of a replica to a file (DIR --out FILE), or verify backups."""
 
 
 @backup.command(epilog=examples("bft backup take mycluster --out state.backup"))
@@ -48,66 +59,111 @@ def backup() -> None:
 @as_administrator
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) -> None:
-    """Copy the state at the latest stable checkpoint of the cluster in DIR to a file.
+    """Copy the data of the cluster or of the replica in DIR to a file.
 
-    The state comes from one replica at a time and is checked against a quorum's certificate, so no replica can forge
-    the backup. A checkpoint is taken every 128 batches (checkpoint_interval). With --fresh the cluster
-    executes requests without effect until the next checkpoint is due.
+    From a cluster: the state at the latest stable checkpoint, which takes the right to read all keys. A checkpoint is
+    taken every 128 batches (checkpoint_interval). With --fresh the cluster executes requests without effect until the
+    next checkpoint is due.
+
+    From a replica's directory: the saved checkpoint, and the later batches that the replica has committed or prepared.
+    That takes no right and no quorum, and the replica may run or not.
+
+    Everything in the file has a quorum's signatures, so no replica can forge a backup.
     """
     from bft.config import short_id
-    from bft.ops.backup import take_backup
+    from bft.config.replica import FILE_NAME
+    from bft.ops.backup import back_up_replica, take_backup
 
     began = time.monotonic()
-    made = take_backup(directory, out, identity=identity, fresh=fresh, progress=show_transfer)
+    if not (directory / FILE_NAME).exists():
+        made = take_backup(directory, out, identity=identity, fresh=fresh, progress=show_transfer)
+    elif fresh:
+        raise click.UsageError("a replica's directory has the latest batches anyway: leave out --fresh")
+    else:
+        made = back_up_replica(directory, out)
     found = {"file": str(out), "cluster": made.cluster, "seq": made.seq, "root": made.root.hex(), "bytes": made.size}
     if as_json:
-        print_json(found | {"seconds": round(time.monotonic() - began, 3)})
+        print_json(found | {"batches": made.batches, "seconds": round(time.monotonic() - began, 3)})
         return
+    root, later = f", root {made.root.hex()[:16]}" * bool(made.root), f", and {made.batches} later batches"
     click.echo(
-        f"{out}: state of {short_id(made.cluster)} at checkpoint {made.seq}, root {made.root.hex()[:16]}, "
+        f"{out}: state of {short_id(made.cluster)} at checkpoint {made.seq}{root}{later * bool(made.batches)}, "
         f"{made.size} bytes"
     )
 
 
-@backup.command(epilog=examples("bft backup verify state.backup --cluster mycluster"))
-@offline
-def verify(file: Path, cluster: Path, as_json: bool) -> None:
-    """Check a backup offline, with only the public keys in cluster.toml.
+@backup.command(
+    epilog=examples(
+        "bft backup verify state.backup --cluster mycluster",
+        "bft backup verify north.backup south.backup --cluster north",
+    )
+)
+@_files_argument
+@keys_option
+@_until_option
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def verify(files: tuple[Path, ...], cluster: Path, until: int | None, as_json: bool) -> None:
+    """Check backups offline, with only the public keys in cluster.toml, and say what a restore from them would have.
 
-    Exits with 8 when FILE does not hold a state that a quorum certified.
+    The batches after the latest checkpoint are executed on a copy of the state in TMPDIR, so a service of your own has
+    to be installed for them. Exits with 8 when a FILE holds anything that no quorum signed.
     """
-    from bft.config import short_id
-    from bft.ops.backup import verify_backup
+    from bft.ops.backup import open_backups
     from bft.proofs.epochs import load_epochs
 
-    epochs = load_epochs(cluster)
-    config = epochs.current
-    found, retired = verify_backup(file, epochs)
-    warn_of_retired(retired)
-    certificate = found.certificate
-    signers = [vote.message.replica for vote in certificate.checkpoints]
-    if as_json:
-        print_json(
-            {"valid": True, "cluster": config.cluster, "seq": certificate.seq, "root": certificate.root.hex()}
-            | {"signers": signers, "retired": retired, "items": found.count}
+    with open_backups(files, load_epochs(cluster), until=until) as found:
+        warn_of_retired(found.retired)
+        if as_json:
+            fields = ("seq", "time_ns", "checkpoint", "signers", "retired", "prepared", "left_out")
+            print_json(
+                {"valid": True, "cluster": found.config.cluster, "root": found.snapshot.root.hex()}
+                | {"items": found.snapshot.usage().keys}
+                | {name: getattr(found, name) for name in fields}
+            )
+        else:
+            click.echo("valid: " + "\n".join(_describe(found)))
+
+
+def _describe(found: "BackedUpState") -> list[str]:
+    """What the backups have, and what they cannot tell."""
+    from bft.config import short_id
+    from bft.config.runtime import runtime_of
+    from bft.core.quorum import Quorums
+    from bft.ops.descriptions import moment
+
+    config, later = found.config, found.seq - found.checkpoint
+    certified = f"checkpoint {found.checkpoint}, certified by replicas {', '.join(map(str, found.signers))}"
+    lines = [
+        f"the state of {short_id(config.cluster)} after batch {found.seq}, of {moment(found.time_ns)}",
+        f"  from {certified if found.signers else 'the beginning of the cluster'}",
+    ]
+    if later:
+        lines.append(f"  and {later - found.prepared} committed and {found.prepared} prepared batches")
+    if later and (runtime := runtime_of(config.service)):
+        lines.append(
+            f"  executed by the code {runtime.code} on {runtime.python}, which has to be what the replicas ran"
         )
-        return
-    listed = ", ".join(map(str, signers))
-    click.echo(
-        f"valid: the state of {short_id(config.cluster)} at checkpoint {certificate.seq}, "
-        f"certified by replicas {listed}"
+    if found.left_out:
+        lines.append(f"  without {found.left_out} later batches, because batch {found.seq + 1} is missing or left out")
+    if found.epochs.current.epoch > config.epoch:
+        lines.append(f"  the cluster went on to epoch {found.epochs.current.epoch}, of which no batch is included")
+    quorums = Quorums.of(len(found.epochs.current.replicas))
+    lines.append(
+        "no backup can show that nothing came later: acknowledged writes may be missing, unless the backups are from "
+        f"the directories of {quorums.n - quorums.quorum + 1} correct replicas, made after the cluster stopped"
     )
+    return lines
 
 
 @click.command(
     epilog=examples(
         "bft restore state.backup --cluster old/cluster.toml --out new",
-        "bft restore state.backup cards/*.card --cluster north/cluster.toml --out north-2 --name trade",
+        "bft restore north.backup south.backup cards/* --cluster north/cluster.toml --out north-2 --name trade",
     ),
 )
-@file_argument
-@click.argument("cards", metavar="[CARD]...", type=PATH, nargs=-1)
+@_files_argument
 @keys_option
+@_until_option
 @click.option("--out", "directory", metavar="DIR", type=PATH, required=True, help="The new cluster's directory.")
 @click.option("--name", help="First part of the cluster's id. Default: DIR's name; with cards, consortium.")
 @click.option("--threshold", type=click.IntRange(1), help="With cards: as for `bft cluster found`.")
@@ -119,50 +175,59 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 def restore(
     context: click.Context,
     /,
-    file: Path,
-    cards: tuple[Path, ...],
+    files: tuple[Path, ...],
     *,
     cluster: Path,
+    until: int | None,
     directory: Path,
     name: str | None,
     threshold: int | None,
     anyway: bool,
     **plan: Any,
 ) -> None:
-    """Make a new cluster in DIR that begins with the state in FILE.
+    """Make a new cluster in DIR that begins with the latest state that the backups prove.
+
+    Each FILE is a backup, a member's card (*.card), or a member's list of revoked certificates (*.crl).
 
     Without cards the new cluster has a single member, with a new CA and new keys, as after `bft cluster init`. Several
     members restore together as they founded: each makes DIR and a card with `bft member init DIR --keep OLD`, gives
-    this command with all cards, and compares the fingerprint.
+    this command with the same files, and compares the fingerprint.
 
     All keys and values, the policy and the agreed time are kept. Writes after the backup are lost, so revisions and
     offsets jump ahead: a client that resumes from a lost one is told to read again.
     """
     from bft.config import short_id
-    from bft.config.cards import Card
-    from bft.ops.backup import restore_alone, restore_together, verify_backup
+    from bft.config.cards import SUFFIX, Card
+    from bft.ops.backup import open_backups, restore_alone, restore_together
     from bft.ops.founding import Terms, next_step
-    from bft.ops.provisioning import MemberPlan
+    from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
     from bft.proofs.epochs import load_epochs
     from bft_crypto.names import OWNER
 
+    cards, lists = [[path for path in files if path.suffix == suffix] for suffix in (SUFFIX, REVOCATIONS_SUFFIX)]
+    if not (backups := [path for path in files if path not in (*cards, *lists)]):
+        raise click.UsageError("name a backup too")
+    if lists and not cards:
+        raise click.UsageError(
+            f"without cards the cluster gets a new CA, and no old certificate counts: omit {lists[0]}"
+        )
     if cards and any(context.get_parameter_source(option) is not click.core.ParameterSource.DEFAULT for option in plan):
         raise click.UsageError("the cards say where the replicas run: give such options to `bft member init`")
-    found, retired = verify_backup(file, load_epochs(cluster))
-    warn_of_retired(retired)
-    old, terms = found.config, Terms(name=name, threshold=threshold, anyway=anyway)
-    if cards:
-        made = restore_together(found, directory, [Card.load(path) for path in cards], terms)
-        show_members(made)
-    else:
-        plan["protection"] = key_protection(plan.pop("passphrase"), plan.pop("token"))
-        plan["replicas"] = plan["replicas"] or len(old.replicas)
-        member = old.members[0].name if len(old.members) == 1 else OWNER
-        made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
-    click.echo(
-        f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with the state of "
-        f"{short_id(old.cluster)} at checkpoint {found.certificate.seq}"
-    )
+    with open_backups(backups, load_epochs(cluster), until=until, near=directory) as found:
+        warn_of_retired(found.retired)
+        old, terms, description = found.config, Terms(name=name, threshold=threshold, anyway=anyway), _describe(found)
+        if cards:
+            made = restore_together(found, directory, [Card.load(path) for path in cards], terms, lists)
+            show_members(made)
+        else:
+            plan["protection"] = key_protection(plan.pop("passphrase"), plan.pop("token"))
+            plan["replicas"] = plan["replicas"] or len(old.replicas)
+            member = old.members[0].name if len(old.members) == 1 else OWNER
+            made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
+    click.echo(f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with")
+    click.echo("\n".join(description))
+    click.echo("the policy is of that time too: a right that was withdrawn later counts again")
+    click.echo("keep the old cluster.toml and cluster.epochs: only they verify the old cluster's receipts")
     if len(made.members) < len(old.members):
         click.echo("the policy still names the clients of all old members: `bft policy show` prints it")
     click.echo(("compare the fingerprint with all members; then " if cards else "") + next_step(directory))

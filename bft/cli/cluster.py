@@ -299,7 +299,9 @@ def kubernetes(directory: Path, **options: Any) -> None:
     replica. The output includes a new replica that waits to be added.
 
     A pod with an empty volume waits ten minutes, and then takes the volume for lost. If the replica has never run,
-    say so meanwhile: `kubectl exec POD --container prepare -- touch /replica/first-start`.
+    say so meanwhile: `kubectl exec POD --container prepare -- touch /replica/first-start`. Before that, the pod of a
+    restored cluster waits for its first state: `kubectl cp replica-N/genesis POD:/volume/genesis.new --container
+    prepare`.
     """
     from bft.cli.output import print_json
     from bft.ops.directory import local_epochs

@@ -27,7 +27,7 @@ _COMMANDS: Final = {
     "query": ("bft.cli.call", "query", "Have a service of your own answer a read."),
     "subscribe": ("bft.cli.call", "subscribe", "Print the events of a service of your own."),
     "http": ("bft.cli.http", "http", "Offer any service over HTTP, for programs in other languages."),
-    "backup": ("bft.cli.backup", "backup", "Save the certified state to a file, or verify a backup."),
+    "backup": ("bft.cli.backup", "backup", "Save the certified data to a file, or verify backups."),
     "restore": ("bft.cli.backup", "restore", "Make a new cluster that begins with a backup."),
     "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke your member's certificates."),
     "policy": ("bft.cli.policy", "policy", "Show and change roles, grants, quotas and the store's limit."),

@@ -56,7 +56,7 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
     DIR must be new or empty. Only DIR/NAME.card leaves your machines. Then found a cluster with `bft cluster found`,
     or ask a member of a running cluster to `admit` the card.
     """
-    from bft.ops.provisioning import MemberPlan, create_member
+    from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan, create_member
     from bft_crypto.names import OWNER
 
     name = name or directory.resolve().name
@@ -66,6 +66,8 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
         raise click.UsageError("the keys of --keep stay protected as they are: `bft member passphrase` changes that")
     card, path = create_member(directory, MemberPlan(name=name, protection=key_protection(passphrase, token), **plan))
     click.echo(f"send {path} to the other members; it holds no secret")
+    if (revocations := path.with_suffix(REVOCATIONS_SUFFIX)).exists():
+        click.echo(f"send {revocations} with it: `bft restore` needs the list of the certificates that you revoked")
     click.echo(f"the card's fingerprint: {card.fingerprint}")
 
 

@@ -24,6 +24,7 @@ from bft.service.state_machine import OPERATION_WORK_MAX, ReadView
 from bft.service.store_hooks import Changes, Poll, StoreHooks
 from bft.service.typed import DESCRIBE
 from bft.state.blocks import BlockStore, StateDamage
+from bft.state.keyspace import KeySpace
 from bft.state.nodes import HASH_BYTES
 from bft.state.quotas import Limits, Usage
 from bft.state.scrub import Scrub
@@ -54,12 +55,14 @@ _RESTORED_STEP_NS: Final = 20_000
 _RESTORED_MAX: Final = 9 * 10**13  # reached in 2077; leaves room below 10^14, because Lua's JSON keeps 14 digits
 
 
-def restored_state(backup: Snapshot, *, now_ns: int) -> Snapshot:
+def restored_state(
+    backup: Snapshot, *, now_ns: int, amend: Callable[[SystemRecords], None] = lambda _: None
+) -> Snapshot:
     """Return the initial state of a cluster that is restored from a backup, in the backup's blocks.
 
     The state has the service's keys and events, and the system records that survive a restore (`SystemRecord`).  Raises
     ValueError for an unknown system record, and OverflowError if offsets would begin too near to 10^14.  The key-value
-    store's revisions jump as far.
+    store's revisions jump as far.  `amend` writes further system records.
 
     Clients may remember offsets that the old cluster gave out after the backup.  So that no offset gets a second
     meaning, the new cluster begins to count at the present time, in steps of 20 microseconds since 2020.  Neither the
@@ -80,6 +83,9 @@ def restored_state(backup: Snapshot, *, now_ns: int) -> Snapshot:
             tree.delete(key)
     tree.put(SystemRecord.POSITION.tree_key(), _position_record(position._replace(operations=last, seq=0), versions))
     tree.put(SystemRecord.LOST_OFFSETS.tree_key(), _RESTORED.pack(position.operations + 1, last + 1))
+    keys = KeySpace(system_key(b""), tree, work_max=sys.maxsize)
+    amend(SystemRecords(keys))
+    keys.commit()
     return tree.snapshot()
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from bft.messagepack import pack_strict, unpack
 from bft.state.system_records import SystemRecord, SystemRecords
@@ -16,6 +16,15 @@ from bft_crypto.digests import sha256
 
 BYTES_MAX: Final = 4 << 20  # of all records; then the oldest records are evicted
 ANSWER_BYTES_MAX: Final = 1 << 19  # of records in one answer; a single record may exceed the limit
+
+
+class Restore(NamedTuple):
+    """The change in the line with which a restored cluster begins: where the state came from."""
+
+    cluster: str
+    fingerprint: str  # of that cluster's cluster.toml, which verifies its receipts
+    seq: int  # of the last batch that the state has
+    time_ns: int  # of that batch
 
 
 class AuditTrail:

@@ -1,30 +1,56 @@
-"""Copies the certified state of a cluster to a file, verifies a backup, and restores a backup as a new cluster."""
+"""Makes a backup from a cluster or from a replica's directory, verifies backups, and restores them as a new cluster."""
 
 import asyncio
+import tempfile
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from shlex import quote
 from typing import Final, NamedTuple
 
 from bft.client import NotAuthorised, connect
 from bft.client.admin import Admin, StateReader, discover
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.codec import encode_body
-from bft.config import ClusterConfig
+from bft.codec import Limits, encode_body
+from bft.config import ClusterConfig, ReplicaConfig, load_replica, read_file
 from bft.config.cards import Card
-from bft.errors import ConfigurationError, EnvironmentFailure, NoQuorum, Outdated
+from bft.errors import (
+    ConfigurationError,
+    DataDirectoryError,
+    EnvironmentFailure,
+    ForeignDataError,
+    NoQuorum,
+    Outdated,
+    Timeout,
+)
 from bft.execution.replicated_state import restored_state
+from bft.governance.audit_trail import AuditTrail, Restore
+from bft.governance.pending_commands import CommandKind
+from bft.governance.ports import RevokedCertificates
+from bft.governance.revocations import Revocations
+from bft.messagepack import pack_strict
+from bft.node.admission import CertificateAdmission
 from bft.ops import founding
-from bft.ops.directory import local_epochs
+from bft.ops.backup_replay import BackedUpState, replay
+from bft.ops.certificates import unusable_is_misconfigured
+from bft.ops.directory import CA_DIRECTORY, local_epochs
 from bft.ops.founding import Genesis, Terms
 from bft.ops.progress import TransferProgress, ignore
-from bft.ops.provisioning import MemberPlan
-from bft.proofs.epochs import Epochs, certificate_in
-from bft.protocol.messages import StableCheckpoint
+from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
+from bft.proofs.epochs import Epochs, certificate_in, known_epochs
+from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq, StableCheckpoint
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
+from bft.state.system_records import SystemRecords
 from bft.storage import backup as files
 from bft.storage.block_file import scratch_blocks
+from bft.storage.data_copy import copy_state, copy_wal, later_batches
+from bft.storage.scratch import scratch_directory
+from bft.storage.snapshot import STATE, decode_head, seq_in
+from bft.storage.wal_format import Identity
+from bft_crypto.ca import read_public, read_revocations
 from bft_crypto.certificates import Role
 
 _NO_LINE: Final = (1 << 63) - 1  # of the audit trail
@@ -32,12 +58,16 @@ _CLOCKS_APART_NS: Final = 3600 * 10**9
 
 
 class SavedBackup(NamedTuple):
-    """The checkpoint whose state a backup holds."""
+    """The content of a new backup."""
 
     cluster: str
-    seq: int
-    root: bytes
+    seq: int  #: of the checkpoint; 0: the beginning of the cluster
+    root: bytes  #: empty without a state
     size: int  #: of the file, in bytes
+    batches: int = 0  #: after the checkpoint
+
+
+# --- making a backup
 
 
 def take_backup(
@@ -50,17 +80,28 @@ def take_backup(
         raise ConfigurationError(
             f"{identity} is a client: a backup takes an admin certificate, as made by `bft ca issue DIR NAME --admin`"
         )
+    _require_new(out)
+    try:
+        due = asyncio.run(_advance_to_checkpoint(directory, identity)) if fresh else 0
+        epochs = asyncio.run(discover(epochs, who))
+        while True:
+            try:
+                return _copy_state(epochs, who, out, at_least=due, progress=progress)
+            except NoQuorum:
+                earlier, epochs = epochs, asyncio.run(discover(epochs, who))
+                if epochs is earlier:  # otherwise the members changed during the backup
+                    raise
+    except (NoQuorum, Timeout, NotAuthorised) as error:
+        replica = quote(str(min(directory.glob("replica-*"), default=directory / "replica-N")))
+        error.args = (
+            f"{error}; a replica's operator needs no right and no quorum for `bft backup {replica} --out FILE`",
+        )
+        raise
+
+
+def _require_new(out: Path) -> None:
     if out.exists():
         raise EnvironmentFailure(f"{out} exists and is never overwritten: name another file")
-    due = asyncio.run(_advance_to_checkpoint(directory, identity)) if fresh else 0
-    epochs = asyncio.run(discover(epochs, who))
-    while True:
-        try:
-            return _copy_state(epochs, who, out, at_least=due, progress=progress)
-        except NoQuorum:
-            earlier, epochs = epochs, asyncio.run(discover(epochs, who))
-            if epochs is earlier:  # otherwise the members changed during the backup
-                raise
 
 
 def _copy_state(
@@ -79,47 +120,172 @@ def _copy_state(
     return SavedBackup(config.cluster, certificate.seq, certificate.root, size)
 
 
-def verify_backup(file: Path, epochs: Epochs) -> tuple[files.Backup, tuple[int, ...]]:
-    """A backup that a quorum of a proven epoch certified, and the retired signers. Raises VerificationFailed."""
-    found = files.verify(file, epochs)
-    return found, found.epochs.retired(found.config, [vote.message.replica for vote in found.certificate.checkpoints])
+def back_up_replica(directory: Path, out: Path) -> SavedBackup:
+    """Write a replica's saved state and later batches to a new file.  The replica may run, and notices nothing.
 
-
-def restore_alone(backup: files.Backup, directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
-    """Create the cluster of a single member that begins with a verified backup.  Raises BftError."""
-    with _beginning_with(backup, terms, directory, now_ns=time.time_ns()) as restoring:
-        return founding.create_cluster(directory, plan, restoring)
-
-
-def restore_together(backup: files.Backup, directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfig:
-    """As `founding.found`, for a cluster that begins with a verified backup.  Raises BftError.
-
-    Every member has to compute the same first state, so the time of the restore is the time of the newest card.
+    Raises BftError.  After DataDirectoryError the file has the part of the data that is sound, if any is.
     """
-    used = {key for config in backup.epochs.configs for key in config.replica_keys}
+    config = load_replica(directory)
+    identity, place = Identity(config.cluster.cluster, config.first_id), out.absolute().parent
+    _require_new(out)
+    with scratch_directory(place) as scratch, scratch_blocks(place) as blocks:
+        # In this order, because the WAL drops only what a saved state has, and names only epochs that are on file.
+        wal = copy_wal(config.data, identity, scratch / "wal") if config.data.exists() else (0, [])
+        (truncated, entries), damaged = wal or (0, []), ["WAL"] * (wal is None)
+        try:
+            certificate, state = _saved_state(config, identity, blocks)
+            damaged += ["state"] * (certificate.seq < truncated)
+        except ForeignDataError:
+            raise
+        except DataDirectoryError:
+            certificate, state, damaged = GENESIS, None, [*damaged, "state"]
+        epochs = known_epochs(config)
+        count = sum(1 for _ in later_batches(entries, epochs.configs, certificate.seq))
+        trouble = f"{config.data} has a damaged {' and '.join(damaged)}"
+        if state is None and not count:
+            trouble = trouble if damaged else f"{config.data} has no state and no batch"
+            raise DataDirectoryError(f"{trouble}: make the backup from another replica")
+        provenance = epochs.provenance(epochs.config_at(certificate.seq).epoch)
+        size = files.write(
+            out,
+            provenance,
+            encode_body(StableCheckpoint(certificate))[1],
+            () if state is None else state.export(),
+            later_batches(entries, epochs.configs, certificate.seq),
+            epochs.proofs[len(provenance.proofs) :],
+        )
+    if damaged:
+        raise DataDirectoryError(f"{trouble}, and {out} has only the rest: restore it with another replica's backup")
+    return SavedBackup(identity.cluster, certificate.seq, b"" if state is None else state.root, size, count)
+
+
+def _saved_state(
+    config: ReplicaConfig, identity: Identity, blocks: Blocks
+) -> tuple[CheckpointCertificate, Snapshot | None]:
+    """The state that the replica would start with; None: the empty state, or one without a certificate."""
+    if (found := copy_state(config.data, blocks)) is None:
+        if config.cluster.genesis_root is None or config.joins:
+            return GENESIS, None
+        with suppress(ValueError):
+            state = Snapshot.from_export(blocks, files.read_genesis(config.genesis))
+            if state.root == config.cluster.genesis_root:
+                return GENESIS, state
+        raise DataDirectoryError(f"{config.genesis} is damaged")
+    (head, state), path, epochs = found, config.data / STATE, known_epochs(config)
+    signing = epochs.config_at(seq := seq_in(head, path))
+    following = epochs.config_at(seq + 1)
+    certificate = decode_head(head, path, identity, Limits.of(following.parameters)).certificate
+    if not certificate.checkpoints:  # the epoch began with this state, which the epoch before has certified
+        certificate = certificate_in(epochs.provenance(following.epoch).proofs[-1], signing)
+    return certificate, state
+
+
+# --- verifying and restoring
+
+
+@contextmanager
+def open_backups(
+    paths: Sequence[Path], epochs: Epochs, *, until: Seq | None = None, near: Path | None = None
+) -> Iterator[BackedUpState]:
+    """Verify backups of one cluster, and execute their batches up to `until`.  Raises BftError.
+
+    The state is kept in temporary files in the nearest existing directory above `near`, by default in TMPDIR.
+    """
+    backups = []
+    for path in paths:
+        backups.append(files.verify(path, epochs))
+        epochs = backups[-1].epochs
+    places = (Path(tempfile.gettempdir()),) if near is None else near.absolute().parents
+    with scratch_blocks(next(filter(Path.is_dir, places))) as blocks:
+        yield replay(backups, epochs, blocks, until=until)
+
+
+def restore_alone(old: BackedUpState, directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
+    """Create the cluster of a single member that begins with the state of `open_backups`.  Raises BftError."""
+    return founding.create_cluster(directory, plan, _beginning_with(old, terms, now_ns=time.time_ns()))
+
+
+def restore_together(
+    old: BackedUpState, directory: Path, cards: Sequence[Card], terms: Terms, revocations: Sequence[Path] = ()
+) -> ClusterConfig:
+    """As `founding.found`, for a cluster that begins with the state of `open_backups`.  Raises BftError.
+
+    Every member has to compute the same first state.  So the time of the restore is the time of the newest card, and
+    all members give the same `revocations`: the lists of those CAs that have revoked certificates since the backup.
+    """
+    used = {key for config in old.epochs.configs for key in config.replica_keys}
     for card in cards:
         if any(replica.public_key in used for replica in card.replicas):
             advice = "`bft member init NEW --keep OLD` makes a card with new replicas"
             raise ConfigurationError(f"the card of {card.member.name} is for the old cluster: {advice}")
         if card.made_ns > time.time_ns() + _CLOCKS_APART_NS:
             raise ConfigurationError(f"the card of {card.member.name} is dated in the future: whose clock is wrong?")
-    with _beginning_with(backup, terms, directory, now_ns=max(card.made_ns for card in cards)) as restoring:
-        return founding.found(directory, cards, restoring)
+    admission = CertificateAdmission(replace(old.config, members=tuple([card.member for card in cards])))
+
+    def revoke(records: SystemRecords) -> None:
+        lists = Revocations(admission, records)
+        lists.load()
+        given = [_signed_list(path, cards, admission, old.config.parameters.request_bytes_max) for path in revocations]
+        for member, encoded, listed in sorted(given, key=lambda each: (each[2].number, each[1])):
+            lists.replace(member, encoded, listed)
+        _require_own_revocations(directory, lists, [encoded for _, encoded, _ in given])
+
+    restoring = _beginning_with(old, terms, now_ns=max(card.made_ns for card in cards), amend=revoke)
+    return founding.found(directory, cards, restoring)
 
 
-@contextmanager
-def _beginning_with(backup: files.Backup, terms: Terms, directory: Path, *, now_ns: int) -> Iterator[Terms]:
-    """The terms with the backup's state, and with the old cluster's service and settings."""
-    old = backup.config
-    with scratch_blocks(next(each for each in directory.absolute().parents if each.is_dir())) as blocks:
-        try:
-            state = restored_state(backup.load(blocks), now_ns=now_ns)
-        except ValueError as error:
-            raise Outdated(f"{backup.path}: {error}: restore the backup with the bft that made it") from error
-        except OverflowError as error:
-            raise EnvironmentFailure(f"cannot restore {backup.path}: {error}") from error
-        genesis = Genesis(state.root, state.export(), old.service_options, old.parameters)
-        yield replace(terms, service=old.service, genesis=genesis)
+def _signed_list(
+    path: Path, cards: Sequence[Card], admission: CertificateAdmission, bytes_max: int
+) -> tuple[str, bytes, RevokedCertificates]:
+    if len(encoded := read_file(path)) > bytes_max:
+        raise ConfigurationError(f"{path}: no cluster takes a list of more than {bytes_max} bytes: leave it out")
+    for card in cards:
+        if (listed := admission.revoked(encoded, card.member.name)) is not None:
+            return card.member.name, encoded, listed
+    raise ConfigurationError(f"{path}: no CA on the cards signed this list of revoked certificates: leave it out")
+
+
+def _require_own_revocations(directory: Path, lists: Revocations, given: Sequence[bytes]) -> None:
+    """Raises ConfigurationError if the new cluster would admit a certificate that this member's CA has revoked."""
+    if not (ca := directory / CA_DIRECTORY).is_dir():
+        return
+    with unusable_is_misconfigured():
+        own = read_revocations(ca, authority := read_public(ca))
+    if own is None or all(lists.is_revoked(authority.public_raw, serial) for serial in own.serials):
+        return
+    file = directory / f"{authority.member}{REVOCATIONS_SUFFIX}"
+    if own.der in given:  # so the list does not continue the backup's list, and only the CA's key can join the two
+        raise ConfigurationError(
+            f"{file} and the backup each revoke certificates that the other does not, so {ca} is an old copy: make a "
+            "card with the CA's latest directory, or without --keep"
+        )
+    raise ConfigurationError(
+        f"{authority.member} has revoked certificates that the backup admits: send {file} to the other members, and "
+        "let all name it beside the cards"
+    )
+
+
+def _beginning_with(
+    old: BackedUpState, terms: Terms, *, now_ns: int, amend: Callable[[SystemRecords], None] = lambda _: None
+) -> Terms:
+    """The terms with the backups' state, and with the old cluster's service and settings."""
+    config = old.config
+
+    def note_restore(records: SystemRecords) -> None:
+        amend(records)
+        trail = AuditTrail()
+        trail.load(records)
+        source = Restore(config.cluster, old.epochs.configs[0].fingerprint, old.seq, old.time_ns)
+        trail.add(CommandKind.RESTORE, pack_strict(list(source)), by="the founders", time_ns=now_ns, records=records)
+
+    try:
+        state = restored_state(old.snapshot, now_ns=now_ns, amend=note_restore)
+    except ValueError as error:
+        raise Outdated(f"{error}: restore the backup with the bft that made it") from error
+    except OverflowError as error:
+        raise EnvironmentFailure(f"cannot restore the backup: {error}") from error
+    genesis = Genesis(state.root, state.export(), config.service_options, config.parameters)
+    return replace(terms, service=config.service, genesis=genesis)
 
 
 async def _advance_to_checkpoint(cluster: Path, identity: str) -> int:

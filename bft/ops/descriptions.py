@@ -11,6 +11,7 @@ from bft.config.cards import Card
 from bft.config.policy import key_text, keys_text, size_text
 from bft.config.runtime import code_digest
 from bft.errors import InvalidMessage
+from bft.governance.audit_trail import Restore
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy, PolicyChange, Rule
 from bft.governance.roll_call import RollCall
@@ -36,6 +37,12 @@ def describe_command(kind: CommandKind, command: bytes) -> list[str]:
     elif kind is CommandKind.UPGRADE:
         versions, code = UpgradeCommand.decode(command)
         lines = [f"execute by version {versions} from now on" + f", with the code {code}" * bool(code)]
+    elif kind is CommandKind.RESTORE:
+        old = Restore(*unpack(command))
+        lines = [
+            f"restore the state of {old.cluster} after batch {old.seq}, of {moment(old.time_ns)}",
+            f"that cluster's fingerprint: {old.fingerprint}",
+        ]
     else:
         lines = ["revoke the certificates " + ", ".join([f"{int.from_bytes(each):x}" for each in unpack(command)])]
     return [plain(line) for line in lines]

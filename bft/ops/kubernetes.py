@@ -11,6 +11,7 @@ import re
 from base64 import b64encode
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from hashlib import file_digest
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +19,7 @@ from typing import Any, Final
 from bft.config import ReplicaEntry, read_file
 from bft.config.replica import FIRST_START
 from bft.core.quorum import Quorums
-from bft.errors import ConfigurationError
+from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs
 
 Manifest = dict[str, Any]
@@ -49,6 +50,19 @@ if [ -e /secret/{KNOWN_EPOCHS} ] && [ ! -e /volume/data/{KNOWN_EPOCHS} ]; then
     mv /replica/{KNOWN_EPOCHS} /volume/data/
 fi
 """
+# The first state of a restored cluster does not fit into a Secret, so an administrator copies it to the volume.  The
+# digest tells when the copy is complete.
+_AWAIT_GENESIS: Final = """\
+if [ ! -e /volume/genesis ]; then
+    echo "the volume lacks the state that the cluster was restored with:"
+    echo "kubectl cp {directory}/genesis $(uname -n):/volume/genesis.new --container prepare"
+    until echo "{digest}  /volume/genesis.new" | sha256sum -c > /dev/null 2>&1; do
+        sleep 1
+    done
+    sync /volume/genesis.new
+    mv /volume/genesis.new /volume/genesis
+fi
+"""
 
 
 def manifests(
@@ -60,10 +74,6 @@ def manifests(
     Raises ConfigurationError or EnvironmentFailure.
     """
     config = epochs.current
-    if epochs.configs[0].genesis_root is not None:
-        raise ConfigurationError(
-            "the state that a restored cluster begins with does not fit into a Secret: run it without Kubernetes"
-        )
     if not directories:
         raise ConfigurationError("no replica's files are here: do this in the directory that has your replica-N")
     labels = {"app.kubernetes.io/name": "bft", "app.kubernetes.io/instance": _label(config.cluster.lower())}
@@ -83,13 +93,28 @@ def manifests(
         files = {file: read_file(replica_dir / file) for file in _FILES}
         if (proofs := replica_dir / "data" / KNOWN_EPOCHS).exists():  # of a replica that joined later
             files[KNOWN_EPOCHS] = read_file(proofs)
+        first = epochs.configs[0]
+        is_restored = first.genesis_root is not None and entry.public_key in first.replica_keys
+        script = (_await_genesis(replica_dir) if is_restored else "") + _PREPARE
         items += [
             _object("v1", "Secret", name, own, data={file: b64encode(data).decode() for file, data in files.items()}),
             _service(name, entry, own),
             *([_load_balancer(name, entry, own)] if public else []),
-            _stateful_set(name, entry, own, labels, image=image, storage=storage),
+            _stateful_set(name, entry, own, labels, image=image, storage=storage, script=script),
         ]
     return {"apiVersion": "v1", "kind": "List", "items": items}
+
+
+def _await_genesis(replica_dir: Path) -> str:
+    try:
+        with (replica_dir / "genesis").open("rb") as file:
+            digest = file_digest(file, "sha256").hexdigest()
+    except OSError as error:
+        raise EnvironmentFailure(
+            f"{error.filename}: {error.strerror}: every replica of a restored cluster begins with this file: copy it "
+            "from another replica"
+        ) from error
+    return _AWAIT_GENESIS.format(directory=_label(replica_dir.name), digest=digest)
 
 
 def _object(version: str, kind: str, name: str, labels: dict[str, str], **content: Any) -> Manifest:
@@ -167,7 +192,14 @@ def _network_policy(entries: Collection[ReplicaEntry], labels: dict[str, str], *
 
 
 def _stateful_set(
-    name: str, entry: ReplicaEntry, own: dict[str, str], labels: dict[str, str], *, image: str, storage: str
+    name: str,
+    entry: ReplicaEntry,
+    own: dict[str, str],
+    labels: dict[str, str],
+    *,
+    image: str,
+    storage: str,
+    script: str,
 ) -> Manifest:
     """A single pod. Unlike a Deployment, a StatefulSet never runs a pod twice, which would make a Byzantine replica."""
     ports = _ports(entry)
@@ -184,6 +216,7 @@ def _stateful_set(
         "image": image,
         "env": [
             {"name": "BFT_DATA", "value": "/volume/data"},
+            {"name": "BFT_GENESIS", "value": "/volume/genesis"},
             *({"name": f"BFT_LISTEN_{port.upper()}", "value": f"0.0.0.0:{number}"} for port, number in ports.items()),
         ],
         "ports": [{"name": port, "containerPort": number} for port, number in ports.items()],
@@ -196,7 +229,7 @@ def _stateful_set(
     prepare = {
         "name": "prepare",
         "image": image,
-        "command": ["sh", "-euc", _PREPARE],
+        "command": ["sh", "-euc", script],
         "resources": _RESOURCES,  # a ResourceQuota asks for them; a pod counts the larger of its two steps, not the sum
         "securityContext": restricted,
         "volumeMounts": [files, volume, {"name": "secret", "mountPath": "/secret", "readOnly": True}],

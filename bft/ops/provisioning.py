@@ -1,12 +1,10 @@
 """Makes the files of a new member durably, or none: CA, administrator's key, replicas, first clients, card."""
 
 import shutil
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from glob import escape
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -17,7 +15,8 @@ from bft.ops.certificates import add_identity, unusable_is_misconfigured
 from bft.ops.directory import ADMINISTRATOR_KEY, CA_DIRECTORY, CA_FILE, CLIENTS, REPLICA_CERTIFICATE, replica_directory
 from bft.storage.directory import begin
 from bft.storage.files import sync_directory, sync_tree
-from bft_crypto.ca import LEAF_DAYS, CertificateAuthority, host_name
+from bft.storage.scratch import scratch_directory
+from bft_crypto.ca import LEAF_DAYS, REVOCATIONS_FILE, CertificateAuthority, host_name
 from bft_crypto.certificates import Role
 from bft_crypto.key_files import Protection, SigningKey, create_key, open_key
 from bft_crypto.keys import PrivateKey
@@ -25,7 +24,7 @@ from bft_crypto.names import OWNER, is_member_name
 from bft_crypto.pkcs11_keys import no_keys_left_on_failure
 
 PORTS_APART: Final = 100  # peers at the base port and up, clients 100 above, monitoring 200 above
-_UNFINISHED: Final = ".unfinished"
+REVOCATIONS_SUFFIX: Final = ".crl"  # beside the card of a member that keeps its CA, for `bft restore`
 T = TypeVar("T")
 _GIT_IGNORES: Final = "# private keys are here: none of this belongs in a repository\n*\n"
 
@@ -50,6 +49,8 @@ def create_member(directory: Path, plan: MemberPlan) -> tuple[Card, Path]:
     def write(staging: Path) -> Card:
         card = write_member(staging, plan)
         (staging / f"{plan.name}{SUFFIX}").write_text(card.dump())
+        if (revocations := staging / CA_DIRECTORY / REVOCATIONS_FILE).exists():
+            shutil.copyfile(revocations, staging / f"{plan.name}{REVOCATIONS_SUFFIX}")
         return card
 
     return create_atomically(directory, write), directory / f"{plan.name}{SUFFIX}"
@@ -152,18 +153,12 @@ def create_atomically(directory: Path, write: Callable[[Path], T]) -> T:
     """Create a directory with the files of `write`, durably and completely, or not at all. Returns `write`'s result."""
     _check_free(directory)
     directory.parent.mkdir(parents=True, exist_ok=True)
-    # A killed command leaves private keys behind.  `mkdtemp` adds eight characters: `a` must not match `a.b`.
-    for left in directory.parent.glob(f".{escape(directory.name)}.????????{_UNFINISHED}"):
-        shutil.rmtree(left)
-    staging = Path(tempfile.mkdtemp(prefix=f".{directory.name}.", suffix=_UNFINISHED, dir=directory.parent))
-    try:
+    with scratch_directory(directory.parent) as scratch:
+        (staging := scratch / "new").mkdir(mode=0o700)
         with no_keys_left_on_failure():
             made = write(staging)
             (staging / ".gitignore").write_text(_GIT_IGNORES)
             sync_tree(staging)  # without the files everything that the cluster acknowledges is lost
             staging.rename(directory)
         sync_directory(directory.parent)
-    except BaseException:
-        shutil.rmtree(staging, ignore_errors=True)
-        raise
     return made

@@ -77,6 +77,10 @@ class Epochs:
     def current(self) -> ClusterConfig:
         return self.configs[-1]
 
+    def config_at(self, seq: Seq) -> ClusterConfig:
+        """The epoch whose replicas order the batch `seq`, and certify the checkpoint `seq`."""
+        return next((each for each in reversed(self.configs) if each.parameters.begins.seq < seq), self.configs[0])
+
     def since(self, epoch: int) -> bytes:
         """The epoch-change proofs for a peer that knows `epoch`; empty if there are none."""
         first = epoch - self.configs[0].epoch

@@ -1,41 +1,60 @@
-"""Backups: the state of one stable checkpoint and the checkpoint's certificate in a file, verifiable offline.
+"""Backups: the state of a stable checkpoint and the later batches, each with its certificate, verifiable offline.
 
     header   "bft-back", u32 format version, u32 length of the proof, the proof
-    proof    MessagePack [cluster, epoch, epoch-change proofs, certificate]: the first three as in a receipt
-             (docs/reference/files.md), the certificate as the body of the frame STABLE-CHECKPOINT.  The proof is empty
-             in the genesis file of a restored cluster, whose root cluster.toml names
-    blocks   each with u32 length, in the order of `Snapshot.export`
-    end      u32 0xFFFFFFFF, u32 CRC of all preceding bytes
+    proof    MessagePack [cluster, epoch, epoch-change proofs, certificate, later proofs]: the first three as in a
+             receipt (docs/reference/files.md), the certificate as the body of the frame STABLE-CHECKPOINT, and the
+             proofs that lead on to the epochs of the batches.  The proof is empty in the genesis file of a restored
+             cluster, whose root cluster.toml names
+    blocks   each with u32 length, in the order of `Snapshot.export`; then u32 0xFFFFFFFF
+    batches  each with u32 length; then u32 0xFFFFFFFF.  A batch is [epoch, "", body of the frame BATCHES] if it
+             committed, and otherwise [epoch, prepared certificate, body of the frame BODIES]
+    end      u32 CRC of all preceding bytes
 
-Integers are big endian.  The checksum finds accidental damage.  The Merkle root proves the content.
+A backup with the empty certificate has the genesis state of a restored cluster, or no blocks.  Integers are big endian.
+The checksum finds accidental damage.  The Merkle root and the certificates prove the content.
 """
 
 import errno
 import os
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, NamedTuple
 from zlib import crc32
 
-from bft.codec import Limits, MessageType
+from bft.codec import Limits, MessageType, encode_body
 from bft.codec.auth import Authenticator
-from bft.codec.wire import blob
+from bft.codec.statements import Decoder, prepared_fields
+from bft.codec.wire import blob, natural, unpack
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import DataDirectoryError, EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
 from bft.messagepack import pack
-from bft.proofs.envelope import Provenance, flat_items
+from bft.proofs.envelope import Provenance, blobs, flat_items
 from bft.proofs.epochs import Epochs, keys_of
-from bft.protocol.messages import CheckpointCertificate, StableCheckpoint
+from bft.protocol.messages import (
+    Batch,
+    Batches,
+    Bodies,
+    CertifiedBatch,
+    CheckpointCertificate,
+    Digest,
+    PreparedCertificate,
+    ReplicaId,
+    Seq,
+    StableCheckpoint,
+    View,
+)
 from bft.state.blocks import Blocks
-from bft.state.nodes import GENERATION_BYTES, decode_node
+from bft.state.nodes import GENERATION_BYTES
 from bft.state.snapshot import Snapshot, named_blocks
 from bft.storage.files import sync_directory
+from bft.storage.scratch import scratch_directory
 
-FORMAT_VERSION: Final = 6
+FORMAT_VERSION: Final = 7
 _MAGIC: Final = b"bft-back"
 _HEADER: Final = struct.Struct(">8sII")
 _NUMBER_BYTES: Final = 4
@@ -43,6 +62,49 @@ _END: Final = 0xFFFFFFFF
 _CHUNK: Final = 256 << 10
 _NO_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP})  # FAT, exFAT and some network shares: no hard links
 _BLOCK_BYTES_MAX: Final = 1 << 26  # no state has such a block
+_LATER_PROOFS_MAX: Final = 1 << 16
+
+
+class PreparedBatch(NamedTuple):
+    """A batch that is not known to have committed."""
+
+    batch: Batch
+    certificate: PreparedCertificate
+
+
+class LaterBatch(NamedTuple):
+    """A batch after a backup's checkpoint."""
+
+    epoch: int
+    proven: CertifiedBatch | PreparedBatch
+
+    def encode(self) -> bytes:
+        if isinstance(self.proven, CertifiedBatch):
+            return pack((self.epoch, b"", encode_body(Batches((self.proven,)))[1]))
+        batch, certificate = self.proven
+        return pack((self.epoch, pack(prepared_fields(certificate)), encode_body(Bodies((batch,)))[1]))
+
+
+class StoredBatch(NamedTuple):
+    """A verified batch whose requests are still in the file, because a backup may be larger than the memory."""
+
+    path: Path
+    place: tuple[int, int]  # start and length
+    config: ClusterConfig  # of the epoch that signed the certificate
+    seq: Seq
+    view: View
+    digest: Digest
+    is_committed: bool
+    signers: tuple[ReplicaId, ...]
+
+    def load(self) -> Batch:
+        """Read the batch again.  Raises VerificationFailed if the file has changed."""
+        with self.path.open("rb") as file, suppress(InvalidMessage):
+            file.seek(self.place[0])
+            batch = _open_batch(file.read(self.place[1]), [self.config])[1].batch
+            if batch.digest == self.digest:
+                return batch
+        raise VerificationFailed(f"{self.path}: the file has changed since it was verified")
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,15 +113,16 @@ class Backup:
 
     path: Path
     certificate: CheckpointCertificate
-    count: int  # of the records
+    root: Digest | None  # None: the backup has only batches
+    batches: tuple[StoredBatch, ...]
     config: ClusterConfig  # of the epoch that signed the certificate
     epochs: Epochs  # all that the verifier knew or the backup proves
 
     def load(self, blocks: Blocks) -> Snapshot:
-        """Read the file again, into `blocks`.  Raises VerificationFailed if the file has changed."""
+        """Read the state again, into `blocks`.  Raises VerificationFailed if the file has changed."""
         with self.path.open("rb") as file, suppress(ValueError):
-            snapshot = Snapshot.from_export(blocks, _Reader(file, self.path).blocks())
-            if snapshot.root == self.certificate.root:
+            snapshot = Snapshot.from_export(blocks, _Reader(file, self.path).section())
+            if snapshot.root == self.root:
                 return snapshot
         raise VerificationFailed(f"{self.path}: the file has changed since it was verified")
 
@@ -78,23 +141,28 @@ def open_certificate(body: bytes, config: ClusterConfig) -> CheckpointCertificat
     return message.certificate
 
 
-def write(path: Path, provenance: Provenance, certificate: bytes, blocks: Iterable[bytes]) -> int:
+def write(
+    path: Path,
+    provenance: Provenance,
+    certificate: bytes,
+    blocks: Iterable[bytes],
+    batches: Iterable[LaterBatch] = (),
+    later_proofs: Sequence[bytes] = (),
+) -> int:
     """Write a backup atomically and durably; returns the size.  Raises OSError, also if `path` exists."""
-    return _create(path, pack((*provenance.fields(), certificate)), blocks)
+    proof = pack((*provenance.fields(), certificate, pack(tuple(later_proofs))))
+    return _create(path, proof, blocks, map(LaterBatch.encode, batches))
 
 
-def _create(path: Path, proof: bytes, blocks: Iterable[bytes]) -> int:
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
-    try:
-        with temporary.open("xb") as file:
+def _create(path: Path, proof: bytes, blocks: Iterable[bytes], batches: Iterable[bytes]) -> int:
+    with scratch_directory(path.parent) as scratch:
+        with (temporary := scratch / path.name).open("xb") as file:
             os.fchmod(file.fileno(), 0o600)
-            size = _write(file, proof, blocks)
+            size = _write(file, proof, blocks, batches)
             file.flush()
             os.fsync(file.fileno())
         _rename_exclusively(temporary, path)
-        sync_directory(path.absolute().parent)
-    finally:
-        temporary.unlink(missing_ok=True)
+    sync_directory(path.absolute().parent)
     return size
 
 
@@ -113,36 +181,85 @@ def verify(path: Path, cluster: ClusterConfig | Epochs) -> Backup:
     """Read a backup and verify it with the public keys in `cluster` alone.  Raises VerificationFailed."""
     with path.open("rb") as file:
         reader = _Reader(file, path)
-        provenance, body = _decode_proof(reader.proof, path)
-        config, epochs = keys_of("a backup", provenance, cluster)
-        certificate = open_certificate(body, config)
-        epochs.validate_seq(config, certificate.seq, is_checkpoint=True)
-        named = named_blocks(reader.blocks())
+        provenance, body, later = _decode_proof(reader.proof, path)
         try:
-            name, top = next(named)
-            if (root := name[GENERATION_BYTES:]) != certificate.root:
-                raise VerificationFailed(
-                    f"{path}: its content has root {root.hex()[:16]}, "
-                    f"the certificate says {certificate.root.hex()[:16]}"
-                )
-            for _ in named:
-                pass
-        except ValueError as error:
+            config, epochs = keys_of("a backup", provenance, cluster)
+            epochs = epochs.including(Provenance(config.cluster, config.epoch + len(later), later))
+            certificate = open_certificate(body, config)
+            epochs.validate_seq(config, certificate.seq, is_checkpoint=True)
+        except VerificationFailed as error:
+            raise VerificationFailed(f"{path}: {error}") from error
+        try:
+            root = _root_of(reader.section())
+            batches = [_stored(entry, path, file.tell(), epochs) for entry in reader.section()]
+        except (ValueError, InvalidMessage) as error:
             raise VerificationFailed(f"{path}: the file is damaged: {error}") from error
-    return Backup(path, certificate, decode_node(top).count, config, epochs)
+        reader.end()
+    allowed = (certificate.root,) if certificate.checkpoints else (config.genesis_root, None)
+    if root not in allowed:
+        found, certified = [each.hex()[:16] if each else "none" for each in (root, allowed[0])]
+        raise VerificationFailed(f"{path}: its content has root {found}, the certificate says {certified}")
+    return Backup(path, certificate, root, tuple(batches), config, epochs)
 
 
-def _decode_proof(proof: bytes, path: Path) -> tuple[Provenance, bytes]:
+def _decode_proof(proof: bytes, path: Path) -> tuple[Provenance, bytes, tuple[bytes, ...]]:
     try:
-        *provenance, certificate = flat_items(proof, "the header", at_least=4, at_most=4)
-        return Provenance.decode(*provenance), blob(certificate, "the certificate", len(proof))
+        *provenance, certificate, later = flat_items(proof, "the header", at_least=5, at_most=5)
+        proofs = blobs(later, "epoch-change proofs", at_least=0, at_most=_LATER_PROOFS_MAX)
+        return Provenance.decode(*provenance), blob(certificate, "the certificate", len(proof)), proofs
     except InvalidMessage as error:
         raise VerificationFailed(f"{path}: the file is damaged, or no backup: {error}") from error
 
 
+def _root_of(blocks: Iterator[bytes]) -> Digest | None:
+    """Verify all blocks against the first.  Raises ValueError."""
+    if (top := next(blocks, None)) is None:
+        return None
+    named = named_blocks(chain([top], blocks))
+    name, _ = next(named)
+    for _ in named:
+        pass
+    return name[GENERATION_BYTES:]
+
+
+def _stored(entry: bytes, path: Path, end: int, epochs: Epochs) -> StoredBatch:
+    config, proven = _open_batch(entry, epochs.configs)
+    if isinstance(proven, CertifiedBatch):
+        seq, view, signers = proven.seq, proven.view, [vote.message.replica for vote in proven.commits]
+    else:
+        header = proven.certificate.header.message
+        seq, view = header.seq, header.view
+        signers = [header.replica, *[vote.message.replica for vote in proven.certificate.prepares]]
+    place, is_committed = (end - len(entry), len(entry)), isinstance(proven, CertifiedBatch)
+    return StoredBatch(path, place, config, seq, view, proven.batch.digest, is_committed, tuple(signers))
+
+
+def _open_batch(entry: bytes, configs: Sequence[ClusterConfig]) -> tuple[ClusterConfig, CertifiedBatch | PreparedBatch]:
+    """Decode a batch, and verify that a quorum of its epoch committed or prepared it.  Raises InvalidMessage."""
+    epoch, prepared, body = flat_items(entry, "a batch", at_least=3, at_most=3)
+    config = next((each for each in configs if each.epoch == natural(epoch, "epoch")), None)
+    if config is None:
+        raise InvalidMessage(f"a batch of epoch {epoch}, to which no proof leads")
+    limits = Limits.of(config.parameters)
+    authenticator = Authenticator(config.domain, config.replica_keys, limits)
+    kind = MessageType.BODIES if blob(prepared, "a certificate", len(entry)) else MessageType.BATCHES
+    match authenticator.open_peer(0, kind, blob(body, "a batch", len(entry))):
+        case Batches((certified,)):
+            return config, certified
+        case Bodies((batch,)):
+            certificate = Decoder(limits).prepared(unpack(prepared, fields=2, array_max=max(limits.n, 2)))
+            if (
+                certificate.digest == batch.digest
+                and Quorums.of(limits.n).proves_prepared(certificate)
+                and all(map(authenticator.is_genuine, (certificate.header, *certificate.prepares)))
+            ):
+                return config, PreparedBatch(batch, certificate)
+    raise InvalidMessage("a batch that no quorum prepared")
+
+
 def write_genesis(path: Path, blocks: Iterable[bytes]) -> None:
     """Write the first state of a restored cluster."""
-    _create(path, b"", blocks)
+    _create(path, b"", blocks, ())
 
 
 def read_genesis(path: Path) -> Iterator[bytes]:
@@ -152,7 +269,11 @@ def read_genesis(path: Path) -> Iterator[bytes]:
     """
     try:
         with path.open("rb") as file:
-            yield from _Reader(file, path).blocks()
+            reader = _Reader(file, path)
+            yield from reader.section()
+            for _ in reader.section():
+                pass
+            reader.end()
     except OSError as error:
         raise EnvironmentFailure(
             f"{path}: {error.strerror}: the replica needs this file, because cluster.toml names a genesis_root"
@@ -161,17 +282,18 @@ def read_genesis(path: Path) -> Iterator[bytes]:
         raise DataDirectoryError(str(error)) from error
 
 
-def _write(file: BinaryIO, proof: bytes, blocks: Iterable[bytes]) -> int:
+def _write(file: BinaryIO, proof: bytes, *sections: Iterable[bytes]) -> int:
     checksum, size = 0, 0
     buffer = bytearray(_HEADER.pack(_MAGIC, FORMAT_VERSION, len(proof)) + proof)
-    for block in blocks:
-        buffer += len(block).to_bytes(_NUMBER_BYTES)
-        buffer += block
-        if len(buffer) >= _CHUNK:
-            checksum = crc32(buffer, checksum)
-            size += file.write(buffer)
-            buffer.clear()
-    buffer += _END.to_bytes(_NUMBER_BYTES)
+    for section in sections:
+        for item in section:
+            buffer += len(item).to_bytes(_NUMBER_BYTES)
+            buffer += item
+            if len(buffer) >= _CHUNK:
+                checksum = crc32(buffer, checksum)
+                size += file.write(buffer)
+                buffer.clear()
+        buffer += _END.to_bytes(_NUMBER_BYTES)
     return size + file.write(buffer + crc32(buffer, checksum).to_bytes(_NUMBER_BYTES))
 
 
@@ -189,9 +311,12 @@ class _Reader:
             raise OtherFormat(path, version, FORMAT_VERSION)
         self.proof = self._take(length)
 
-    def blocks(self) -> Iterator[bytes]:
+    def section(self) -> Iterator[bytes]:
+        """The blocks, and at the next call the batches."""
         while (length := int.from_bytes(self._take(_NUMBER_BYTES))) != _END:
             yield self._take(length)
+
+    def end(self) -> None:
         if self._checksum.to_bytes(_NUMBER_BYTES) != self._take(_NUMBER_BYTES) or self._file.read(1):
             raise VerificationFailed(f"{self._path}: the file is damaged: its checksum does not match")
 

@@ -9,7 +9,6 @@ because a power loss leaves a sector old or new, which LMDB needs too.
 """
 
 import os
-import tempfile
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -40,6 +39,7 @@ from bft.storage.block_format import (
 )
 from bft.storage.disk_space import DiskFull, DiskSpace, is_disk_full
 from bft.storage.gaps import SPACE, Gaps, Space
+from bft.storage.scratch import scratch_directory
 
 COMMIT_BYTES: Final = 48 << 20  # of memory for a commit, with all copies: so many unsaved writes begin a commit
 _SCRATCH_COMMIT_BYTES: Final = 12 << 20
@@ -422,15 +422,16 @@ class BlockFile:
 @contextmanager
 def scratch_blocks(directory: Path) -> Iterator[Blocks]:
     """Blocks in temporary files in `directory`, for a tool that fetches a state.  Raises BftError or OSError."""
-    with tempfile.TemporaryDirectory(prefix=".state-", dir=directory) as name:
-        path = Path(name)
-        with closing(BlockFile(path, DiskSpace(path), sync=False, commit_bytes=_SCRATCH_COMMIT_BYTES)) as file:
-            try:
-                yield Blocks(file)
-            except (StorageFailure, StateDamage) as error:
-                raise EnvironmentFailure(
-                    f"{directory}: no temporary copy of the state could be kept: free disk space, or check the disk"
-                ) from error
+    with (
+        scratch_directory(directory) as path,
+        closing(BlockFile(path, DiskSpace(path), sync=False, commit_bytes=_SCRATCH_COMMIT_BYTES)) as file,
+    ):
+        try:
+            yield Blocks(file)
+        except (StorageFailure, StateDamage) as error:
+            raise EnvironmentFailure(
+                f"{directory}: no temporary copy of the state could be kept: free disk space, or check the disk"
+            ) from error
 
 
 def _memory_of(content: bytes | None) -> int:

@@ -102,6 +102,12 @@ def replace_files(directory: Path, copy: Path) -> None:
     finish_replacing(directory)
 
 
+def present_file(directory: Path, name: str) -> Path:
+    """Where one of the files is, for a reader that may not call `finish_replacing`."""
+    new = directory / _NEXT / name
+    return new if new.exists() else directory / name
+
+
 def finish_replacing(directory: Path) -> None:
     """To be called before the files are opened.  Raises OSError."""
     if (new := directory / _NEXT).exists():

@@ -18,7 +18,7 @@ from typing import Final
 from bft.codec import Limits
 from bft.core.effects import Stable
 from bft.errors import DataDirectoryError, ForeignDataError, StorageFailure
-from bft.protocol.messages import CheckpointCertificate
+from bft.protocol.messages import CheckpointCertificate, Seq
 from bft.protocol.parameters import Beginning
 from bft.scheduling.disk_guard import RESERVE_BYTES, DiskUse, lacking_for_copy
 from bft.state.blocks import StateDamage
@@ -96,15 +96,15 @@ class SnapshotStore:
         try:
             self.blocks: Final = BlockFile(self.path, self._disk_space, sync=sync)
         except StateDamage as damage:
-            raise self._damaged("LMDB cannot open its file") from damage
+            raise _damaged(self.path, "LMDB cannot open its file") from damage
 
     def load(self) -> Saved | None:
         """The saved state, if there is one; reads no block.  Raises DataDirectoryError."""
         try:
             head = self.blocks.get(HEAD)
         except StateDamage as damage:
-            raise self._damaged("its head is not what was written") from damage
-        return None if head is None else self._decode(head)
+            raise _damaged(self.path, "its head is not what was written") from damage
+        return None if head is None else decode_head(head, self.path, self._identity, self.limits)
 
     def save(self, certificate: CheckpointCertificate, name: bytes) -> None:
         """Make the certified snapshot the saved state; durable with the writes so far.  Raises as `BlockFile.put`."""
@@ -154,25 +154,42 @@ class SnapshotStore:
     def close(self) -> None:
         self.blocks.close()
 
-    def _damaged(self, damage: str) -> DataDirectoryError:
-        return DataDirectoryError(f"{self.path}: the saved state is damaged: {damage}: {_REPAIR}")
 
-    def _decode(self, row: bytes) -> Saved:
-        if (version := int.from_bytes(row[:4])) != FORMAT_VERSION:
-            raise ForeignDataError(other_format(self.path, version, FORMAT_VERSION))
-        _, seq, name, replica, cluster_bytes = _HEAD.unpack_from(row)
-        certificate_at = _HEAD.size + cluster_bytes
-        cluster = row[_HEAD.size : certificate_at].decode("utf-8", "replace")
-        if (cluster, replica) != (self._identity.cluster, self._identity.replica):
-            raise ForeignDataError(  # the WAL was read before, and is this replica's
-                f"{self.path}: belongs to replica {replica} of cluster {cluster}, not to replica "
-                f"{self._identity.replica} of {self._identity.cluster}, whose WAL is beside it: put its own state "
-                "back, or run `bft replica repair --force` to set both aside and rejoin from the others"
-            )
-        root, is_salvaged = name[GENERATION_BYTES:], (self.path / _SALVAGED).exists()
-        if 0 < seq <= self.limits.parameters.begins.seq:  # certified by an earlier epoch's replicas
-            return Saved(CheckpointCertificate((), Beginning(seq, root)), name, is_salvaged)
-        record = decode_record(WalEntry(RecordType.STABLE, seq, row[certificate_at:]), self.limits)
-        if not isinstance(record, Stable) or (record.certificate.seq, record.certificate.root) != (seq, root):
-            raise self._damaged("its certificate is of another state")
-        return Saved(record.certificate, name, is_salvaged)
+def _damaged(path: Path, damage: str) -> DataDirectoryError:
+    return DataDirectoryError(f"{path}: the saved state is damaged: {damage}: {_REPAIR}")
+
+
+def _fields(row: bytes, path: Path) -> tuple[int, Seq, bytes, int, int]:
+    if (version := int.from_bytes(row[:4])) != FORMAT_VERSION:
+        raise ForeignDataError(other_format(path, version, FORMAT_VERSION))
+    return _HEAD.unpack_from(row)
+
+
+def seq_in(row: bytes, path: Path) -> Seq:
+    """The checkpoint in the head of the state at `path`.  Raises ForeignDataError."""
+    return _fields(row, path)[1]
+
+
+def top_name_in(row: bytes, path: Path) -> bytes:
+    """The name of the top block in the head of the state at `path`.  Raises ForeignDataError."""
+    return _fields(row, path)[2]
+
+
+def decode_head(row: bytes, path: Path, identity: Identity, limits: Limits) -> Saved:
+    """Read the head of the state at `path`.  Raises DataDirectoryError."""
+    _, seq, name, replica, cluster_bytes = _fields(row, path)
+    certificate_at = _HEAD.size + cluster_bytes
+    cluster = row[_HEAD.size : certificate_at].decode("utf-8", "replace")
+    if (cluster, replica) != (identity.cluster, identity.replica):
+        raise ForeignDataError(  # the WAL was read before, and is this replica's
+            f"{path}: belongs to replica {replica} of cluster {cluster}, not to replica "
+            f"{identity.replica} of {identity.cluster}, whose WAL is beside it: put its own state "
+            "back, or run `bft replica repair --force` to set both aside and rejoin from the others"
+        )
+    root, is_salvaged = name[GENERATION_BYTES:], (path / _SALVAGED).exists()
+    if 0 < seq <= limits.parameters.begins.seq:  # certified by an earlier epoch's replicas
+        return Saved(CheckpointCertificate((), Beginning(seq, root)), name, is_salvaged)
+    record = decode_record(WalEntry(RecordType.STABLE, seq, row[certificate_at:]), limits)
+    if not isinstance(record, Stable) or (record.certificate.seq, record.certificate.root) != (seq, root):
+        raise _damaged(path, "its certificate is of another state")
+    return Saved(record.certificate, name, is_salvaged)

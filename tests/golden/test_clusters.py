@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from bft import ApplicationError, kv, sync
-from bft.ops.backup import restore_alone, verify_backup
+from bft.ops.backup import open_backups, restore_alone
 from bft.ops.founding import Terms
 from bft.ops.ports import free_base_port
 from bft.ops.provisioning import MemberPlan
@@ -55,8 +55,8 @@ def test_a_receipt_of_a_release_verifies(release: Path, tmp_path: Path) -> None:
 @pytest.mark.e2e
 def test_a_backup_of_a_release_restores(release: Path, tmp_path: Path) -> None:
     old, new = unpack(release / "key-value.tar.xz", tmp_path / "old"), Cluster(tmp_path / "new", 1)
-    backup, _ = verify_backup(old.directory / "state.backup", load_epochs(old.directory))
-    restore_alone(backup, new.directory, MemberPlan(replicas=1, base_port=free_base_port(1)), Terms())
+    with open_backups([old.directory / "state.backup"], load_epochs(old.directory)) as backup:
+        restore_alone(backup, new.directory, MemberPlan(replicas=1, base_port=free_base_port(1)), Terms())
     new.up("--timeout", str(WAIT_S))
     with sync.connect(new.directory, timeout=WAIT_S) as client:
         client.put(b"order/3", b"today")

@@ -1081,6 +1081,42 @@ MUTANTS = (
         'b"policy", _DROPPED',
     ),
     Mutant(
+        "backup: a prepared batch needs no quorum",
+        "bft/storage/backup.py",
+        "and Quorums.of(limits.n).proves_prepared(certificate)",
+        "",
+    ),
+    Mutant(
+        "backup: a prepared certificate fits any batch",
+        "bft/storage/backup.py",
+        "certificate.digest == batch.digest",
+        "True",
+    ),
+    Mutant(
+        "backup: a PREPARE needs no signature",
+        "bft/storage/backup.py",
+        "(certificate.header, *certificate.prepares)",
+        "(certificate.header,)",
+    ),
+    Mutant(
+        "backup: the lowest view is chosen",
+        "bft/ops/backup_replay.py",
+        "(batch.is_committed, batch.view)",
+        "(batch.is_committed, -batch.view)",
+    ),
+    Mutant(
+        "backup: batches of an ended epoch count",
+        "bft/ops/backup_replay.py",
+        " or batch.config.epoch != epochs.config_at(batch.seq).epoch",
+        "",
+    ),
+    Mutant(
+        "restore: a member's revocations may be left out",
+        "bft/ops/backup.py",
+        "if own is None or all(",
+        "if True or all(",
+    ),
+    Mutant(
         "the store's limit stays the initial one",
         _STATE,
         "return self.policy.store_bytes_max",

@@ -2,13 +2,19 @@
 
 from pathlib import Path
 
+import pytest
+
 from bft.codec import encode_body
 from bft.codec.auth import KeySigner
 from bft.config import load_cluster
 from bft.errors import ExitCode
+from bft.ops.certificates import CertificateRegistry
 from bft.proofs.envelope import Provenance
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
 from bft.state.store import application_key
+from bft.state.system_records import SystemRecord
 from bft.storage import backup
 from bft_crypto.keys import PrivateKey
 from tests.restored import snapshot_of
@@ -44,3 +50,61 @@ def test_a_restore_by_a_clock_that_is_decades_ahead_is_refused(bft, cluster, tmp
     assert done.code == ExitCode.ENVIRONMENT
     assert "set the clock" in " ".join(done.err.split())
     assert not new.exists()
+
+
+MEMBERS = ("east", "north", "south", "west")
+
+
+@pytest.fixture
+def new_cards(bft, cards: list[str]) -> list[str]:
+    """The members have a backup; then north revoked a certificate, and all made new cards."""
+    for member in MEMBERS:
+        bft("cluster", "found", member, *cards)
+    Path("all").mkdir()
+    Path("all/cluster.toml").write_bytes(Path("north/cluster.toml").read_bytes())
+    for number, member in enumerate(MEMBERS):
+        Path(f"all/replica-{number}").symlink_to(f"../{member}/replica-{number}")
+    write_backup(Path("all"), Path("backup"))
+    CertificateRegistry(Path("north")).revoke([77])
+    for port, member in enumerate(MEMBERS, 1):
+        bft("member", "init", f"{member}-2", "--name", member, "--keep", member, "--base-port", str(port))
+    return [f"{member}-2/{member}.card" for member in MEMBERS]
+
+
+def records_in(directory: str, kind: SystemRecord) -> list[bytes]:
+    state = Snapshot.from_export(Blocks(), backup.read_genesis(next(Path(directory).glob("replica-*/genesis"))))
+    return [value for key, value in state.items() if key.startswith(kind.tree_key())]
+
+
+def test_a_member_cannot_restore_without_the_certificates_that_it_revoked_after_the_backup(bft, new_cards):
+    done = bft("restore", "backup", *new_cards, "--cluster", "north", "--out", "north-2")
+    assert done.code == ExitCode.CONFIGURATION
+    assert "send north-2/north.crl to the other members" in done.err
+    assert not Path("north-2/cluster.toml").exists()
+
+
+def test_all_members_begin_with_the_list_that_one_of_them_sent(bft, new_cards):
+    for member in ("north", "south"):
+        bft("restore", "backup", "north-2/north.crl", *new_cards, "--cluster", member, "--out", f"{member}-2")
+    assert load_cluster(Path("north-2")).fingerprint == load_cluster(Path("south-2")).fingerprint
+    (record,) = records_in("south-2", SystemRecord.REVOCATIONS)
+    assert Path("north/ca/revoked.crl").read_bytes() in record
+
+
+def test_a_list_that_no_member_signed_is_refused(bft, new_cards):
+    CertificateRegistry(Path("fifth")).revoke([77])
+    done = bft("restore", "backup", "fifth/ca/revoked.crl", *new_cards, "--cluster", "south", "--out", "south-2")
+    assert (done.code, "no CA on the cards signed" in done.err) == (ExitCode.CONFIGURATION, True)
+
+
+def test_a_restore_leaves_a_line_in_the_audit_trail_with_the_old_fingerprint(bft, cluster, tmp_path):
+    write_backup(cluster, tmp_path / "backup")
+    bft("restore", tmp_path / "backup", "--cluster", cluster, "--out", tmp_path / "new")
+    (line,) = records_in(str(tmp_path / "new"), SystemRecord.AUDIT_TRAIL)
+    assert load_cluster(cluster).fingerprint.encode() in line
+
+
+def test_a_replica_without_data_makes_no_backup(bft, cluster, tmp_path):
+    done = bft("backup", cluster / "replica-0", "--out", tmp_path / "backup")
+    assert (done.code, "make the backup from another replica" in done.err) == (ExitCode.DATA_DIRECTORY, True)
+    assert list(tmp_path.iterdir()) == [cluster]

@@ -157,12 +157,10 @@ def test_what_an_init_left_that_was_killed_is_removed_by_the_next(bft, tmp_path,
         killed.setattr("shutil.rmtree", lambda *_, **__: None)
         killed.setattr("bft.ops.provisioning._check_free", lambda _: None)
         bft("cluster", "init", tmp_path / "c", "--replicas", "4")
-    (left,) = tmp_path.glob(".c.*")
+    (left,) = tmp_path.glob(".*/*")
     assert (left / "ca" / "ca.key").exists()
-    others = tmp_path / left.name.replace(".c.", ".c.d.")  # while `c.d` is made
-    others.mkdir()
     assert bft("cluster", "init", tmp_path / "c", "--replicas", "4").code == ExitCode.OK
-    assert sorted(tmp_path.iterdir()) == [others, tmp_path / "c"]
+    assert sorted(tmp_path.iterdir()) == [tmp_path / "c"]
 
 
 def test_every_file_of_a_new_cluster_is_on_disk_before_it_can_be_used(bft, tmp_path, monkeypatch):

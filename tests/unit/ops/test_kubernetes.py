@@ -12,15 +12,17 @@ import pytest
 
 from bft.codec import Limits
 from bft.config import Address, Durability, load_replica
-from bft.errors import ConfigurationError
+from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.ops import kubernetes
 from bft.ops.certificates import CertificateRegistry
-from bft.ops.founding import Terms, create_cluster, found, join, settle
+from bft.ops.founding import Genesis, Terms, create_cluster, found, join, settle
 from bft.ops.provisioning import MemberPlan, create_member, write_replica
 from bft.ops.reconfiguration import _Joining, replica_directories
 from bft.proofs.epochs import load_epochs
+from bft.protocol.parameters import Parameters
 from bft.storage.directory import DataDirectory
 from bft.storage.wal_format import Identity
+from tests.restored import snapshot_of
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
 MARK = "touch /replica/first-start"  # as an administrator does with `kubectl exec`
@@ -154,7 +156,9 @@ def test_a_replica_that_is_about_to_join_is_among_them_and_knows_the_way_to_the_
 
 def prepare(root: Path, cluster: Path, pod: str = "bft-2", *, each_second: str = ":") -> None:
     """Do the work of a new pod's init container, below `root`.  The command `each_second` replaces `sleep`."""
-    script = re.sub(r"/(?=secret|replica|volume)", f"{root}/", f"sleep() {{ {each_second}; }}\n{kubernetes._PREPARE}")
+    (container,) = objects(cluster, "StatefulSet")[pod]["spec"]["template"]["spec"]["initContainers"]
+    script = f"sleep() {{ {each_second}; }}\n{container['command'][-1]}"
+    script = re.sub(r"/(?=secret|replica|volume)", f"{root}/", script)
     shutil.rmtree(root / "replica", ignore_errors=True)
     for name in ("secret", "replica", "volume"):
         (root / name).mkdir(exist_ok=True)
@@ -169,6 +173,30 @@ def test_a_pod_finds_its_replicas_directory_complete(cluster, tmp_path):
     assert config.id == 2
     assert config.key.stat().st_mode & 0o777 == 0o600
     assert config.first_start.is_file()
+
+
+@pytest.fixture
+def restored(tmp_path: Path) -> Path:
+    state = snapshot_of({b"ak": b"v"})
+    genesis = Genesis(state.root, state.export(), {}, Parameters(n=4))
+    create_cluster(tmp_path / "prod", MemberPlan(hosts=NAMES), Terms(genesis=genesis))
+    return tmp_path / "prod"
+
+
+def test_a_pod_of_a_restored_cluster_waits_until_the_first_state_is_copied_whole(restored, tmp_path, monkeypatch):
+    monkeypatch.chdir(restored / "replica-2")
+    prepare(tmp_path, restored, each_second=f"n=$((${{n:-0}} + 40)); head -c $n genesis > /volume/genesis.new; {MARK}")
+    (container,) = objects(restored, "StatefulSet")["bft-2"]["spec"]["template"]["spec"]["containers"]
+    environment = {each["name"]: each["value"].replace("/volume", f"{tmp_path}/volume") for each in container["env"]}
+    config = load_replica(tmp_path / "replica", environment)
+    assert config.genesis.read_bytes() == Path("genesis").read_bytes()
+    assert config.first_start.exists()
+
+
+def test_a_restored_replica_without_its_first_state_gets_no_objects(restored):
+    (restored / "replica-1" / "genesis").unlink()
+    with pytest.raises(EnvironmentFailure, match="copy it from another replica"):
+        manifests(restored)
 
 
 def test_a_pod_whose_volume_was_used_is_no_first_start(cluster, tmp_path):

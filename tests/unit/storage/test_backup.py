@@ -63,7 +63,7 @@ def certificate(root: bytes = STATE.root, *, signers=(0, 1, 2), seq: int = 128) 
 def test_the_public_keys_alone_prove_a_backup(config, tmp_path):
     backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
     found = backup.verify(tmp_path / "b", config)
-    assert (found.certificate.seq, found.count) == (128, len(CONTENT))
+    assert (found.certificate.seq, found.root) == (128, STATE.root)
     assert dict(found.load(Blocks()).items()) == CONTENT
 
 

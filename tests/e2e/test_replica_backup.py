@@ -1,0 +1,174 @@
+"""A backup from a replica's directory has every acknowledged write, whether or not the replica runs."""
+
+import asyncio
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import bft
+from bft.client import connect
+from bft.errors import ExitCode
+from bft.ops.ports import free_base_port
+from bft.storage import data_copy
+from bft.storage.records import RecordType
+from tests.e2e.harness import ROOT, Cluster, kill, load, make, set_protocol, stop, wait_until
+
+pytestmark = pytest.mark.e2e
+
+
+def back_up(cluster: Cluster, *replicas: int) -> list[Path]:
+    files = [cluster.directory.with_name(f"{cluster.directory.name}-{replica}.backup") for replica in replicas]
+    for replica, file in zip(replicas, files, strict=True):
+        file.unlink(missing_ok=True)
+        cluster.bft("backup", cluster.replica(replica), "--out", file)
+    return files
+
+
+def verified(cluster: Cluster, *files: Path) -> Any:
+    said = cluster.bft("backup", "verify", *files, "--cluster", cluster.directory / "cluster.toml", "--json")
+    return json.loads(said[said.index("{") :])
+
+
+@contextmanager
+def restored(cluster: Cluster, files: list[Path]) -> Iterator[Cluster]:
+    new = Cluster(cluster.directory.with_name(f"{cluster.directory.name}-2"))
+    new.bft("restore", *files, "--cluster", cluster.directory, "--out", new.directory, "-p", str(free_base_port(4)))
+    try:
+        new.up()
+        yield new
+    finally:
+        stop(new)
+
+
+def put(cluster: Cluster, count: int) -> None:
+    with bft.sync.connect(cluster.directory, timeout=60.0) as client:
+        for number in range(count):
+            client.put(b"last", b"%d" % number)
+
+
+@pytest.fixture(scope="module")
+def _crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    cluster = make(tmp_path_factory.mktemp("crashed") / "c")
+    set_protocol(cluster, checkpoint_interval=8, window=16, request_timeout_ms=20_000)
+    try:
+        cluster.up()
+        put(cluster, 12)
+        wait_until(lambda: all(row["stable_checkpoint"] == 8 for row in cluster.status()["replicas"]))
+        wait_until(lambda: len({row["last_executed"] for row in cluster.status()["replicas"]}) == 1)
+        wait_until(lambda: verified(cluster, *back_up(cluster, 1))["checkpoint"] == 8)
+        for replica in range(4):
+            kill(cluster, replica)
+    finally:
+        stop(cluster)
+    return cluster.directory
+
+
+@pytest.fixture
+def crashed(_crashed: Path, tmp_path: Path) -> Cluster:
+    """All replicas were killed, some batches after a checkpoint."""
+    return Cluster(Path(shutil.copytree(_crashed, tmp_path / "c")))
+
+
+def test_the_last_write_is_restored_from_batches_that_no_survivor_saw_commit(crashed: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr(data_copy, "_WANTED", data_copy._WANTED - {RecordType.COMMITTED})
+    files = back_up(crashed, 1, 2)
+    assert verified(crashed, *files)["prepared"] > 0
+    with restored(crashed, files) as new:
+        assert new.bft("kv", "get", "last", "--cluster", new.directory) == "11"
+
+
+def test_a_backup_changes_nothing_in_the_replicas_directory(crashed: Cluster) -> None:
+    def files() -> dict[Path, int]:
+        return {path: path.stat().st_mtime_ns for path in crashed.replica(1).rglob("*")}
+
+    before = files()
+    back_up(crashed, 1)
+    assert files() == before
+
+
+def test_a_damaged_state_and_a_damaged_wal_give_a_whole_backup_together(crashed: Cluster, tmp_path: Path) -> None:
+    whole = verified(crashed, *back_up(crashed, 2))
+    (crashed.replica(1) / "data" / "log-0000000001").unlink()
+    os.truncate(crashed.replica(2) / "data" / "state" / "blocks", 0)
+    for replica, part in ((1, "WAL"), (2, "state")):
+        out = tmp_path / part
+        said = crashed.bft("backup", crashed.replica(replica), "--out", out, code=ExitCode.DATA_DIRECTORY)
+        assert f"has a damaged {part}, and {out} has only the rest" in said
+    assert verified(crashed, tmp_path / "WAL", tmp_path / "state")["root"] == whole["root"]
+
+
+@pytest.mark.slow
+def test_an_own_service_is_restored_before_any_checkpoint_and_so_is_the_restored_cluster(tmp_path, monkeypatch) -> None:
+    monkeypatch.syspath_prepend(examples := ROOT / "docs" / "examples")
+    monkeypatch.setenv("PYTHONPATH", str(examples), prepend=os.pathsep)
+    first = Cluster(tmp_path / "c")
+    first.bft("cluster", "init", first.directory, "--service", "counter:Counter", "-p", str(free_base_port(4)))
+    try:
+        first.up()
+        first.bft("call", "add", "name=visits", "--cluster", first.directory)
+        files = back_up(first, 0, 1)
+    finally:
+        stop(first)
+    with restored(first, files) as second:
+        second.bft("call", "add", "name=visits", "--cluster", second.directory)
+        files = back_up(second, 0, 1)
+    with restored(second, files) as third:
+        assert third.bft("query", "total", "name=visits", "--cluster", third.directory) == "2"
+        assert third.bft("audit", "--cluster", third.directory).count("restore the state of") == 2
+
+
+@pytest.mark.slow
+async def test_a_busy_replica_is_backed_up_while_it_replaces_its_state_and_wal(cluster: Cluster) -> None:
+    set_protocol(cluster, checkpoint_interval=4, window=16, request_timeout_ms=20_000)
+    cluster.up()
+    async with connect(cluster.directory, timeout=60.0) as client:
+
+        async def overwrite() -> None:
+            while True:
+                for number in range(100):
+                    await client.put(b"~%d" % number, os.urandom(200_000))
+
+        acknowledged: dict[bytes, bytes] = {}
+        files: list[Path] = []
+        churn = asyncio.create_task(overwrite())
+        async with load(client, concurrency=2) as writing:
+            for _ in range(3):
+                await writing.grows(by=20)
+                acknowledged = dict(writing.done)
+                files = await asyncio.to_thread(back_up, cluster, 1, 2)
+        churn.cancel()
+        await asyncio.gather(churn, return_exceptions=True)
+    assert [replica["view_changes"] for replica in cluster.status()["replicas"]] == [0] * 4
+    stop(cluster)
+
+    def read_restored() -> dict[bytes, bytes]:
+        with restored(cluster, files) as new, bft.sync.connect(new.directory, timeout=60.0) as client:
+            return {key: entry.value for key in acknowledged if (entry := client.get(key))}
+
+    assert await asyncio.to_thread(read_restored) == acknowledged
+
+
+@pytest.mark.slow
+def test_the_batches_lead_across_the_end_of_an_epoch(cluster: Cluster, tmp_path: Path) -> None:
+    """The replica went on to the next epoch, but crashed before it had saved a state of that epoch."""
+    set_protocol(cluster, checkpoint_interval=32, window=64, request_timeout_ms=20_000)
+    cluster.up()
+    put(cluster, 2)
+    cluster.bft("cluster", "reconfigure", cluster.directory, "--replace", "3", "-p", str(free_base_port(1)))
+    put(cluster, 3)
+    stop(cluster)
+    saved = verified(cluster, *back_up(cluster, 1, 2))
+    for replica in (1, 2):
+        shutil.rmtree(cluster.replica(replica) / "data" / "state")
+    files = back_up(cluster, 1, 2)
+    replayed = verified(cluster, *files)
+    assert replayed["checkpoint"] == 0 < saved["checkpoint"] < saved["seq"]
+    assert replayed["root"] == saved["root"]
+    with restored(cluster, files) as new:
+        assert new.bft("kv", "get", "last", "--cluster", new.directory) == "2"

@@ -119,7 +119,7 @@ def test_an_own_service_is_restored_before_any_checkpoint_and_so_is_the_restored
         second.bft("call", "add", "name=visits", "--cluster", second.directory)
         files = back_up(second, 0, 1)
     with restored(second, files) as third:
-        assert third.bft("query", "total", "name=visits", "--cluster", third.directory) == "2"
+        assert third.bft("query", "total", "name=visits", "--cluster", third.directory) == "2\n"
         assert third.bft("audit", "--cluster", third.directory).count("restore the state of") == 2
 
 

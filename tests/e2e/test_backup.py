@@ -1,6 +1,8 @@
 """A backup of a running cluster, verified offline, and a new cluster that begins with the backup."""
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -105,6 +107,8 @@ def test_a_replica_with_another_genesis_does_not_start(cluster: Cluster, tmp_pat
     again.bft("restore", out, "--cluster", cluster.directory, "--out", again.directory, "-p", str(free_base_port(4)))
     genesis = again.replica(0) / "genesis"
     genesis.write_bytes(genesis.read_bytes()[:-9] + b"\0" * 9)
-    said = again.bft("replica", "run", again.replica(0), code=ExitCode.DATA_DIRECTORY)
-    (line,) = said.splitlines()
+    command = [sys.executable, "-m", "bft.cli.main", "replica", "run", str(again.replica(0))]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == ExitCode.DATA_DIRECTORY
+    (line,) = done.stderr.splitlines()
     assert "damaged" in line

@@ -88,7 +88,7 @@ class Transcript:
             return 0, self._start_job(command.removesuffix(" &"), shown)
         if command == "kill %1":
             return self._end_jobs()
-        if command.startswith("bft ") and not re.search("[<>]", command) and _WAITS not in shown:
+        if command.startswith("bft ") and ">" not in command and _WAITS not in shown:
             return _in_this_process(command, "y\n" * shown.count(_CONFIRMED))
         process = _in_a_shell(command)
         self._waiting.append(process)

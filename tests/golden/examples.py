@@ -21,9 +21,11 @@ from bft.config.cards import Card
 from bft.config.policy import load_policy, policy_document
 from bft.core import effects as fx
 from bft.execution.replicated_state import ReplicatedState, restored_state
+from bft.governance.audit_trail import Restore
 from bft.governance.pending_commands import CommandKind, decode_decision, encode_decision
 from bft.governance.policy import PolicyChange
 from bft.governance.versions import FIRST, UpgradeCommand, Versions
+from bft.messagepack import pack_strict, unpack
 from bft.proofs import audit
 from bft.proofs.changes import Change
 from bft.proofs.epochs import Epochs, make_epoch_proof
@@ -336,6 +338,19 @@ def _state(h: History) -> Named:
     certificate = codec.encode_body(m.StableCheckpoint(h.certificate))[1]
     written = _saved(lambda path: backup.write(path, _epochs(h).provenance(0), certificate, h.snapshot.export()))
     yield "backup", Example(written, read_backup, LOADED)
+    s = Statements(h)
+    proven = m.CertifiedBatch(s.batch, s.commits), backup.PreparedBatch(s.batch, s.prepared)
+    batches = [backup.LaterBatch(0, proven[0]), backup.LaterBatch(0, proven[1])]
+    written = _saved(
+        lambda path: backup.write(
+            path, _epochs(h).provenance(0), certificate, h.snapshot.export(), batches, _epochs(h).proofs
+        )
+    )
+
+    def read_batches(path: Path) -> object:
+        return [(each.seq, each.view, each.is_committed, each.load()) for each in backup.verify(path, h.config).batches]
+
+    yield "backup-with-batches", Example(written, read_batches, [(65, 5, True, s.batch), (65, 5, False, s.batch)])
     dropped: dict[str, object] = {"sessions": 0, "convicted": [], "proposals": [], "end of the epoch": None}
     dropped["earlier greeting"] = "compacted"
     written = _saved(lambda path: backup.write_genesis(path, restored.export()))
@@ -392,6 +407,8 @@ def _admin(h: History) -> Named:
     }
     for kind, command in h.commands.items():
         yield kind.name, _of_bytes(command, *readers[kind])
+    restore = Restore("trade", "0123 4567", 64, START_NS)
+    yield "RESTORE", _of_bytes(pack_strict(list(restore)), lambda data: Restore(*unpack(data)), restore)
     for verb, words in h.decisions.items():
         yield f"requests/{verb}", _of_bytes(encode_decision(*words), decode_decision, list(words))
 

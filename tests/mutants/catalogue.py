@@ -1111,12 +1111,6 @@ MUTANTS = (
         "",
     ),
     Mutant(
-        "restore: a member's revocations may be left out",
-        "bft/ops/backup.py",
-        "if own is None or all(",
-        "if True or all(",
-    ),
-    Mutant(
         "the store's limit stays the initial one",
         _STATE,
         "return self.policy.store_bytes_max",

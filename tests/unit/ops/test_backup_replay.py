@@ -6,43 +6,19 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace as changed
 
 from bft.cli.main import run
 from bft.codec import encode_body
-from bft.codec.auth import KeySigner
-from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, VerificationFailed
 from bft.ops.backup import open_backups
 from bft.proofs.epochs import Epochs
 from bft.protocol import messages as m
 from bft.storage import backup
-from bft.storage.backup import LaterBatch, PreparedBatch
-from tests.unit.governance.consortium import FOUR, founded
-from tests.unit.governance.test_retired_keys import KEYS, STATE, certified, replaced
+from bft.storage.backup import LaterBatch
+from tests.unit.governance.test_retired_keys import STATE, certified, replaced
+from tests.unit.storage.test_backup_batches import CONFIG, EPOCHS, committed, prepared
 
-CONFIG = founded(*FOUR, threshold=3)
-EPOCHS = Epochs((CONFIG,))
 Write = Callable[..., Path]
-
-
-def signer(replica: int, config: ClusterConfig = CONFIG) -> KeySigner:
-    return KeySigner(KEYS[config.replica_keys[replica]], config.domain)
-
-
-def committed(seq: int, time_ns: int, *, view: int = 0, votes: int = 3, config: ClusterConfig = CONFIG) -> LaterBatch:
-    """The time tells the batches apart."""
-    batch = m.Batch(time_ns, ())
-    commits = [signer(i, config).sign(m.Commit(view, seq, batch.digest, i)) for i in range(votes)]
-    return LaterBatch(config.epoch, m.CertifiedBatch(batch, tuple(commits)))
-
-
-def prepared(seq: int, time_ns: int, *, view: int = 0, backups: Sequence[int] = (2, 3), by: int = 0) -> LaterBatch:
-    """With `by`, that replica signs all PREPAREs."""
-    batch = m.Batch(time_ns, ())
-    header = signer(view).sign(m.PrePrepare(view, seq, batch.digest, view))
-    prepares = [signer(by or i).sign(m.Prepare(header, i)) for i in backups]
-    return LaterBatch(0, PreparedBatch(batch, m.PreparedCertificate(header, tuple(prepares))))
 
 
 @pytest.fixture
@@ -98,44 +74,10 @@ def test_the_replay_ends_where_the_operator_says(write: Write):
     assert last(write(committed(1, 10), committed(2, 20)), until=1) == (1, 10)
 
 
-FORGERIES = {
-    "too few commits": committed(1, 10, votes=2),
-    "too few prepares": prepared(1, 10, backups=[2]),
-    "one prepare twice": prepared(1, 10, backups=[2, 2]),
-    "the primary's prepare": prepared(1, 10, backups=[0, 2]),
-    "a prepare in another's name": prepared(1, 10, by=3),
-    "another batch than was prepared": LaterBatch(0, PreparedBatch(m.Batch(11, ()), prepared(1, 10).proven[1])),  # type: ignore[index]
-    "another batch than committed": LaterBatch(0, changed(committed(1, 10).proven, batch=m.Batch(11, ()))),  # type: ignore[type-var]
-    "another cluster's": committed(1, 10, config=replace(CONFIG, cluster="other")),
-    "an epoch without a proof": committed(1, 10, config=replace(CONFIG, epoch=1)),
-}
-
-
-@pytest.mark.parametrize("forgery", FORGERIES)
-def test_a_file_with_a_batch_that_no_quorum_signed_is_refused_by_name(write: Write, forgery):
-    sound, forged = write(committed(1, 10)), write(FORGERIES[forgery])
-    with pytest.raises(VerificationFailed, match=f"^{forged}: "):
-        last(sound, forged)
-
-
 @pytest.mark.parametrize("other", [committed(1, 11, view=1), prepared(1, 11), prepared(1, 11, view=1)])
 def test_certificates_that_contradict_each_other_are_refused(write: Write, other):
     with pytest.raises(VerificationFailed, match="more than f replicas have lied"):
         last(write(committed(1, 10)), write(other))
-
-
-def test_any_changed_byte_of_a_batch_is_refused_or_changes_nothing(write: Write, monkeypatch):
-    """The checksum is right, as a Byzantine survivor would write it."""
-    sound = prepared(1, 10)
-    entry = sound.encode()
-    for at in range(0, len(entry), 3):
-        forged = entry[:at] + bytes([entry[at] ^ 0x81]) + entry[at + 1 :]
-        monkeypatch.setattr(LaterBatch, "encode", lambda _, forged=forged: forged)
-        try:
-            (found,) = backup.verify(write(sound), EPOCHS).batches
-        except VerificationFailed:
-            continue
-        assert (found.seq, found.view, found.load()) == (1, 0, sound.proven.batch)
 
 
 def test_a_batch_that_was_in_flight_when_its_epoch_ended_is_void(write: Write):

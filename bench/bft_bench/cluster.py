@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Collection, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -144,7 +144,9 @@ async def made(options: BenchOptions, directory: Path, *, store_mib: int | None 
     """Make and start a cluster. The replicas end with `bft_bench.janitor.workplace`. Raises BftError or OSError."""
     base_port = free_base_port(options.replicas)
     limit = () if store_mib is None else ("--store-mib", store_mib)
-    await _bft("cluster", "init", directory, "--replicas", options.replicas, "--base-port", base_port, *limit)
+    mib = options.full_history_mib
+    history = () if mib is None else ("--service-option", f"history_bytes={mib << 20}")
+    await _bft("cluster", "init", directory, "--replicas", options.replicas, "--base-port", base_port, *limit, *history)
     await asyncio.to_thread(_prepare, directory, options)
     async with contextlib.AsyncExitStack() as stack:
         links = None
@@ -161,14 +163,10 @@ async def made(options: BenchOptions, directory: Path, *, store_mib: int | None 
 
 
 def _prepare(directory: Path, options: BenchOptions) -> None:
-    """Give a new cluster the run's certificates and the limit of its history."""
+    """Give a new cluster the run's certificates."""
     with CertificateRegistry.open(directory) as registry:
         for name in map(options.identity_of, range(1, options.identities)):
             add_identity(directory / "clients" / name, registry.authority, name, Role.CLIENT, days=1)
-    if options.full_history_mib is not None:
-        config = replace(load_cluster(directory), service_options={"history_bytes": options.full_history_mib << 20})
-        for file in directory.rglob("cluster.toml"):
-            file.write_text(config.dump())
 
 
 async def _up(directory: Path, options: BenchOptions, *arguments: object) -> None:

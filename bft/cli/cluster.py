@@ -16,6 +16,7 @@ from bft.cli.options import (
     key_options,
     key_protection,
     place_options,
+    settings_options,
 )
 from bft.cli.output import Group, examples, print_table, show_members, show_transfer
 from bft.errors import ExitCode
@@ -65,6 +66,7 @@ def cluster() -> None:
 @click.option("--name", help="First part of the cluster's id. Default: the directory's name.")
 @place_options
 @_SERVICE
+@settings_options
 @click.option(
     "--store-mib",
     type=click.IntRange(1, 1 << 20),
@@ -74,7 +76,16 @@ def cluster() -> None:
 )
 @key_options
 def init(
-    directory: Path, *, name: str | None, service: str, store_mib: int, passphrase: bool, token: str | None, **plan: Any
+    directory: Path,
+    *,
+    name: str | None,
+    service: str,
+    protocol: dict[str, Any],
+    service_options: dict[str, Any],
+    store_mib: int,
+    passphrase: bool,
+    token: str | None,
+    **plan: Any,
 ) -> None:
     """Create the cluster of a single organisation in DIR: CA, keys, certificates, configuration.
 
@@ -89,7 +100,8 @@ def init(
 
     policy = Policy([] if store_mib << 20 == STORE_BYTES_MAX else [("store-limit", store_mib << 20)])
     owner = MemberPlan(protection=key_protection(passphrase, token), **plan)
-    config = create_cluster(directory, owner, Terms(name=name, service=service, policy=policy))
+    terms = Terms(name=name, service=service, policy=policy, protocol=protocol, service_options=service_options)
+    config = create_cluster(directory, owner, terms)
     n = owner.replicas
     click.echo(f"cluster {short_id(config.cluster)} in {directory}: {n} replicas, {(n - 1) // 3} of them may be faulty")
     click.echo(next_step(directory))
@@ -107,8 +119,16 @@ def init(
     help="The first policy (`bft policy --help`). Default: each member gets the keys below its name, with a quota.",
 )
 @_SERVICE
+@settings_options
+@click.option(
+    "--execution",
+    metavar="BFT.SERVICE",
+    default="1.1",
+    show_default=True,
+    help="The first versions of execution; 1.2 for a service with `version = 2`.",
+)
 @anyway_option
-def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, **terms: Any) -> None:
+def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, execution: str, **terms: Any) -> None:
     """Make DIR/cluster.toml from the cards of all members, yours included.
 
     DIR is your directory from `bft member init`, or a new directory if you are no member. Every member gives the same
@@ -116,10 +136,20 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, **te
     """
     from bft.config.cards import Card
     from bft.config.policy import load_policy
+    from bft.governance.versions import Versions
     from bft.ops import founding
 
-    agreed = founding.Terms(policy=None if policy is None else load_policy(policy), **terms)
+    try:
+        versions = Versions.parse(execution)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--execution") from None
+    agreed = founding.Terms(policy=None if policy is None else load_policy(policy), versions=versions, **terms)
     show_members(founding.found(directory, [Card.load(path) for path in cards], agreed))
+    if not versions.includes(newest := founding.newest_versions(agreed.service)):
+        click.echo(
+            f"the cluster begins with version {versions} of execution, and this machine knows {newest}: to begin with "
+            f"that, all members give the command again with --execution {newest}"
+        )
     click.echo(f"compare the fingerprint with all members; then {founding.next_step(directory)}")
 
 

@@ -4,6 +4,7 @@ import math
 import os
 import re
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -20,6 +21,7 @@ PATH: Final = click.Path(path_type=Path, readable=False)
 _CLUSTER_FILE: Final = "cluster.toml"
 _UNNAMED: Final = f"name the cluster's directory, or set {CLUSTER_VARIABLE}"
 _NEGATIVE: Final = re.compile(r"-\.?[0-9]")
+_WHOLE: Final = re.compile(r"-?[0-9]{1,18}")
 F = TypeVar("F", bound=Callable[..., Any])
 file_argument = click.argument("file", type=PATH)
 keys_option = click.option(
@@ -154,6 +156,34 @@ def place_options(command: F) -> F:
     for option in reversed(_PLACE_OPTIONS):
         command = option(command)
     return command
+
+
+def assignments(
+    _ctx: click.Context, _parameter: click.Parameter, words: tuple[str, ...]
+) -> dict[str, int | str | bool]:
+    """The values of words such as `key=7`: whole numbers, true and false, and texts, which may stand in quotes."""
+    values: dict[str, int | str | bool] = {}
+    for word in words:
+        key, equals, text = word.partition("=")
+        if not (equals and key.isidentifier() and text.isprintable()):
+            raise click.BadParameter(f"{word!r} is not of the form KEY=VALUE")
+        if key in values:
+            raise click.BadParameter(f"{key} is given twice")
+        if _WHOLE.fullmatch(text):
+            values[key] = int(text)
+        else:
+            values[key] = text == "true" if text in ("true", "false") else re.sub(r'^"(.*)"$', r"\1", text)
+    return values
+
+
+def settings_options(command: F) -> F:
+    """Add the options that give a new cluster its first settings; the names are those of `Terms`."""
+    option = partial(click.option, metavar="KEY=VALUE", multiple=True, callback=assignments)
+    protocol = option("--protocol", help="A first value of the protocol, such as request_timeout_ms=4000; repeatable.")
+    of_service = option(
+        "--service-option", "service_options", help="An option of the service, such as history_seconds=60; repeatable."
+    )
+    return protocol(of_service(command))
 
 
 def key_options(command: F) -> F:

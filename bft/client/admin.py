@@ -17,6 +17,7 @@ from bft.client._state_reader import StateReader
 from bft.errors import ApplicationError
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy
+from bft.governance.settings import decode_settings
 from bft.messagepack import unpack
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind
@@ -55,6 +56,14 @@ class Admin:
         False
         """
         return Policy.decode((await self._request(RequestKind.POLICY, b"")).value)
+
+    async def settings(self) -> dict[str, int]:
+        """The settings in force that admin commands have changed; all others have their first values.
+
+        >>> await admin.settings()
+        {}
+        """
+        return decode_settings((await self._request(RequestKind.SETTINGS, b"")).value)
 
     async def audit(self, after: int = 0) -> Result:
         """The audit trail after line `after`, for `bft.proofs.audit`.

@@ -58,6 +58,8 @@ from bft.errors import InvalidMessage
 from bft.protocol.messages import (
     EARLY_OPERATIONS_MAX,
     EVIDENCE_IN_BATCH_MAX,
+    FIRST_VALUE_CHARACTERS_MAX,
+    FIRST_VALUES_MAX,
     Authenticated,
     Batch,
     Batches,
@@ -312,7 +314,7 @@ def _early_reply(_: Decoder, body: bytes) -> EarlyReply:
 
 
 def _hello(_: Decoder, body: bytes) -> Hello:
-    cluster, epoch, role, name = unpack(body, fields=4, array_max=4)
+    cluster, epoch, role, name, listed = unpack(body, fields=5, array_max=FIRST_VALUES_MAX)
     known_role = _ROLES.get(text(role, "role", 16))
     if (
         known_role is None
@@ -320,7 +322,11 @@ def _hello(_: Decoder, body: bytes) -> Hello:
         or not all(map(is_name, text(name, "name", 64).split("/", 1)))
     ):
         raise InvalidMessage("a hello that names no cluster, role or holder")
-    return Hello(cluster, natural(epoch, "epoch"), known_role, name)
+    pairs = [fields_of(each, "first value", 2) for each in array(listed, "first_values", at_most=FIRST_VALUES_MAX)]
+    for word in [text(word, "first value", FIRST_VALUE_CHARACTERS_MAX) for pair in pairs for word in pair]:
+        if not (word.isascii() and word.isprintable()):  # it may be logged
+            raise InvalidMessage("a first value is not printable ASCII")
+    return Hello(cluster, natural(epoch, "epoch"), known_role, name, listed)
 
 
 def _query(_: Decoder, body: bytes) -> Query:

@@ -46,7 +46,7 @@ from bft.protocol.messages import (
     Status,
 )
 
-PROTOCOL_VERSION: Final = 8
+PROTOCOL_VERSION: Final = 9
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 
@@ -157,7 +157,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Replies: (MessageType.REPLIES, _replies_fields),
     EarlyReply: (MessageType.EARLY_REPLY, _early_reply_fields),
     Refusal: (MessageType.REFUSAL, lambda m: (m.session, m.number, m.reason)),
-    Hello: (MessageType.HELLO, lambda m: (m.cluster, m.epoch, str(m.role), m.name)),
+    Hello: (MessageType.HELLO, lambda m: (m.cluster, m.epoch, str(m.role), m.name, m.first_values)),
     Heartbeat: (MessageType.HEARTBEAT, lambda _: ()),
     Query: (MessageType.QUERY, lambda m: (m.nonce, m.operations, m.in_full)),
     QueryAnswer: (MessageType.QUERY_ANSWER, lambda m: (m.nonce, m.seq, m.results)),

@@ -11,7 +11,12 @@ from typing import Final, Self
 
 from bft.codec.wire import ARRAYS_MIN, MessageType
 from bft.messagepack import pack
-from bft.protocol.messages import EARLY_RESULT_BYTES_MAX, EVIDENCE_IN_BATCH_MAX
+from bft.protocol.messages import (
+    EARLY_RESULT_BYTES_MAX,
+    EVIDENCE_IN_BATCH_MAX,
+    FIRST_VALUE_CHARACTERS_MAX,
+    FIRST_VALUES_MAX,
+)
 from bft.protocol.parameters import Parameters
 from bft.state.keyspace import VALUE_BYTES_MAX
 
@@ -25,7 +30,7 @@ PRE_PREPARE: Final = 1 + INTEGER + INTEGER + DIGEST + INTEGER
 COMMIT: Final = PRE_PREPARE
 CHECKPOINT: Final = 1 + INTEGER + DIGEST + INTEGER
 BATCH_RESULT: Final = PRE_PREPARE
-HELLO: Final = 1 + INTEGER + 3 * (HEAD + 64)
+HELLO: Final = 1 + INTEGER + 3 * (HEAD + 64) + HEAD + FIRST_VALUES_MAX * (1 + 2 * (2 + FIRST_VALUE_CHARACTERS_MAX))
 REFUSAL_REASON: Final = 256
 REPLY: Final = 16 << 20  # a service's results have no separate limit
 PATH_BYTES_MAX: Final = 64 * 32  # of an inclusion proof

@@ -2,21 +2,22 @@
 
 from msgspec import Struct
 
-from bft.protocol.messages import Reply
+from bft.protocol.messages import FirstValues, Reply
 from bft_crypto.certificates import Role
 
 
 class Hello(Struct, frozen=True):
     """HELLO: the first frame of each direction of every connection; not signed, TLS vouches for the sender.
 
-    Each side closes the connection if the peer names another cluster or epoch, or an identity that the certificate
-    does not have.
+    Each side closes the connection if the peer names another cluster or epoch, other first values, or an identity
+    that the certificate does not have.
     """
 
     cluster: str
     epoch: int
     role: Role
     name: str  # of a replica: the number in decimal
+    first_values: FirstValues = ()  # between replicas only
 
 
 class Heartbeat(Struct, frozen=True):

@@ -25,13 +25,13 @@ access_control = true
 [service_options]                  # the service's constructor arguments, if any
 history_seconds = 3600
 
-[protocol]                         # deviations from the defaults of `bft.protocol.parameters`, times in ms
+[protocol]                         # the first values that are not the defaults: `bft.config.settings`
 request_timeout_ms = 2000
 """
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -40,11 +40,12 @@ import tomli_w
 from bft.config.cards import MEMBER_KEYS, member_document, read_member
 from bft.config.members import Member, ReplicaEntry, validate_members
 from bft.config.policy import policy_document, read_policy
+from bft.config.settings import Option, parameter_tables, read_options, read_parameters
 from bft.config.table import Table, parse_toml, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions
-from bft.protocol.parameters import MS, Parameters
+from bft.protocol.parameters import Parameters
 from bft_crypto.certificates import Authority, Certificate, Role
 from bft_crypto.digests import fingerprint, sha256
 from bft_crypto.keys import InvalidKey, PublicKey
@@ -64,22 +65,9 @@ _KEYS: Final = (
     "replica",
     "policy",
     "protocol",
+    "internal",
 )
 _REPLICA_KEYS: Final = ("id", "member", "public_key", "peer", "client", "admin")
-Option = int | str | bool
-_NANOSECONDS: Final = "_ns"
-_MILLISECONDS: Final = "_ms"
-
-
-def _protocol_keys() -> dict[str, str]:
-    """The key of each parameter that may be set, and the parameter's own name; times are in ms in files."""
-    names = [field.name for field in fields(Parameters) if field.name not in ("n", "begins")]
-    return {
-        name.removesuffix(_NANOSECONDS) + _MILLISECONDS if name.endswith(_NANOSECONDS) else name: name for name in names
-    }
-
-
-_PROTOCOL_KEYS: Final = _protocol_keys()
 
 
 def short_id(cluster: str) -> str:
@@ -170,8 +158,8 @@ class ClusterConfig:
             service=table.text("service"),
             members=members,
             replicas=replicas,
-            parameters=_read_parameters(table.table("protocol"), f"{path}, [protocol]", len(replicas)),
-            service_options=_read_options(table.table("service_options"), f"{path}, [service_options]"),
+            parameters=read_parameters(table, str(path), len(replicas)),
+            service_options=read_options(table.table("service_options"), f"{path}, [service_options]"),
             threshold=threshold,
             versions=_read_versions(table),
             policy=read_policy(table.table("policy"), f"{path}, [policy]") if "policy" in table else Policy(),
@@ -205,10 +193,8 @@ class ClusterConfig:
         if self.policy.rules:
             document["policy"] = policy_document(self.policy)
         if self.service_options:
-            document["service_options"] = dict(self.service_options)
-        if changed := _changed_parameters(self.parameters):
-            document["protocol"] = changed
-        return tomli_w.dumps(document)
+            document["service_options"] = dict(sorted(self.service_options.items()))
+        return tomli_w.dumps(document | parameter_tables(self.parameters))
 
 
 def load_cluster(path: Path) -> ClusterConfig:
@@ -249,32 +235,3 @@ def _read_root(table: Table) -> bytes | None:
     if len(root) != _ROOT_BYTES:
         raise table.fail("genesis_root", "must be 64 hexadecimal digits")
     return root
-
-
-def _read_options(values: Mapping[str, Any], origin: str) -> dict[str, Option]:
-    for key, value in values.items():
-        if not isinstance(value, Option):
-            raise ConfigurationError(f"{origin}: {key} must be a whole number, a text, true or false")
-    return dict(values)
-
-
-def _read_parameters(values: Mapping[str, Any], origin: str, n: int) -> Parameters:
-    table = Table(values, origin, _PROTOCOL_KEYS)
-    settings: dict[str, Any] = {}
-    for key, name in _PROTOCOL_KEYS.items():
-        if key in values:
-            settings[name] = table.integer(key) * (MS if name.endswith(_NANOSECONDS) else 1)
-    try:
-        return Parameters(n=n, **settings)
-    except ValueError as error:
-        raise ConfigurationError(f"{origin}: {error}") from error
-
-
-def _changed_parameters(parameters: Parameters) -> dict[str, int]:
-    defaults = Parameters(n=parameters.n)
-    changed: dict[str, int] = {}
-    for key, name in _PROTOCOL_KEYS.items():
-        value = getattr(parameters, name)
-        if value != getattr(defaults, name):
-            changed[key] = value // MS if name.endswith(_NANOSECONDS) else value
-    return changed

@@ -11,6 +11,7 @@
     listen_admin = "127.0.0.1:7300"
     durability = "fsync"               # "os": survives a crash of the process only; "memory": survives nothing
     log_level = "info"                 # debug, info, warning, error
+    timeout_min_ms = 20000             # this replica waits at least so long for a primary
     joins = true                       # the replica is not in cluster.toml, and waits to be added
 
 Each key but `cluster` (BFT_CLUSTER names the cluster that the commands of clients mean) can be overridden by an
@@ -34,6 +35,7 @@ from bft.config.table import Table, read_toml
 FILE_NAME: Final = "replica.toml"
 FIRST_START: Final = "first-start"
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
+_TIMEOUT_MAX_MS: Final = 3_600_000
 _PREFIX: Final = "BFT_"
 _KEYS: Final = (
     "id",
@@ -47,6 +49,7 @@ _KEYS: Final = (
     "listen_admin",
     "durability",
     "log_level",
+    "timeout_min_ms",
     "joins",
 )
 
@@ -76,6 +79,7 @@ class ReplicaConfig:
     first_start: Path  # marks a replica that never ran
     durability: Durability = Durability.FSYNC
     log_level: str = "info"
+    timeout_min_ms: int = 0
     joins: bool = False
 
     def in_epoch(self, cluster: ClusterConfig, key: bytes) -> Self:
@@ -100,6 +104,8 @@ class ReplicaConfig:
         entry = cluster.replicas[replica_id] if replica_id < len(cluster.replicas) and not joins else None
         if entry is None and not joins:
             raise table.fail("id", f"is {replica_id}, but the cluster has replicas 0 to {len(cluster.replicas) - 1}")
+        if (timeout_min_ms := table.integer("timeout_min_ms", 0)) > _TIMEOUT_MAX_MS:
+            raise table.fail("timeout_min_ms", f"must be at most {_TIMEOUT_MAX_MS}, which is an hour")
         return cls(
             id=replica_id,
             first_id=replica_id,
@@ -114,6 +120,7 @@ class ReplicaConfig:
             listen_admin=table.address("listen_admin", entry.admin if entry else None),
             durability=Durability(table.choice("durability", tuple(Durability), Durability.FSYNC)),
             log_level=table.choice("log_level", LOG_LEVELS, "info"),
+            timeout_min_ms=timeout_min_ms,
             joins=joins,
         )
 

@@ -185,6 +185,12 @@ class PendingRequests:
                 if pending.foreseen is None or not self.disk.admits(pending.foreseen):
                     self.pool.remove(pending.id)
 
+    def on_new_timeouts(self) -> None:
+        """The pace of relays follows the request timeout, at the primary and at the backups after the same batch."""
+        self._expected.timeout_ns = self._context.parameters.request_timeout_ns
+        self.batcher.set_parameters(self._context.parameters)
+        self.timers.set_pace()
+
     def on_state(self) -> None:
         """A state transfer passed over batches, which may have held any pending request."""
         for pending in self.pool:

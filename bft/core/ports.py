@@ -21,6 +21,7 @@ from bft.protocol.messages import (
     Seq,
     SignedMessage,
 )
+from bft.protocol.parameters import Parameters
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskCost
 
@@ -135,6 +136,11 @@ class Executor(Protocol):
     @property
     def due_ns(self) -> int | None:
         """The reading of the agreed clock from which time alone changes the state; None: never."""
+        ...
+
+    @property
+    def parameters(self) -> Parameters:
+        """With the timeouts that the members have agreed on, as of ``last_executed``."""
         ...
 
     @property

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Container, Iterable
+from dataclasses import replace
 
 from bft.core import effects
 from bft.core.amnesia import AmnesiaGuard
@@ -277,6 +278,7 @@ class Replica:
         self._change_view()
         while self._execute_next() or self._propose_next() or self._ordering.release_votes(self._may_vote):
             pass
+        self._follow_timeouts()
         if not self._repair.under_way:
             self._early_replies.send()
         if self._leadership_transfer.is_due:  # the last batch was executed just now
@@ -858,6 +860,19 @@ class Replica:
         self._repair.done(seq)
 
     # --- timers
+
+    def _follow_timeouts(self) -> None:
+        """Use the timeouts of the present state, whether a batch, a restart or a state transfer has brought them.
+
+        A timer that runs keeps its deadline.  Safety depends on no timeout, so a replica that lags may use old ones.
+        """
+        own, agreed = self._context.parameters, self._executor.parameters
+        request_ns, view_change_ns = agreed.request_timeout_ns, agreed.view_change_timeout_ns
+        if (request_ns, view_change_ns) != (own.request_timeout_ns, own.view_change_timeout_ns):
+            self._context.parameters = replace(
+                own, request_timeout_ns=request_ns, view_change_timeout_ns=view_change_ns
+            )
+            self._pending.on_new_timeouts()
 
     def _discount_pause(self) -> None:
         """If a timer is long overdue, the process did not run for a while, and no peer is at fault."""

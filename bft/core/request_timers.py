@@ -50,10 +50,14 @@ class RequestTimers:
         self._current = current
         self._pool = pool
         self._expected = expected
-        self._timeout_ns = context.parameters.request_timeout_ns  # not doubled: the pace has to match the primary's
+        self.running: dict[RequestId, RequestTimer] = {}  # oldest first
+        self.set_pace()
+
+    def set_pace(self) -> None:
+        """Relay at the pace of the agreed timeout, neither doubled nor raised: the pace has to match the primary's."""
+        self._timeout_ns = self._context.parameters.request_timeout_ns
         self._budget = RelayBudget(self._timeout_ns, at_primary=False)
         self._paced_until_ns: dict[Tenant, int] = {}  # of each tenant: no timer starts before then
-        self.running: dict[RequestId, RequestTimer] = {}  # oldest first
 
     def advance(
         self,

@@ -59,7 +59,6 @@ class SlowPrimaryDetector:
     def __init__(self, context: ReplicaContext, pending: PendingRequests) -> None:
         self._context = context
         self._pending = pending
-        self._least_ns = context.parameters.request_timeout_ns // _TIMEOUT_FRACTION
         self._commits: deque[int] = deque(maxlen=_COMMITS_KEPT)  # how long each commit took from the PRE-PREPARE
         self._accepted_ns: dict[Seq, int | None] = {}  # of batches in flight; None: an earlier batch was missing
         self._executed: Seq = 0
@@ -68,6 +67,11 @@ class SlowPrimaryDetector:
         self._relaxed = 0
         self._from_ns = 0  # turn-arounds count from here at the earliest
         self._arrived_ns = 0  # when the current message was read from the connection
+
+    @property
+    def _least_ns(self) -> int:
+        parameters = self._context.parameters
+        return max(parameters.request_timeout_ns, parameters.timeout_min_ns) // _TIMEOUT_FRACTION
 
     @property
     def tolerated_ns(self) -> int | None:

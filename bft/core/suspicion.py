@@ -35,7 +35,10 @@ class Suspicion:
 
     @property
     def request_timeout_ns(self) -> int:
-        return self._context.parameters.request_timeout_ns << self._doublings
+        return self._lengthened(self._context.parameters.request_timeout_ns)
+
+    def _lengthened(self, agreed_ns: int) -> int:
+        return max(agreed_ns, self._context.parameters.timeout_min_ns) << self._doublings
 
     def leave_view(self) -> None:
         """The current view is about to be left: the timeouts double if the view failed.
@@ -77,7 +80,7 @@ class Suspicion:
     def expect_new_view(self) -> None:
         """A quorum sent VIEW-CHANGEs, so the NEW-VIEW is due; before that, peers may still wait for a request."""
         if self._new_view_due_ns is None and not self._context.recovering:
-            timeout_ns = self._context.parameters.view_change_timeout_ns << self._doublings
+            timeout_ns = self._lengthened(self._context.parameters.view_change_timeout_ns)
             self._new_view_due_ns, self._was_paused = self._context.now_ns + timeout_ns, False
 
     @property

@@ -16,6 +16,7 @@ from bft.execution.trace import Tracer
 from bft.governance.admin_commands import AdminCommands
 from bft.governance.ports import Admission, CertifiedClient
 from bft.governance.roll_call import BatchTime
+from bft.governance.settings import with_timeouts
 from bft.protocol.messages import (
     EARLY_RESULT_BYTES_MAX,
     NO_OP,
@@ -49,6 +50,7 @@ class BatchExecutor:
         self._parameters = parameters
         self._admission = admission
         self.state = state
+        self._in_force = state.settings, with_timeouts(parameters, state.settings)
         self.sessions = Sessions(parameters)
         self.convictions = Convictions()
         self.admin_commands = AdminCommands(admission, state, parameters)
@@ -215,6 +217,13 @@ class BatchExecutor:
             return Upgrade.UNKNOWN_VERSION
         session = self.sessions.find(request)
         return Upgrade.PERMITTED if session and session.certified.is_administrator else Upgrade.NOT_PERMITTED
+
+    @property
+    def parameters(self) -> Parameters:
+        """With the timeouts in force; the same object until the settings change."""
+        if (settings := self.state.settings) is not self._in_force[0]:
+            self._in_force = settings, with_timeouts(self._parameters, settings)
+        return self._in_force[1]
 
     @property
     def epoch_end(self) -> Seq | None:

@@ -2,7 +2,7 @@
 
 import struct
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial
 from hashlib import sha256
@@ -15,6 +15,7 @@ from bft.execution.call_stack import DEPTH_MAX, UncountedStore, uncounted, withi
 from bft.execution.event_log import EventLog
 from bft.execution.trace import Write
 from bft.governance.policy import Policy
+from bft.governance.settings import decode_settings, encode_settings
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, UpgradeCommand, Versions
 from bft.messagepack import bytes_of
 from bft.service import ApplicationError, Context, Grants, ReadContext, ReadWriteStore, Service, StateMachine
@@ -145,6 +146,9 @@ class ReplicatedState:
         self._lost_offsets = range(0)
         self._space_at_refusal: int | None = None  # bytes that were left when the store last refused a write
         self.policy = Policy()
+        self.limit_bounds: Final = self._hooks.limit_bounds
+        self.settings: Mapping[str, int] = {}  # in force, that admin commands have set; replaced, never changed
+        self._pending_settings: Mapping[str, int] | None = None  # in force after this batch
         self._last_seq = 0
         self._last_time_ns = 0
         self._due_ns: int | None = None
@@ -552,6 +556,15 @@ class ReplicatedState:
         self.records.put(SystemRecord.POLICY, policy.record)
         self._enforce(policy)
 
+    def change_settings(self, change: Mapping[str, int]) -> None:
+        """Use these values after this batch, so that a whole batch is executed within the same limits."""
+        self._pending_settings = {**(self._pending_settings or self.settings), **change}
+        self.records.put(SystemRecord.SETTINGS, encode_settings(self._pending_settings))
+
+    def _use_settings(self, settings: Mapping[str, int]) -> None:
+        self.settings, self._pending_settings = settings, None
+        self._hooks.set_limits({key: settings.get(key, first) for key, first in self._hooks.first_limits.items()})
+
     def set_initial_versions(self, versions: Versions) -> None:
         """Execute by `versions` until an adopted state brings other versions.  Raises UnknownVersion."""
         self.versions = versions
@@ -581,7 +594,10 @@ class ReplicatedState:
         return self.known_versions.includes(versions) and code == self.code
 
     def finish_batch(self) -> None:
-        """End a batch: the service writes what it has deferred, and an upgrade takes effect.  Raises UnknownVersion."""
+        """End a batch: the service writes what it has deferred, and new settings and an upgrade take effect.
+
+        Raises UnknownVersion.
+        """
         store = self._store.application
         self._due_is_stale = True
         store.begin()
@@ -591,6 +607,11 @@ class ReplicatedState:
         store.work_max = OPERATION_WORK_MAX
         store.commit()
         store.forget_deferred()
+        if self._pending_settings is not None:
+            self._use_settings(self._pending_settings)
+            store.begin()
+            self._hooks.on_new_limits(self._context(b"", "", None))
+            store.commit()
         if self._pending_versions is not None:
             self.versions, self._pending_versions = self._pending_versions, None
             self._require_known_versions()
@@ -853,11 +874,13 @@ class ReplicatedState:
         restored = snapshot.get(SystemRecord.LOST_OFFSETS.tree_key())
         space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
         policy = snapshot.get(SystemRecord.POLICY.tree_key())
+        settings = decode_settings(snapshot.get(SystemRecord.SETTINGS.tree_key()) or b"")
         long_keys = snapshot.get(SystemRecord.LONG_KEYS.tree_key())
         pause = snapshot.get(SystemRecord.TIMER_PAUSE.tree_key())
         self._store.load(snapshot, long_keys=int.from_bytes(long_keys or b""))
         self._events.load()
         self._enforce(Policy.decode(policy) if policy else Policy())
+        self._use_settings(settings)
         self._lost_offsets = range(*_RESTORED.unpack(restored)) if restored else range(0)
         self._space_at_refusal = None if space is None else int.from_bytes(space, signed=True)
         self._operations, self._last_seq, self._last_time_ns = position

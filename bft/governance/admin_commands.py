@@ -28,6 +28,7 @@ from bft.governance.ports import Admission, CertifiedClient, GovernedState
 from bft.governance.reconfiguration import Reconfiguration
 from bft.governance.revocations import Revocations
 from bft.governance.roll_call import BatchTime, RollCall
+from bft.governance.settings import encode_settings, validated_change
 from bft.governance.versions import UpgradeCommand
 from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
@@ -37,7 +38,7 @@ from bft.service import DENIED, ApplicationError
 from bft.service.results import encode_error, encode_ok
 from bft_crypto.names import member_of
 
-_PROPOSED: Final = (CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS)
+_PROPOSED: Final = (CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS, CommandKind.SETTINGS)
 # Work is in bytes of results that would take as long.
 _BYTE_WORK: Final = 64  # to read a byte of a policy
 _LIST_BYTE_WORK: Final = 192
@@ -88,6 +89,8 @@ class AdminCommands:
             return self._revoke(operation, by, at)
         if kind is RequestKind.OFFSET:
             return self._state.next_offset.to_bytes(8)
+        if kind is RequestKind.SETTINGS:
+            return encode_settings(self._state.settings)
         if kind is RequestKind.POLICY:
             policy = self._state.policy
             record = (policy if by.is_administrator else policy.visible_to(by.name)).record
@@ -177,6 +180,8 @@ class AdminCommands:
             self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
         elif proposal.kind is CommandKind.UPGRADE:
             self._next_upgrade(proposal.command)
+        elif proposal.kind is CommandKind.SETTINGS:
+            validated_change(proposal.command, self._state.limit_bounds)
         elif error := self._admission.change_error(proposal.command, proposal.proposer):
             raise ApplicationError("bad_change", error)
 
@@ -218,12 +223,12 @@ class AdminCommands:
             )
         if proposal.kind is CommandKind.MEMBERS:
             self.proposals.on_epoch_ending(proposal, time_ns=at.clock_ns)
-        else:
+        elif proposal.kind is not CommandKind.SETTINGS:  # which name their values, and so fit any state
             self._close_overtaken(proposal.kind)
 
     def _close_overtaken(self, kind: CommandKind) -> None:
         """A proposal is for the state in which it was shown, so none of the same kind can be applied any more."""
-        what = "the policy" if kind is CommandKind.POLICY else "the same"
+        what = "the policy" if kind is CommandKind.POLICY else "the version"
         void = encode_error("void", f"another proposal has changed {what}: look at it, and propose again")
         for proposal in self.proposals:
             if not proposal.outcome and (proposal.kind is kind or (proposal.policy and kind is CommandKind.POLICY)):
@@ -236,6 +241,8 @@ class AdminCommands:
             self._state.set_policy(self._changed_policy(proposal.command))
         elif proposal.kind is CommandKind.UPGRADE:
             self._state.upgrade(self._next_upgrade(proposal.command))
+        elif proposal.kind is CommandKind.SETTINGS:
+            self._state.change_settings(validated_change(proposal.command, self._state.limit_bounds))
         else:
             if proposal.policy:
                 self._state.set_policy(self._changed_policy(proposal.policy))

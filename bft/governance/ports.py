@@ -1,7 +1,9 @@
 """Everything that governance asks of the members' keys and of the replicated state.  Both ports are pure."""
 
+from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
+from bft.bounds import Bounds
 from bft.governance.policy import Policy
 from bft.governance.versions import UpgradeCommand, Versions
 from bft.protocol.messages import ClientKey, Digest
@@ -79,6 +81,20 @@ class GovernedState(Protocol):
 
     def set_policy(self, policy: Policy) -> None:
         """Enforce the policy from the next operation on."""
+        ...
+
+    @property
+    def settings(self) -> Mapping[str, int]:
+        """The values in force that admin commands have set."""
+        ...
+
+    @property
+    def limit_bounds(self) -> Mapping[str, Bounds]:
+        """The service's limits that admin commands may set."""
+        ...
+
+    def change_settings(self, change: Mapping[str, int]) -> None:
+        """Use these values after this batch."""
         ...
 
     @property

@@ -1,19 +1,20 @@
 """The built-in service: decodes an operation, checks the client's rights, and executes the operation."""
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
+from types import MappingProxyType
 from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from bft.bounds import Bounds
 from bft.kv import imports, reads, transactions, writes
 from bft.kv import operations as op
 from bft.kv.expiry import leases_by_tenant, next_turn_ns
 from bft.kv.history_writer import Retention
 from bft.kv.permissions import permit
 from bft.kv.records import TABLE, UNCOUNTED, value_key
-from bft.kv.table import Table, end_batch, head_of
+from bft.kv.table import Table, end_batch, head_of, review_history
 from bft.kv.types import Events, LeaseResult, NewLease
 from bft.messagepack import pack
 from bft.service import ApplicationError, Context, ReadContext, ReadStore, StateMachine
@@ -43,6 +44,13 @@ class KeyValue(StoreHooks, StateMachine):
 
     uncounted: tuple[bytes, ...] = UNCOUNTED
     quota_prefix = TABLE
+    limit_bounds = MappingProxyType(
+        {
+            "history_bytes": Bounds(1 << 20, 1 << 40),
+            "history_seconds": Bounds(0, 3650 * 86_400),
+            "leases_per_tenant": Bounds(100, 80_000),  # 100 MB, for which a member's default share has room
+        }
+    )
 
     def __init__(
         self,
@@ -55,8 +63,12 @@ class KeyValue(StoreHooks, StateMachine):
             raise ValueError("history_bytes and leases_per_tenant must be whole numbers above 0")
         if type(history_seconds) is not int or history_seconds < 0:
             raise ValueError("history_seconds must be a whole number, or 0 for no limit")
-        self._leases_max: Final = leases_per_tenant
-        self._retention: Final = Retention(history_bytes, history_seconds * 10**9 or None)
+        self.first_limits = {
+            "history_bytes": history_bytes,
+            "history_seconds": history_seconds,
+            "leases_per_tenant": leases_per_tenant,
+        }
+        self.set_limits(self.first_limits)
         self._applies_many: Final = type(self).apply is KeyValue.apply  # a subclass may override `apply`
         self._handlers: Final[dict[type, _Handler]] = {
             **_READS,
@@ -72,9 +84,17 @@ class KeyValue(StoreHooks, StateMachine):
             op.Compact: writes.compact,
             op.Alarm: writes.alarm,
             op.ImportBegin: imports.begin,
-            op.Import: partial(imports.add, leases_max=leases_per_tenant),
+            op.Import: lambda table, asked: imports.add(table, asked, leases_max=self._leases_max),
             op.ImportEnd: imports.end,
         }
+
+    def set_limits(self, limits: Mapping[str, int]) -> None:
+        self._leases_max = limits["leases_per_tenant"]
+        self._retention = Retention(limits["history_bytes"], limits["history_seconds"] * 10**9 or None)
+
+    def on_new_limits(self, ctx: Context) -> None:
+        """History may be due now that was not before."""
+        review_history(ctx.store)
 
     # --- ordered operations -------------------------------------------------------------------------------------------
 

@@ -74,6 +74,11 @@ def end_batch(ctx: Context, retention: Retention) -> None:
         store.put(HEAD, pack(head))
 
 
+def review_history(store: ReadWriteStore) -> None:
+    """Between batches: let the next batch find out anew when old history is due."""
+    store.put(HEAD, pack(replace(head_of(store), due_ns=0)))
+
+
 class Table:
     """The store as one operation or query sees it.  An operation ends with `close`; a query calls no write."""
 

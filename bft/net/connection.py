@@ -22,7 +22,7 @@ from bft.codec import FrameMessage, FrameSplitter, Heartbeat, Hello, Limits, Mes
 from bft.config import Address, ClusterConfig
 from bft.net.lazy_socket import LazySocket
 from bft.net.tcp import acknowledged_bytes, connect, explain, local_port
-from bft.protocol.messages import ReplicaId
+from bft.protocol.messages import FirstValues, ReplicaId
 from bft.rounds.greeting import ConnectionRefused, Greeting, Stage
 from bft.rounds.in_transit import LARGE_BYTES, InTransit
 from bft.rounds.ports import Remote
@@ -34,7 +34,7 @@ TICK_S: Final = 1.0
 SILENT_TICKS_MAX: Final = 5
 GREETING_TICKS_MAX: Final = 10
 SILENT: Final = f"silent for {SILENT_TICKS_MAX * TICK_S:g} s: the other end, or a proxy on the way, hangs"
-GREETING_BYTES_MAX: Final = 16 << 10  # of a handshake and a HELLO, which need 4 KiB
+GREETING_BYTES_MAX: Final = 16 << 10  # of a handshake and a HELLO, which need 4 KiB, and up to 8 KiB for first values
 RECORD_BYTES: Final = 16 << 10  # of TLS, at most
 _RECORD_OVERHEAD_BYTES: Final = 22  # header, type and tag
 _GREETING_PIECE_BYTES: Final = 4 << 10
@@ -86,6 +86,7 @@ class ConnectionSettings:
     proofs_since: Callable[[int], bytes] = lambda _: b""  # see `Greeting`
     follow: Callable[[bytes], None] = lambda _: None  # gets the proofs of a later epoch; raises InvalidMessage
     strangers: Strangers | None = None  # gives a connection its turns until it is open; None: it needs none
+    first_values: FirstValues = ()  # that the other end must have too
     traffic: Traffic = field(default_factory=Traffic)
 
 
@@ -114,7 +115,9 @@ class TlsConnection:
             self._encrypted_in, self._encrypted_out, dialled is None, None if dialled is None else host
         )  # a proxy may route by the name
         self._greeting: Final = Greeting(
-            Hello(cluster.cluster, cluster.epoch, own.role, own.name), dialled, settings.proofs_since
+            Hello(cluster.cluster, cluster.epoch, own.role, own.name, settings.first_values),
+            dialled,
+            settings.proofs_since,
         )
         self._splitter: Final = FrameSplitter(settings.bounds)
         self._queue: Final[deque[bytes | memoryview]] = deque()

@@ -12,6 +12,7 @@ from typing import Final, NoReturn, Protocol
 
 from bft.codec import Limits
 from bft.config import ReplicaConfig
+from bft.config.first_values import first_values
 from bft.core.effects import Rejection
 from bft.net.connection import RECORD_BYTES, SILENT, ConnectionHandler, ConnectionSettings, TlsConnection
 from bft.net.dialer import Dialer
@@ -75,7 +76,7 @@ class Network:
             strangers=self.strangers,
         )
         self.settings: Final = {
-            "peer": common(peer_bounds or limits.peer, refusal=peer_refusal),
+            "peer": common(peer_bounds or limits.peer, refusal=peer_refusal, first_values=first_values(cluster)),
             "client": common(limits.client, refusal=client_refusal, piece_bytes=RECORD_BYTES),
         }
         self.listeners: Final[dict[str, Listener]] = {}  # by port, from `bind` on

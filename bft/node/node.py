@@ -5,7 +5,7 @@ import secrets
 import socket
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -43,6 +43,7 @@ from bft.node.status import StatusReport
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import CheckpointCertificate, DiskRoom, Seq, StableCheckpoint
+from bft.protocol.parameters import MS
 from bft.rounds.greeting import client_refusal, peer_refusal
 from bft.rounds.ports import Ports
 from bft.rounds.rounds import Rounds
@@ -133,7 +134,7 @@ class Node:
         self.data, recovered = _open_data(config, handoff, limits)
         self.core: Final = make_replica(
             id=config.id,
-            parameters=cluster.parameters,
+            parameters=replace(cluster.parameters, timeout_min_ns=config.timeout_min_ms * MS),
             signer=(signer := KeySigner(identity.key, cluster.domain, verified)),
             executor=self.executor,
             state=self._state,

@@ -13,6 +13,7 @@ from typing import Final
 from bft.codec import AskReady, Limits, MessageType, encode_frame
 from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ClusterConfig, ReplicaConfig, ReplicaEntry
+from bft.config.first_values import first_values
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.roll_call import AGE_NS_MAX, ready_statement
@@ -96,7 +97,7 @@ class RollCaller:
 
     async def _exchange(self, expected: ClusterConfig, entry: ReplicaEntry, question: AskReady) -> bytes:
         """The body of the newcomer's REQUEST.  Raises InvalidMessage, or what `TlsConnection.dial` raises."""
-        settings = ConnectionSettings(expected, self._identity.subject, self._limits, self._limits.roll_call)
+        settings = ConnectionSettings(expected, self._identity.subject, self._limits, self._limits.roll_call, first_values=first_values(self._config.cluster))
         handler = _Asking(question)
         context = self._identity.client_contexts()[0]
         connection = await TlsConnection.dial(entry.peer, entry.id, context, settings, handler)

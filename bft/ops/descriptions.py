@@ -20,6 +20,7 @@ from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.ops.founding import risks, shared_addresses
 from bft.ops.policy_effects import policy_effects, waiting_rights
+from bft.ops.settings import describe_settings
 from bft.proofs.changes import Change
 from bft.service.results import NotOk, decode_result
 
@@ -34,6 +35,8 @@ def describe_command(kind: CommandKind, command: bytes) -> list[str]:
         lines = describe_policy_change(PolicyChange.decode(command))
     elif kind is CommandKind.MEMBERS:
         lines = _about_members(Change.decode(command))
+    elif kind is CommandKind.SETTINGS:
+        lines = describe_settings(command)
     elif kind is CommandKind.UPGRADE:
         versions, code = UpgradeCommand.decode(command)
         lines = [f"execute by version {versions} from now on" + f", with the code {code}" * bool(code)]

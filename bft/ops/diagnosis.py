@@ -57,6 +57,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *silences,
     ]
     notes = [*_newer_version(observations, quorums), *(_slow_python() if cluster.local else ())]
+    notes += _raised_timeouts(observations)
     return replace(verdict, findings=tuple(findings)), notes
 
 
@@ -69,6 +70,16 @@ def _newer_version(observations: Sequence[Observation], quorums: Quorums) -> lis
     return (
         [] if wanted is None else [f"the replicas know version {wanted}: `bft cluster upgrade` lets them begin with it"]
     )
+
+
+def _raised_timeouts(observations: Sequence[Observation]) -> list[str]:
+    """A note for each local raise of the timeouts, which is for an emergency and is easily forgotten."""
+    return [
+        f"replica {o.id} says that it waits at least {least_ms / 1e3:g} s for a primary: once the cluster works, agree "
+        "on the timeouts with `bft settings set`, and remove timeout_min_ms from its replica.toml"
+        for o in observations
+        if (least_ms := o.get("timeout_min_ms"))
+    ]
 
 
 def _slow_python() -> list[str]:

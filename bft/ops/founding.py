@@ -7,16 +7,16 @@ import re
 import shutil
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from shlex import quote
 from typing import Final
 
 from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, load_cluster, read_file
 from bft.config.cards import SUFFIX, Card, CardReplica
-from bft.config.cluster import Option
 from bft.config.members import validate_members
 from bft.config.replica import FIRST_START
+from bft.config.settings import Option, chosen_parameters
 from bft.config.table import read_toml
 from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage
@@ -26,10 +26,11 @@ from bft.kv import prefix_end
 from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.directory import CA_DIRECTORY, CLUSTER_FILE, replica_directory, replicas_by_key
 from bft.ops.provisioning import MemberPlan, create_atomically, listen_settings, write_member
+from bft.ops.settings import check_service_options
 from bft.proofs.changes import Change
 from bft.proofs.epochs import KNOWN_EPOCHS, load_epochs, store_beside
 from bft.protocol.parameters import ORIGIN, Parameters
-from bft.service.loader import KEY_VALUE, ServiceNotFound, load_service, parts_of
+from bft.service.loader import KEY_VALUE, ServiceNotFound, parts_of, service_class
 from bft.storage.backup import write_genesis
 from bft.storage.files import sync_directory
 from bft_crypto import files
@@ -63,16 +64,18 @@ class Terms:
     service: str = KEY_VALUE
     threshold: int | None = None  #: None: more than half of the members
     policy: Policy | None = None  #: None: see `default_policy`
-    genesis: Genesis | None = None  #: has a policy of its own
+    protocol: Mapping[str, Option] = field(default_factory=dict)  #: first values of `[protocol]`
+    service_options: Mapping[str, Option] = field(default_factory=dict)
+    versions: Versions | None = None  #: of execution; None: the first, and for `create_cluster` the newest here
+    genesis: Genesis | None = None  #: has a policy, settings and versions of its own
     anyway: bool = False  #: found the cluster despite `risks`
 
 
 def create_cluster(directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
     """Create the directory of a cluster with one member.  Raises BftError, and then makes nothing."""
     name = terms.name or re.sub(r"[^A-Za-z0-9._-]", "", directory.resolve().name).strip(".")[:_NAME_MAX] or "cluster"
-    return create_atomically(
-        directory, lambda made: _found(made, [write_member(made, plan)], replace(terms, name=name))
-    )
+    terms = replace(terms, name=name, versions=terms.versions or newest_versions(terms.service))
+    return create_atomically(directory, lambda made: _found(made, [write_member(made, plan)], terms))
 
 
 def found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfig:
@@ -95,6 +98,8 @@ def found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfig
 
 def _found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfig:
     config = configuration(cards, terms)
+    if terms.genesis is None:
+        check_service_options(config.service, config.service_options)
     if not terms.anyway and (dangers := risks(config)):
         raise ConfigurationError(f"{'; '.join(dangers)}. If all members accept that, give --anyway")
     text = config.dump().encode()
@@ -183,7 +188,7 @@ def _name_by_number(directory: Path, replicas: Mapping[int, Path]) -> None:
 
 
 def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
-    """A function of the cards, in any order, and the terms.  Raises ConfigurationError."""
+    """A function of the cards, in any order, and the terms; not of the installed code.  Raises ConfigurationError."""
     cards, genesis = sorted(set(cards), key=lambda card: card.member.name), terms.genesis
     name, members = terms.name or "consortium", tuple([card.member for card in cards])
     offers = [(card.member.name, replica) for card in cards for replica in card.replicas]
@@ -200,16 +205,17 @@ def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
         raise ConfigurationError(str(error)) from error
     require_distinct_addresses(replicas)
     policy = default_policy([member.name for member in members]) if terms.policy is None else terms.policy
+    parameters = genesis.parameters if genesis else chosen_parameters(terms.protocol, len(replicas))
     config = ClusterConfig(
         cluster=name,
         epoch=0,
         service=terms.service,
         members=members,
         replicas=replicas,
-        parameters=replace(genesis.parameters if genesis else Parameters(n=1), n=len(replicas), begins=ORIGIN),
-        service_options=genesis.options if genesis else {},
+        parameters=replace(parameters, n=len(replicas), begins=ORIGIN),
+        service_options=genesis.options if genesis else terms.service_options,
         threshold=threshold,
-        versions=FIRST if genesis else newest_versions(terms.service),  # a genesis state has versions
+        versions=FIRST if genesis else terms.versions or FIRST,  # a genesis state has versions
         policy=Policy() if genesis else policy,
         genesis_root=genesis.root if genesis else None,
     )
@@ -275,7 +281,7 @@ def require_distinct_addresses(replicas: Sequence[ReplicaEntry]) -> None:
 def newest_versions(service: str) -> Versions:
     """The versions of execution that this machine's code knows."""
     try:
-        return Versions(NEWEST, load_service(service).version)
+        return Versions(NEWEST, service_class(service).version)
     except ServiceNotFound:  # the service is installed only on the replicas' machines
         return Versions(NEWEST, 1)
 

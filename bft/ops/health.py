@@ -13,8 +13,8 @@ from typing import Any, Final
 from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
 from bft.ops.observation import Observation, check_certificate, denial, observe
-from bft.ops.waits import Overdue, find_overdue
-from bft.protocol.parameters import SECOND, Parameters
+from bft.ops.waits import Overdue, find_overdue, request_timeout_ms
+from bft.protocol.parameters import Parameters
 
 UNAPPROVED: Final = "other code than the members approved"
 ASK_DOCTOR: Final = "; `bft doctor` names the request and the keys"
@@ -95,7 +95,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         *_failures(reachable, quorums),
         *_states(reachable, quorums),
         *_convicted(reachable),
-        *_waiting(overdue, parameters),
+        *_waiting(overdue, request_timeout_ms(observations, parameters)),
     )
     if obstacle:
         return Verdict(False, 0, obstacle, findings, overdue)
@@ -145,12 +145,12 @@ def _low_disks(reachable: Sequence[Observation]) -> list[str]:
     return [*found, way_out] if found else []
 
 
-def _waiting(overdue: Overdue | None, parameters: Parameters) -> list[str]:
+def _waiting(overdue: Overdue | None, timeout_ms: int) -> list[str]:
     if overdue is None:
         return []
     tenants = ", ".join(f"{tenant} for {wait_ms / 1e3:.1f} s" for tenant, wait_ms in overdue.tenants_ms.items())
     return [
-        f"tenants wait longer than the request timeout of {parameters.request_timeout_ns / SECOND:g} s: "
+        f"tenants wait longer than the request timeout of {timeout_ms / 1e3:g} s: "
         + (tenants or f"up to {overdue.longest_ms / 1e3:.1f} s, but the replicas name different tenants")
     ]
 

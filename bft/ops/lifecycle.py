@@ -3,13 +3,13 @@
 import json
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from shlex import quote
 from typing import Final, NamedTuple
 
-from bft.config import Address, ClusterConfig, load_replica
+from bft.config import Address, load_cluster, load_replica
+from bft.config.first_values import first_values
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed
 from bft.ops import launcher
@@ -19,7 +19,7 @@ from bft.ops.observation import Observation, fetch_json, observe
 from bft.ops.progress import Report, ignore
 from bft.ops.replica_status import read_identity
 from bft.proofs.epochs import load_epochs
-from bft.protocol.parameters import ORIGIN
+from bft.rounds.greeting import differences_between
 
 BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports the simulator
 _POLL_S: Final = 0.1
@@ -176,21 +176,14 @@ def read_logs(
 
 def check_settings(cluster: ClusterDirectory, replicas: Sequence[int]) -> None:
     """Raise ConfigurationError if any of the replicas could not start, before anything is started or stopped."""
+    own = first_values(load_cluster(cluster.directory))
     for replica in replicas:
         config = load_replica(cluster.replica(replica), launcher.replica_environment()).cluster
-        if _settings(config) != _settings(cluster.config):
+        if differences := differences_between(first_values(config), own, "in the first", "in the second"):
             raise ConfigurationError(
-                f"{cluster.replica(replica) / CLUSTER_FILE} has other settings than "
-                f"{cluster.directory / CLUSTER_FILE}: they must be the same everywhere, copy the file"
+                f"{cluster.replica(replica) / CLUSTER_FILE} and {cluster.directory / CLUSTER_FILE} differ: "
+                f"{differences}; put the same file everywhere, and change settings with `bft settings set`"
             )
-
-
-def _settings(cluster: ClusterConfig) -> tuple[object, ...]:
-    """The settings that must be the same everywhere. Addresses may differ, for example behind proxies.
-
-    The number of replicas may change while the cluster runs.
-    """
-    return cluster.service, cluster.service_options, replace(cluster.parameters, n=1, begins=ORIGIN)
 
 
 def start(cluster: ClusterDirectory, replica: int, behaviour: str | None = None) -> launcher.Launch:

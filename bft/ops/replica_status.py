@@ -208,6 +208,8 @@ _STATUS: Final[dict[str, Reader]] = {
         "certificates": _list(_object({"name": _client_name, "not_after": _natural}), at_most=_CERTIFICATES_MAX),
         "queues": _counters,
         "waits_ms": _counters,
+        "request_timeout_ms": _natural,
+        "timeout_min_ms": _natural,
         "disk": _counters,
         "defragmentation": _object({"is_running": _flag, "failure": _text}),
         "snapshot_seq": _natural,

@@ -21,10 +21,16 @@ class Overdue:
     tenants_ms: dict[str, int]
 
 
+def request_timeout_ms(observations: Sequence[Observation], parameters: Parameters) -> int:
+    """The timeout in force, by the word of f+1 replicas; a replica that says nothing counts with the first value."""
+    claims: list[int] = [o.get("request_timeout_ms") or parameters.request_timeout_ns // MS for o in observations]
+    return sorted(claims, reverse=True)[Quorums.of(parameters.n).f]
+
+
 def find_overdue(observations: Sequence[Observation], parameters: Parameters) -> Overdue | None:
     """None if no more than f replicas hold a request that has waited longer than the request timeout."""
     reports: list[dict[str, int]] = [o.get("waits_ms") or {} for o in observations]
-    f, timeout_ms = Quorums.of(parameters.n).f, parameters.request_timeout_ns // MS
+    f, timeout_ms = Quorums.of(parameters.n).f, request_timeout_ms(observations, parameters)
 
     def believed(waits_ms: Iterable[int]) -> int:
         return sorted(waits_ms, reverse=True)[f]

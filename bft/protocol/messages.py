@@ -13,7 +13,7 @@ import struct
 from collections.abc import Callable
 from enum import IntEnum
 from hashlib import sha256
-from typing import Any, Generic, TypeAlias, TypeVar, final
+from typing import Any, Final, Generic, TypeAlias, TypeVar, final
 
 from msgspec import Struct
 
@@ -26,6 +26,9 @@ ReplicaId: TypeAlias = int
 Digest: TypeAlias = bytes  # SHA-256, 32 bytes
 ClientKey: TypeAlias = bytes  # raw Ed25519 public key, 32 bytes: the client's identity
 SessionId: TypeAlias = int
+FirstValues: TypeAlias = tuple[tuple[str, str], ...]  # keys of cluster.toml in order, and their values as text
+FIRST_VALUES_MAX: Final = 80
+FIRST_VALUE_CHARACTERS_MAX: Final = 48  # of a key or a value, in printable ASCII
 
 M_co = TypeVar("M_co", covariant=True)
 T = TypeVar("T")
@@ -75,9 +78,10 @@ class RequestKind(IntEnum):
     POLICY = 4  # asks for the policy
     QUERY = 5  # an ordered read: each operation goes to the service's ``query``
     NO_OP = 6  # only uses its number up
-    READY = 7  # without a session: a replica could begin the next epoch; see roll_call.py
+    SETTINGS = 7  # asks for the settings that admin commands have changed
     PROPOSAL = 8  # a member's proposal, approval or query; see pending_commands.py
     AUDIT = 9  # the number of a line of the audit trail, 8 bytes: asks for the following lines
+    READY = 10  # without a session: a replica could begin the next epoch; see roll_call.py
 
 
 SERVICE_KINDS = RequestKind.APPLICATION, RequestKind.QUERY  # the service executes the operations

@@ -53,6 +53,7 @@ class Parameters:
 
     request_timeout_ns: int = 2 * SECOND  # from a backup's relay of a small request to the request's execution
     view_change_timeout_ns: int = 2 * SECOND  # from a quorum of VIEW-CHANGEs to the NEW-VIEW
+    timeout_min_ns: int = 0  # of one replica alone: it waits at least so long, whatever the two timeouts are
     timeout_doublings_max: int = 6  # both timeouts double for each failed attempt, up to this often
     status_interval_ns: int = 200 * MS  # while something is pending
     idle_status_interval_ns: int = 1 * SECOND

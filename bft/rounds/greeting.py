@@ -12,11 +12,14 @@ differ, and the listener returns the epoch-change proofs.
 
 from collections.abc import Callable
 from enum import Enum, auto
+from typing import Final
 
 from bft.codec import EpochProofs, FrameMessage, Hello
-from bft.protocol.messages import ReplicaId
+from bft.protocol.messages import FirstValues, ReplicaId
 from bft.rounds.ports import Remote
 from bft_crypto.certificates import Role
+
+_DIFFERENCES_NAMED: Final = 2
 
 
 class ConnectionRefused(Exception):
@@ -76,8 +79,21 @@ class Greeting:
             raise ConnectionRefused(
                 f"its certificate is of {subject.role} {subject.name}, its HELLO of {hello.role} {hello.name}"
             )
+        if differences := differences_between(own.first_values, hello.first_values, "here", "there"):
+            raise ConnectionRefused(f"the copies of cluster.toml differ: {differences}; use the founders' file")
         self.stage = Stage.OPEN
         return []
+
+
+def differences_between(own: FirstValues, other: FirstValues, own_place: str, other_place: str) -> str:
+    """The first few keys whose values differ, in words; empty if none does."""
+    ours, theirs = dict(own), dict(other)
+    keys = sorted([key for key in ours.keys() | theirs.keys() if ours.get(key) != theirs.get(key)])
+    named = [
+        f"{key} is {ours.get(key, 'not set')} {own_place} and {theirs.get(key, 'not set')} {other_place}"
+        for key in keys[:_DIFFERENCES_NAMED]
+    ]
+    return ", ".join(named) + f", and {len(keys) - len(named)} more" * (len(keys) > len(named))
 
 
 def peer_refusal(own: ReplicaId, remote: Remote) -> str:

@@ -35,17 +35,21 @@ class Batcher:
     def __init__(
         self, parameters: Parameters, pool: RequestPool, throttled: Container[Tenant], expected: ExpectedCosts
     ) -> None:
-        self._parameters = parameters
+        self.set_parameters(parameters)
         self._pool = pool
         self._throttled = throttled
         self._expected = expected
-        self._budgets = [RelayBudget(parameters.request_timeout_ns, at_primary=True) for _ in range(parameters.n)]
         # By digest: a client may give each replica another request with the same id, and executing any settles all.
         self._relays: dict[Digest, Relay] = {}
         self._relayed_bytes: Counter[tuple[ReplicaId, bool]] = Counter()  # by backup, and whether they are small
         self._in_flight: set[RequestId] = set()
         self._expensive: set[RequestId] = set()  # in flight, of expensive tenants
         self._stale_until_ns: dict[Tenant | None, int] = {}  # see `on_expensive`
+
+    def set_parameters(self, parameters: Parameters) -> None:
+        """Each backup's budget begins anew, at the pace of this request timeout."""
+        self._parameters = parameters
+        self._budgets = [RelayBudget(parameters.request_timeout_ns, at_primary=True) for _ in range(parameters.n)]
 
     def __len__(self) -> int:
         """The requests that are relayed or in flight."""

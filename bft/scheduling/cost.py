@@ -70,17 +70,17 @@ class ExpectedCosts:
     """Each request is expected to have the highest surplus that its tenant had within the last few timeouts."""
 
     def __init__(self, timeout_ns: int, tenant_of: Callable[[Request], Tenant | None]) -> None:
-        self._remembered_ns = _REMEMBERED_TIMEOUTS * timeout_ns
+        self.timeout_ns = timeout_ns
         self._tenant_of = tenant_of
         self._until_ns: dict[Tenant | None, dict[int, int]] = {}  # by surplus, rounded down to a power of two
 
     def note(self, tenant: Tenant, found: int, now_ns: int) -> bool:
         """A request of the tenant had a surplus; True if the tenant's requests thereby cease to be small."""
-        was_expensive = self.is_expensive(tenant, now_ns)
+        was_expensive, remembered_ns = self.is_expensive(tenant, now_ns), _REMEMBERED_TIMEOUTS * self.timeout_ns
         own = self._until_ns[tenant] = self._until_ns.pop(tenant, {})
-        own[1 << found.bit_length() - 1] = now_ns + self._remembered_ns
+        own[1 << found.bit_length() - 1] = now_ns + remembered_ns
         least_recent = next(iter(self._until_ns))
-        if not self._surplus(least_recent, now_ns - self._remembered_ns):
+        if not self._surplus(least_recent, now_ns - remembered_ns):
             del self._until_ns[least_recent]
         return found >= SMALL and not was_expensive
 

@@ -18,6 +18,15 @@ def load_service(name: str, options: Mapping[str, object] | None = None) -> Stat
 
     Raises ServiceNotFound.
     """
+    found = service_class(name)
+    try:
+        return found(**(options or {}))
+    except Exception as error:  # the class is the operator's code and may raise anything
+        raise ServiceNotFound(f'service = "{name}": {parts_of(name)[1]}() failed: {_one_line(error)}') from error
+
+
+def service_class(name: str) -> type[StateMachine]:
+    """Return the class that "package.module:Class" names.  Raises ServiceNotFound."""
     module_name, class_name = parts_of(name)
     try:
         module = importlib.import_module(module_name)
@@ -27,15 +36,12 @@ def load_service(name: str, options: Mapping[str, object] | None = None) -> Stat
         ) from error
     except Exception as error:  # the module is the operator's code and may raise anything when imported
         raise ServiceNotFound(f'service = "{name}": importing {module_name} failed: {_one_line(error)}') from error
-    service_class = getattr(module, class_name, None)
-    if service_class is None:
+    found = getattr(module, class_name, None)
+    if found is None:
         raise ServiceNotFound(f'service = "{name}": module {module_name} has no {class_name}')
-    if not (isinstance(service_class, type) and issubclass(service_class, StateMachine)):
+    if not (isinstance(found, type) and issubclass(found, StateMachine)):
         raise ServiceNotFound(f'service = "{name}": {class_name} is not a subclass of bft.service.StateMachine')
-    try:
-        return service_class(**(options or {}))
-    except Exception as error:  # as above
-        raise ServiceNotFound(f'service = "{name}": {class_name}() failed: {_one_line(error)}') from error
+    return found
 
 
 def parts_of(name: str) -> tuple[str, str]:

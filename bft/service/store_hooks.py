@@ -3,9 +3,11 @@
 This is no public interface.  Any other service gets the defaults.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
+from bft.bounds import Bounds
 from bft.service.state_machine import Context, ReadContext, ReadStore
 
 
@@ -40,6 +42,18 @@ class StoreHooks:
 
     quota_prefix: bytes = b""
     """The prefix, in the store, of the keys that clients name: quotas apply to such keys."""
+
+    limit_bounds: Mapping[str, Bounds] = MappingProxyType({})
+    """The options of the service that the members may change while the cluster works."""
+
+    first_limits: Mapping[str, int] = MappingProxyType({})
+    """The values of those options with which the service was made."""
+
+    def set_limits(self, limits: Mapping[str, int]) -> None:
+        """Use these values in place of `first_limits`.  Called between batches, and whenever a state is adopted."""
+
+    def on_new_limits(self, ctx: Context) -> None:
+        """Write what follows from a change of the limits.  Called after `end_batch` and `set_limits`."""
 
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
         """Execute several consecutive operations from `start` on in one call, for speed; return the results.

@@ -11,6 +11,7 @@ from typing import NoReturn
 
 from bft.execution.executor import BatchExecutor
 from bft.governance.pending_commands import PER_MEMBER_MAX, PendingCommands
+from bft.governance.settings import encode_settings
 from bft.governance.versions import FIRST
 from bft.protocol.messages import Authenticated, Digest, Outcome, Request, Seq
 from bft.service.results import Ok, decode_result
@@ -56,6 +57,8 @@ class GovernanceChecker:
             members.policy = state.policy
         if state.versions != FIRST:
             self._require_threshold(str(state.versions).encode(), "the upgrade")
+        if state.settings:
+            self._require_threshold(encode_settings(state.settings), "the change of settings")
         if executor.epoch_end is not None:
             self._require_threshold(symbolic_change(members.begun), "the change of members")
         self._check_proposals(executor.admin_commands.proposals)

@@ -138,6 +138,7 @@ class SimOptions:
     rollbacks: int = 0  # likewise: an older copy of the disk is put in place
     damages: int = 0  # wrong values, and blocks lost on disk; at one replica at a time, once per incarnation
     low_disks: int = 0  # any replicas at once measure little space, so that requests are judged by dry runs
+    new_settings: int = 0  # proposals of other timeouts and limits, at any time of the fault phase
     crash_stop: tuple[int, ...] = ()  # replicas that stop for good, at some time of the fault phase
     cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): isolated in both directions
     byzantine: tuple[tuple[int, str], ...] = ()  # (replica, behaviour), active to the end
@@ -256,6 +257,7 @@ class SimOptions:
             byzantine_clients=hostile_clients,
             restarts=tables.choice((2, 4, 8)),
             changes=changes,
+            new_settings=random.Random(f"settings {seed} {n}").choices((0, 1, 3), (17, 1, 2))[0],
             access_control=access_control or (threshold > 1 and not old_code),
             old_code=old_code,
             threshold=threshold,

@@ -36,6 +36,7 @@ _ORDINARY = {
     "limits": (),
     "session_requests": 0,
     "changes": 0,
+    "new_settings": 0,
     "access_control": False,
     "threshold": 1,
     "old_code": (),

@@ -13,6 +13,7 @@ from bft.client.protocol.collector import AcceptedOutcome
 from bft.codec import QueryAnswer
 from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind
+from bft.governance.settings import TIMEOUTS, encode_settings
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -214,6 +215,14 @@ class Simulation(Carrier):
         self._adversary.start()
         if self.options.old_code:
             scheduler.at(chance.randrange(self.options.fault_phase_ns), self._upgrade_if_known)
+        for _ in range(self.options.new_settings):
+            scheduler.after(chance.randrange(self.options.fault_phase_ns), self._change_settings)
+
+    def _change_settings(self) -> None:
+        """Every proposal has the same keys, so the record of the state is the latest command."""
+        chance = self._scheduler.random
+        values = {key: chance.randint(bounds.floor, 2 * bounds.floor) for key, bounds in TIMEOUTS.items()}
+        self.clients[0].propose(CommandKind.SETTINGS, encode_settings(values | {"leases_per_tenant": 50_000}))
 
     def _run(self) -> Run:
         scheduler = self._scheduler

@@ -33,6 +33,7 @@ class SystemRecord(Enum):
 
     # --- governance
     POLICY = b"policy", _KEPT
+    SETTINGS = b"settings", _KEPT  # that admin commands have changed
     PENDING_COMMAND = b"proposal/", _DROPPED  # an approval is signed for one cluster
     APPROVED_CODE = b"approved-code", _KEPT  # the digest in the latest upgrade
     AUDIT_TRAIL = b"audit/", _KEPT

@@ -196,7 +196,7 @@ def decode_record(entry: WalEntry, limits: Limits) -> Record:
 def _unreadable(type_: int, error: InvalidMessage) -> ForeignDataError:
     return ForeignDataError(
         f"the WAL holds a record of type {type_} that cannot be read: {error}: run the version that wrote it, with the "
-        "[protocol] settings that cluster.toml had then"
+        "cluster.toml that it had then"
     )
 
 

@@ -30,12 +30,13 @@ from bft.codec import (
 from bft.codec.auth import KeySigner
 from bft.codec.limits import QUERY_OPERATIONS
 from bft.config import Address, ClusterConfig, load_cluster, load_replica
+from bft.config.first_values import first_values
 from bft.governance.pending_commands import CommandKind, encode_decision
 from bft.net.connection import TICK_S
 from bft.node import identity as replica_identity
 from bft.protocol.messages import Outcome, Request, RequestKind
 from bft.protocol.parameters import SECOND
-from bft_crypto.certificates import Subject, der_of_pem
+from bft_crypto.certificates import Role, Subject, der_of_pem
 from bft_crypto.keys import PrivateKey
 
 HEARD: Final = 1  # the replica whose answers are decoded, which is correct in every attack
@@ -67,7 +68,8 @@ class Connection(asyncio.Protocol):
         self._writable, self._closed = asyncio.Event(), asyncio.Event()
 
     async def keep_open(self, address: Address, context: ssl.SSLContext, subject: Subject) -> None:
-        self._hello = Hello(self._cluster.cluster, self._cluster.epoch, subject.role, subject.name)
+        values = first_values(self._cluster) if subject.role is Role.REPLICA else ()
+        self._hello = Hello(self._cluster.cluster, self._cluster.epoch, subject.role, subject.name, values)
         while True:
             self._closed.clear()
             with suppress(OSError):

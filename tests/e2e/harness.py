@@ -13,8 +13,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import tomli_w
+
 from bft.cli import main
 from bft.client import Client
+from bft.config.settings import PROTOCOL
 from bft.errors import BftError
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
@@ -72,10 +75,13 @@ def make(directory: Path) -> Cluster:
 
 def set_protocol(cluster: Cluster, **parameters: int) -> None:
     """Give a cluster that has not run yet other parameters of the protocol."""
-    lines = "".join(f"{name} = {value}\n" for name, value in parameters.items())
+    internal = {key: parameters.pop(key) for key in parameters.keys() - PROTOCOL.keys()}
+    tables = tomli_w.dumps(
+        {"protocol": parameters} | ({"internal": dict(sorted(internal.items()))} if internal else {})
+    )
     for directory in (cluster.directory, *cluster.directory.glob("replica-*")):
         path = directory / "cluster.toml"
-        path.write_text(f"{path.read_text()}\n[protocol]\n{lines}")
+        path.write_text(f"{path.read_text()}\n{tables}")
 
 
 def make_patient(cluster: Cluster) -> None:

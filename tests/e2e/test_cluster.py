@@ -20,6 +20,7 @@ from bft.client import connect
 from bft.codec import Hello, encode_frame
 from bft.codec.frames import PROTOCOL_VERSION
 from bft.config import load_cluster
+from bft.config.first_values import first_values
 from bft.errors import ExitCode
 from bft.ops import launcher
 from bft_crypto import tls
@@ -244,7 +245,7 @@ def test_a_bad_frame_of_a_certified_replica_is_counted_and_harms_nobody(shared: 
     config_dir = shared.replica(3)
     context = tls.client_context(certificate=config_dir / "replica.crt", key=config_dir / "replica.key")
     name = Certificate.from_pem((config_dir / "replica.crt").read_bytes()).subject_identity.name
-    hello = encode_frame(Hello(config.cluster, config.epoch, Role.REPLICA, name))
+    hello = encode_frame(Hello(config.cluster, config.epoch, Role.REPLICA, name, first_values(config)))
     address = config.replicas[0].peer
     with (
         socket.create_connection((address.host, address.port)) as plain,

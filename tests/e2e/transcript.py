@@ -1,7 +1,7 @@
 """Follows a page on which several parties type commands, each party in a directory of its own.
 
 In a block, `north$ COMMAND` is typed by north.  The following lines must be among the output, and `...` in a line
-stands for any text.  A command that is shown to wait for approvals runs until the end of its block.  A command that
+stands for any text.  A command that is shown to wait for other members runs until the end of its block.  A command that
 ends with `&` runs until `kill %1`, which stops the oldest such command, and then all must end well.  A block of TOML
 that begins with `# PATH` is that file.  Only the ports differ from the page.
 """
@@ -23,7 +23,7 @@ from bft.ops import launcher
 from bft.ops.ports import free_base_port
 from tests.e2e.harness import ENVIRONMENT, redirected
 
-_WAITS = "waiting for the approvals of "
+_WAITS = ("waiting for the approvals of ", "waiting: ")
 _CONFIRMED = "[y/N]: y"
 
 
@@ -67,7 +67,7 @@ class Transcript:
             with contextlib.chdir(self.root / party):
                 code, output = self._type(command, shown)
             context = f"{party}$ {command}\n{output}"
-            assert bool(code) == shown.startswith("error: "), context
+            assert bool(code) == (shown.startswith("error: ") or "makes no progress" in shown), context
             for line in shown.replace(_CONFIRMED, "[y/N]: ...").splitlines():
                 pattern = ".*".join(map(re.escape, line.split("...")))
                 assert re.search(f"^{pattern}$", output, re.MULTILINE), f"no line {line!r} after {context}"
@@ -88,7 +88,7 @@ class Transcript:
             return 0, self._start_job(command.removesuffix(" &"), shown)
         if command == "kill %1":
             return self._end_jobs()
-        if command.startswith("bft ") and ">" not in command and _WAITS not in shown:
+        if command.startswith("bft ") and ">" not in command and not any(each in shown for each in _WAITS):
             return _in_this_process(command, "y\n" * shown.count(_CONFIRMED))
         process = _in_a_shell(command)
         self._waiting.append(process)

@@ -24,6 +24,7 @@ from bft.execution.replicated_state import ReplicatedState, restored_state
 from bft.governance.audit_trail import Restore
 from bft.governance.pending_commands import CommandKind, decode_decision, encode_decision
 from bft.governance.policy import PolicyChange
+from bft.governance.settings import decode_settings
 from bft.governance.versions import FIRST, UpgradeCommand, Versions
 from bft.messagepack import pack_strict, unpack
 from bft.proofs import audit
@@ -70,7 +71,7 @@ LOADED = {
     "rules": POLICY.rules,
     "versions": (1, 2),
     "clocks": (START_NS + 63_995, START_NS + 64_000),
-    "audit trail": ["REVOKE", "POLICY", "UPGRADE", "MEMBERS"],
+    "audit trail": ["REVOKE", "POLICY", "SETTINGS", "UPGRADE", "MEMBERS"],
     "eve is revoked": True,
     "sessions": 4,
     "convicted": [2],
@@ -173,7 +174,7 @@ def _wire(h: History) -> Named:
         codec.Replies((reply,)),
         m.Refusal(session=7, number=8, reason="reason"),
         m.EarlyReply(5, s.outcome),
-        codec.Hello("trade", 1, Role.REPLICA, "2"),
+        codec.Hello("trade", 1, Role.REPLICA, "2", (("[protocol] window", "512"), ("threshold", "3"))),
         codec.Query(9, (b"first", b"second"), in_full=False),
         codec.QueryAnswer(nonce=9, seq=65, results=(b"result",)),
         codec.Watch(watch=3, nonce=9, operation=b"operation", is_subscription=True),
@@ -404,6 +405,7 @@ def _admin(h: History) -> Named:
         CommandKind.POLICY: (PolicyChange.decode, PolicyChange(revision=0, removed=(), added=POLICY.rules)),
         CommandKind.UPGRADE: (lambda data: Versions.parse(data.decode()), Versions(bft=1, service=2)),
         CommandKind.MEMBERS: (Change.decode, h.change),
+        CommandKind.SETTINGS: (decode_settings, {"leases_per_tenant": 500, "request_timeout_ms": 4000}),
     }
     for kind, command in h.commands.items():
         yield kind.name, _of_bytes(command, *readers[kind])
@@ -440,7 +442,7 @@ def _proofs(h: History) -> Named:
         return found.epoch, found.name, found.operation, entry and entry.value, found.seq, found.time_ns, found.members
 
     for name, known in (("receipt", Epochs((h.config,))), ("receipt-of-epoch-1", epochs)):
-        facts = "north/ada", b"\x92\x02\xc4\x08greeting", b"hello", 29, START_NS + 29_000, ("north", "south")
+        facts = "north/ada", b"\x92\x02\xc4\x08greeting", b"hello", 32, START_NS + 32_000, ("north", "south")
         yield name, Example(receipt_of(m.RequestKind.APPLICATION, known), read_receipt, (known.current.epoch, *facts))
 
     def read_state_proof(path: Path) -> object:
@@ -475,8 +477,9 @@ def _proofs(h: History) -> Named:
     trail = [
         (1, "REVOKE", "north/admin", ()),
         (2, "POLICY", "north", ("south",)),
-        (3, "UPGRADE", "north", ("south",)),
-        (4, "MEMBERS", "south", ("north",)),
+        (3, "SETTINGS", "north", ("south",)),
+        (4, "UPGRADE", "north", ("south",)),
+        (5, "MEMBERS", "south", ("north",)),
     ]
     yield "audit-trail", Example(receipt_of(m.RequestKind.AUDIT, Epochs((h.config,))), read_trail, trail)
 

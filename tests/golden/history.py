@@ -164,6 +164,8 @@ class History:
         self.commands[CommandKind.REVOKE] = (CERTIFICATES / "north.crl").read_bytes()
         self._call("north/admin", self.commands[CommandKind.REVOKE], kind=RequestKind.REVOKE)
         self._agree(CommandKind.POLICY, Policy().change_to(POLICY).encode())
+        self._agree(CommandKind.SETTINGS, b"leases_per_tenant=500 request_timeout_ms=4000")
+        self._call("north/ada", b"", kind=RequestKind.SETTINGS)
         withdrawn = self._agree(CommandKind.UPGRADE, b"1.2", by=("north",))
         self._decide("north", "reject", withdrawn, self._approval("north", rejection_of(withdrawn)))
         self._decide("north", "show", withdrawn)

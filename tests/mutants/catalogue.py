@@ -1997,6 +1997,28 @@ MUTANTS = (
         "(hello.role, hello.name) != (subject.role, subject.name)",
         "False",
     ),
+    Mutant(
+        "greeting: replicas do not compare their first values",
+        _GREETING,
+        "differences_between(own.first_values, hello.first_values,",
+        "differences_between(own.first_values, own.first_values,",
+    ),
+    Mutant(
+        "settings: a value has no bounds",
+        "bft/governance/settings.py",
+        "if not changeable[key].admits(value)",
+        "if False",
+    ),
+    Mutant("settings: an adopted state's are not used", _STATE, "self._use_settings(settings)", "pass"),
+    Mutant(
+        "settings: a second change in a batch undoes the first",
+        _STATE,
+        "(self._pending_settings or self.settings)",
+        "self.settings",
+    ),
+    Mutant("settings: old history stays under a lower limit", _KEY_VALUE, "review_history(ctx.store)", "pass"),
+    Mutant("settings: the core keeps its first timeouts", _REPLICA, "        self._follow_timeouts()\n", ""),
+    Mutant("settings: the pace of relays stays", _REPLICA, "self._pending.on_new_timeouts()", "pass"),
     Mutant("connections: a peer's old connection stays", _CONNECTIONS, "self.close(side[peer], REPLACED)", "pass"),
     Mutant(
         "connections: a revoked client keeps its connection",

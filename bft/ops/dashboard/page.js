@@ -4,7 +4,12 @@ const MINUTE = 60; // seconds
 const EVENTS = 50;
 const LABEL_WIDTH = 19; // percent of the chart
 const PHASES = ["prepared", "committed", "executed", "replied"];
-const KINDS = { policy: "Change the policy", upgrade: "Upgrade", members: "Change members or replicas" };
+const KINDS = {
+  policy: "Change the policy",
+  settings: "Change the settings",
+  upgrade: "Upgrade",
+  members: "Change members or replicas",
+};
 let before = null; // the last answer
 
 const byId = (id) => document.getElementById(id);

@@ -272,8 +272,9 @@ def test_an_unknown_key_of_a_replica_stops_up_before_anything_is_started(bft, cl
 
 def test_up_starts_nothing_where_a_setting_is_not_the_same_everywhere(bft, cluster):
     with (cluster / "cluster.toml").open("a") as file:
-        file.write("[protocol]\npipeline_depth = 2\n")
-    assert_one_line(bft("cluster", "up", cluster), ExitCode.CONFIGURATION, "replica-0/cluster.toml", "the same")
+        file.write("[protocol]\nwindow = 512\n")
+    named = "[protocol] window is not set in the first and 512 in the second"
+    assert_one_line(bft("cluster", "up", cluster), ExitCode.CONFIGURATION, "replica-0/cluster.toml", named)
     assert not (cluster / "replica-0" / "replica.pid").exists()
 
 

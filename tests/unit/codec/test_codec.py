@@ -397,7 +397,21 @@ def test_in_a_hello_only_the_holders_name_has_a_members_prefix():
 
 
 def test_a_hello_in_an_unknown_role_is_refused():
-    assert body_refusal(MessageType.HELLO, msgpack.packb(("demo-1", 0, "root", "0")))
+    assert body_refusal(MessageType.HELLO, msgpack.packb(("demo-1", 0, "root", "0", ())))
+
+
+def test_a_hello_with_the_most_and_longest_first_values_fits_its_frame():
+    hello = Hello("d" * 64, 2**64 - 1, Role.REPLICA, "0" * 64, (("k" * 48, "v" * 48),) * 80)
+    kind, body = encode_body(hello)
+    assert decode_body(kind, body, LIMITS).unverified == hello
+    assert len(body) + 2 <= LIMITS.peer[kind]
+
+
+@pytest.mark.parametrize(
+    "values", [(("k", "v"),) * 81, (("k", "v" * 49),), (("k\n", "v"),), (("k", "é"),), (("k", 1),), (("k",),), "kv"]
+)
+def test_a_hello_with_first_values_that_no_file_gives_is_refused(values):
+    assert body_refusal(MessageType.HELLO, msgpack.packb(("demo-1", 0, "replica", "0", values)))
 
 
 def test_a_statement_that_occurs_often_is_claimed_once():

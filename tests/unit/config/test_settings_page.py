@@ -4,17 +4,19 @@ import inspect
 import re
 from pathlib import Path
 
-from bft.config import cluster, replica
+from bft.config import cluster, replica, settings
+from bft.config.settings import PROTOCOL, value_of
 from bft.kv import KeyValue
-from bft.protocol.parameters import MS, Parameters
+from bft.protocol.parameters import Parameters
 
 PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "settings.md").read_text()
 
 
-def table(heading: str) -> dict[str, str]:
-    """The second column of the section's table, by the key in the first column."""
+def table(heading: str, column: int = 1) -> dict[str, str]:
+    """A column of the section's table, by the key in the first column."""
     section = PAGE.partition(f"# {heading}\n")[2].partition("\n#")[0]
-    return {key: cell.strip() for key, cell in re.findall(r"^\| `(\w+)` \|([^|]*)\|", section, re.MULTILINE)}
+    rows = re.findall(r"^\| `(\w+)` (\|.*)", section, re.MULTILINE)
+    return {key: cells.split("|")[column].strip() for key, cells in rows}
 
 
 def test_the_page_has_exactly_the_keys_of_both_files():
@@ -22,13 +24,16 @@ def test_the_page_has_exactly_the_keys_of_both_files():
     assert table("cluster.toml").keys() == set(cluster._KEYS)
 
 
-def test_the_page_has_every_parameter_of_the_protocol_with_its_default():
-    assert table("protocol") == {
-        key: str(getattr(Parameters(n=4), name) // (MS if name.endswith("_ns") else 1))
-        for key, name in cluster._PROTOCOL_KEYS.items()
-    }
+def test_the_page_has_every_public_parameter_with_its_default_and_its_bounds():
+    assert table("protocol") == {key: str(value_of(Parameters(n=4), key)) for key in PROTOCOL}
+    assert table("protocol", column=2) == {key: str(bounds) for key, bounds in PROTOCOL.items()}
+
+
+def test_the_page_has_every_internal_parameter_with_its_default():
+    assert table("internal") == {key: str(value_of(Parameters(n=4), key)) for key in settings._TABLES["internal"]}
 
 
 def test_the_page_has_every_option_of_the_key_value_service_with_its_default():
     options = inspect.signature(KeyValue).parameters
     assert table("service_options") == {name: str(option.default) for name, option in options.items()}
+    assert table("service_options", column=2) == {key: str(bounds) for key, bounds in KeyValue.limit_bounds.items()}

@@ -14,7 +14,8 @@ import pytest
 import uvloop
 
 from bft.codec import PROTOCOL_VERSION, EpochProofs, Heartbeat, Hello, Limits, Query, encode_frame
-from bft.config import Address, load_replica
+from bft.config import Address, load_cluster, load_replica
+from bft.config.first_values import first_values
 from bft.core.effects import Rejection
 from bft.errors import EnvironmentFailure
 from bft.kv import encode_get
@@ -62,7 +63,8 @@ async def node(directory) -> AsyncIterator[Node]:
 
 
 def hello_of(directory: Path, replica: int) -> bytes:
-    return encode_frame(Hello(CLUSTER, 0, Role.REPLICA, replica_identity(directory, replica).subject.name))
+    name = replica_identity(directory, replica).subject.name
+    return encode_frame(Hello(CLUSTER, 0, Role.REPLICA, name, first_values(load_cluster(directory))))
 
 
 def client_context(directory: Path, name: str = "test") -> ssl.SSLContext:

@@ -274,6 +274,15 @@ def test_a_wait_as_long_as_the_request_timeout_is_not_too_long():
     assert judge(with_waits(*[{"alice": 2000}] * 4), PARAMETERS).overdue is None
 
 
+@pytest.mark.parametrize("lie_ms", [1, 10**9])
+def test_waits_are_judged_by_the_timeout_in_force_whatever_one_replica_claims(lie_ms):
+    waits_ms = {"alice": 7000, "bob": 9000}
+    statuses = [up(i, waits_ms=waits_ms, request_timeout_ms=8000 if i else lie_ms) for i in range(4)]
+    assert (
+        judge(statuses, PARAMETERS).findings[0] == "tenants wait longer than the request timeout of 8 s: bob for 9.0 s"
+    )
+
+
 def test_one_replica_cannot_invent_a_wait():
     verdict = judge(with_waits({"alice": 99_000, "bob": 99_000}, {"alice": 5}, {}, {}), PARAMETERS)
     assert (verdict.overdue, verdict.findings) == (None, ())

@@ -1,0 +1,66 @@
+"""`bft settings`: the timeouts and limits that the members change while the cluster works."""
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from bft.cli.calls import admin_options, as_member, proposal_options
+from bft.cli.options import assignments
+from bft.cli.output import Group, examples, print_json, print_table
+from bft.ops.escaping import plain
+
+if TYPE_CHECKING:
+    from bft.ops.approvals import Administrator
+    from bft.ops.settings import Setting
+
+
+@click.group(
+    cls=Group,
+    epilog=examples("export BFT_CLUSTER=mycluster", "bft settings show", "bft settings set request_timeout_ms=4000"),
+)
+def settings() -> None:
+    """Show the cluster's settings; change timeouts, and the limits of history and leases.
+
+    cluster.toml has the first values, and is never edited. A change takes the approval of the members, and comes into
+    force at all replicas after the same batch.
+    """
+
+
+@settings.command(epilog=examples("bft settings show --cluster mycluster"))
+@admin_options
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def show(*, as_json: bool, **where: Any) -> None:
+    """Print the settings in force, and the values that each can be given."""
+    from bft.ops.settings import settings_in_force
+
+    async def ask(own: "Administrator") -> "list[Setting]":
+        return settings_in_force(own.cluster, await own.admin.settings())
+
+    found = as_member(where, ask)
+    if as_json:
+        print_json({each.key: each.value for each in found})
+    else:
+        rows = [(plain(each.key), plain(str(each.value)), str(each.bounds or "no")) for each in found]
+        print_table(("setting", "value", "can be changed"), rows)
+
+
+@settings.command(name="set", epilog=examples("bft settings set history_seconds=3600 --cluster mycluster"))
+@click.argument("values", metavar="KEY=NUMBER...", nargs=-1, required=True, callback=assignments)
+@proposal_options
+def set_(values: dict[str, Any], *, valid_ns: int, **where: Any) -> None:
+    """Propose new values, which come into force together as soon as enough members have approved.
+
+    A lower limit of the history removes old history for good. A lower limit of leases ends no lease.
+    """
+    from bft.governance.pending_commands import CommandKind
+    from bft.governance.settings import encode_settings
+
+    for key, value in values.items():
+        if type(value) is not int or value < 0:
+            raise click.UsageError(f"{key} must be a whole number from 0 up")
+
+    async def propose(own: "Administrator") -> None:
+        if (await own.propose(CommandKind.SETTINGS, encode_settings(values), valid_ns=valid_ns)).outcome:
+            click.echo(f"in force: {encode_settings(values).decode()}")
+
+    as_member(where, propose)

@@ -1,0 +1,96 @@
+"""The tables `[protocol]`, `[internal]` and `[service_options]` of cluster.toml.
+
+`[protocol]` has the parameters that an operator has a reason to touch.  Every other field of `Parameters` goes into
+`[internal]`, which is for tests and measurements: no command writes that table, and no release promises its keys.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import fields
+from typing import Any, Final, TypeAlias
+
+from bft.bounds import Bounds
+from bft.config.table import Table
+from bft.errors import ConfigurationError
+from bft.governance.settings import TIMEOUTS
+from bft.protocol.parameters import MS, Parameters
+
+Option: TypeAlias = int | str | bool
+
+
+def _key_of(name: str) -> str:
+    """Times are in ms in files."""
+    return f"{name.removesuffix('_ns')}_ms" if name.endswith("_ns") else name
+
+
+def _unit_of(name: str) -> int:
+    return MS if name.endswith("_ns") else 1
+
+
+_NAMES: Final = {
+    _key_of(field.name): field.name
+    for field in fields(Parameters)
+    if field.name not in ("n", "begins", "timeout_min_ns")
+}
+#: The keys of `[protocol]`, and the values that a cluster can be founded with.
+PROTOCOL: Final = TIMEOUTS | {
+    "clock_bound_ms": Bounds(5_000, 3_600_000),
+    "checkpoint_interval": Bounds(2, 1024),
+    "window": Bounds(4, 2048),
+    "sessions_max": Bounds(256, 65_536),
+    "sessions_per_client_max": Bounds(8, 4096),
+    "batch_memory_bytes_max": Bounds(8 << 20, 1 << 30),
+}
+_TABLES: Final[dict[str, Collection[str]]] = {
+    "protocol": PROTOCOL,
+    "internal": [key for key in _NAMES if key not in PROTOCOL],
+}
+
+
+def read_parameters(file: Table, origin: str, n: int) -> Parameters:
+    """The parameters in cluster.toml.  Raises ConfigurationError."""
+    values: dict[str, int] = {}
+    for name, keys in _TABLES.items():
+        table = Table(file.table(name), f"{origin}, [{name}]", keys)
+        values |= {key: table.integer(key) for key in keys if key in table}
+    return _parameters(values, f"{origin}, [protocol]", n)
+
+
+def chosen_parameters(values: Mapping[str, Option], n: int) -> Parameters:
+    """The parameters of a cluster that is founded with these values of `[protocol]`.  Raises ConfigurationError."""
+    table = Table(values, "--protocol", PROTOCOL)
+    for key, value in values.items():
+        if type(value) is not int or not PROTOCOL[key].admits(value):
+            raise table.fail(key, f"must be {PROTOCOL[key]}")
+    return _parameters({key: table.integer(key) for key in values}, "--protocol", n)
+
+
+def _parameters(values: Mapping[str, int], origin: str, n: int) -> Parameters:
+    settings: dict[str, Any] = {_NAMES[key]: value * _unit_of(_NAMES[key]) for key, value in values.items()}
+    try:
+        return Parameters(n=n, **settings)
+    except ValueError as error:
+        raise ConfigurationError(f"{origin}: {error}") from error
+
+
+def value_of(parameters: Parameters, key: str) -> int:
+    """A parameter by its key, in the unit of the file."""
+    value: int = getattr(parameters, _NAMES[key])
+    return value // _unit_of(_NAMES[key])
+
+
+def parameter_tables(parameters: Parameters) -> dict[str, dict[str, int]]:
+    """The tables of cluster.toml, with the parameters that do not have their default; no table is empty."""
+    defaults = Parameters(n=parameters.n)
+    tables = {
+        name: {key: value_of(parameters, key) for key in keys if value_of(parameters, key) != value_of(defaults, key)}
+        for name, keys in _TABLES.items()
+    }
+    return {name: table for name, table in tables.items() if table}
+
+
+def read_options(values: Mapping[str, Any], origin: str) -> dict[str, Option]:
+    """The options of the service.  Raises ConfigurationError."""
+    for key, value in values.items():
+        if not isinstance(value, Option):
+            raise ConfigurationError(f"{origin}: {key} must be a whole number, a text, true or false")
+    return dict(values)

@@ -1,0 +1,111 @@
+"""The first settings are options of `init` and `found`, and nothing else changes the founders' file."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from bft.config import load_cluster, load_replica
+from bft.errors import ConfigurationError, ExitCode
+from bft.governance.versions import Versions
+from bft.protocol.parameters import SECOND
+from tests.unit.cli.test_cli_members import found, refused
+
+ORDERS = """\
+from bft.service import StateMachine
+
+class Orders(StateMachine):
+    version = 2
+
+    def __init__(self, *, currency):
+        pass
+
+    def apply(self, ctx, operation):
+        return b""
+"""
+OF_ORDERS = ("--service", "orders_of_founders:Orders", "--service-option", "currency=EUR")
+
+
+def install_orders(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (directory / "orders_of_founders.py").write_text(ORDERS)
+    monkeypatch.syspath_prepend(directory)
+
+
+@pytest.fixture(autouse=True)
+def _forget_orders():
+    yield
+    sys.modules.pop("orders_of_founders", None)
+
+
+def test_init_gives_every_copy_of_the_file_the_first_values(bft, tmp_path):
+    options = ("--protocol", "request_timeout_ms=4000", "--protocol", "window=512")
+    assert bft("cluster", "init", tmp_path / "c", *options, "--service-option", "history_seconds=60").code == 0
+    for config in (load_cluster(tmp_path / "c"), load_replica(tmp_path / "c" / "replica-3", {}).cluster):
+        assert (config.parameters.request_timeout_ns, config.parameters.window) == (4 * SECOND, 512)
+        assert config.service_options == {"history_seconds": 60}
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "reason"),
+    [
+        ("--protocol request_timeout_ms=1", ExitCode.CONFIGURATION, "from 500 to 60000"),
+        ("--protocol window=true", ExitCode.CONFIGURATION, "from 4 to 2048"),
+        ("--protocol window=300", ExitCode.CONFIGURATION, "multiple of checkpoint_interval"),
+        ("--protocol request_timeout=4000", ExitCode.CONFIGURATION, 'did you mean "request_timeout_ms"'),
+        ("--protocol pipeline_depth=2", ExitCode.CONFIGURATION, 'unknown key "pipeline_depth"'),
+        ("--protocol window", ExitCode.USAGE, "KEY=VALUE"),
+        ("--protocol window=512 --protocol window=1024", ExitCode.USAGE, "given twice"),
+        ("--service-option history_bytes=1", ExitCode.CONFIGURATION, "from 1048576 to"),
+        ("--service-option history=1", ExitCode.CONFIGURATION, "unexpected keyword argument 'history'"),
+    ],
+)
+def test_init_makes_nothing_with_a_wrong_first_value(bft, tmp_path, options, code, reason):
+    assert reason in refused(bft("cluster", "init", tmp_path / "c", *options.split()), code)
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_founders_file_depends_on_the_first_values_and_not_on_their_order(bft, cards):
+    words = ["--protocol=window=512", "--protocol=sessions_max=999"]
+    words += ["--service-option=history_seconds=60", "--service-option=leases_per_tenant=500"]
+    for member, options in {"north": words, "south": words[::-1], "east": words[1:], "west": words[:-1]}.items():
+        found(bft, member, *cards, *options)
+    north, south, east, west = [load_cluster(Path(member)).cluster for member in ("north", "south", "east", "west")]
+    assert north == south
+    assert len({north, east, west}) == 3
+
+
+@pytest.mark.parametrize("execution", [(), ("--execution", "1.2")])
+def test_a_founder_that_lacks_the_services_newest_version_gets_the_same_file(
+    bft, cards, tmp_path, monkeypatch, execution
+):
+    found(bft, "south", *cards, *OF_ORDERS, *execution)
+    install_orders(tmp_path, monkeypatch)
+    told = found(bft, "north", *cards, *OF_ORDERS, *execution)
+    assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()
+    assert load_cluster(Path("north")).versions == Versions(1, 2 if execution else 1)
+    assert ("give the command again with --execution 1.2" in told) == (not execution)
+
+
+def test_a_founder_with_a_newer_bft_gets_the_same_file(bft, cards, monkeypatch):
+    found(bft, "south", *cards)
+    monkeypatch.setattr("bft.ops.founding.NEWEST", 2)
+    assert "--execution 2.1" in found(bft, "north", *cards)
+    assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()
+
+
+def test_init_begins_with_the_newest_version_also_of_a_service_that_needs_options(bft, tmp_path, monkeypatch):
+    install_orders(tmp_path, monkeypatch)
+    assert bft("cluster", "init", tmp_path / "c", *OF_ORDERS).code == 0
+    assert load_cluster(tmp_path / "c").versions == Versions(1, 2)
+
+
+@pytest.mark.parametrize("word", ["request_timeout_ms=4s", "history_seconds=-1", "history_seconds=true", "window"])
+def test_set_refuses_what_is_no_number_without_asking_the_cluster(bft, cluster, word):
+    refused(bft("settings", "set", word, "--cluster", cluster), ExitCode.USAGE)
+
+
+def test_a_local_raise_of_the_timeouts_leaves_the_clusters_values_alone_and_has_a_ceiling(cluster):
+    config = load_replica(cluster / "replica-0", {"BFT_TIMEOUT_MIN_MS": "30000"})
+    assert (config.timeout_min_ms, config.cluster) == (30_000, load_cluster(cluster))
+    with pytest.raises(ConfigurationError, match="at most 3600000"):
+        load_replica(cluster / "replica-0", {"BFT_TIMEOUT_MIN_MS": "3600001"})

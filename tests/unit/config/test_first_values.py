@@ -1,0 +1,91 @@
+"""Replicas whose copies of cluster.toml differ refuse each other, and name the key."""
+
+from dataclasses import fields, replace
+
+import pytest
+
+from bft.codec import Hello, Limits, decode_body, encode_body
+from bft.config import Address, ClusterConfig, load_cluster
+from bft.config.first_values import first_values
+from bft.errors import ConfigurationError
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
+from bft.protocol.parameters import Parameters
+from bft.rounds.greeting import ConnectionRefused, Greeting, Stage
+from bft.sim.symbolic import symbolic_replica
+from bft_crypto.certificates import Role
+from tests.unit.governance.consortium import FOUR, card, founded, offer
+
+CLUSTER = replace(founded(*FOUR, threshold=3), parameters=Parameters(n=4), service_options={"history_seconds": 1})
+
+
+def refusal(own: ClusterConfig, other: ClusterConfig, dialled: int | None = None) -> str:
+    """Why replica 0 refuses replica 3; "" if the connection opens."""
+    greeting = Greeting(Hello("c", 0, Role.REPLICA, "0", first_values(own)), dialled, lambda _: b"")
+    greeting.on_certificate(symbolic_replica(3), "")
+    sent = encode_body(Hello("c", 0, Role.REPLICA, "3", first_values(other)))
+    try:
+        greeting.on_hello(decode_body(*sent, Limits.of(own.parameters)).unverified)
+    except ConnectionRefused as error:
+        return str(error)
+    assert greeting.stage is Stage.OPEN
+    return ""
+
+
+@pytest.mark.parametrize("dialled", [None, 3])
+def test_both_ends_name_the_option_that_one_copy_lacks(dialled):
+    told = refusal(CLUSTER, replace(CLUSTER, service_options={}), dialled)
+    assert "cluster.toml differ: [service_options] history_seconds is 1 here and not set there;" in told
+
+
+@pytest.mark.parametrize(
+    "name", [f.name for f in fields(Parameters) if f.name not in ("n", "begins", "timeout_min_ns")]
+)
+def test_every_parameter_is_compared_whether_public_or_internal(name, tmp_path):
+    value = getattr(CLUSTER.parameters, name)
+    other = replace(CLUSTER.parameters, **{name: value // 2 if name == "checkpoint_interval" else 2 * value})
+    (tmp_path / "cluster.toml").write_text(replace(CLUSTER, parameters=other).dump())
+    assert f"] {name.removesuffix('_ns')}" in refusal(CLUSTER, load_cluster(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("key", "other"),
+    [
+        ("service", {"service": "a_package_with_a_long_name.and_a_module_in_it:Service"}),
+        ("threshold", {"threshold": 2}),
+        ("execution", {"versions": Versions(1, 2)}),
+        ("genesis_root", {"genesis_root": bytes(32)}),
+        ("[policy]", {"policy": Policy([("access-control",)])}),
+        ("[[member]]", {"members": (card("east", administrator="thief").member, *CLUSTER.members[1:])}),
+        ("[[member]]", {"members": (card("east", generations=(1,)).member, *CLUSTER.members[1:])}),
+        ("[[replica]]", {"replicas": (*CLUSTER.replicas[:3], offer("west", "other").entry(3, "west"))}),
+        ("[service_options] history_seconds", {"service_options": {"history_seconds": True}}),
+        ("[service_options] history_seconds", {"service_options": {"history_seconds": "1"}}),
+    ],
+)
+def test_everything_else_that_execution_depends_on_is_compared(key, other):
+    assert f"differ: {key} is " in refusal(CLUSTER, replace(CLUSTER, **other))
+
+
+@pytest.mark.parametrize(
+    "options", [{f"option_{number}": 1 for number in range(200)}, {"k" * 200: 1}, {"é\n": 1}, {"text": "é\n" * 9000}]
+)
+def test_options_of_any_number_and_form_are_compared(options):
+    own = replace(CLUSTER, service_options=options)
+    assert refusal(own, replace(CLUSTER, service_options=dict(reversed(options.items())))) == ""
+    assert "[service_options]" in refusal(own, replace(CLUSTER, service_options=options | {min(options): 2}))
+
+
+def test_addresses_may_differ_and_a_default_may_be_written_out(tmp_path):
+    proxied = tuple(replace(entry, peer=Address("proxy", 9000 + entry.id)) for entry in CLUSTER.replicas)
+    (tmp_path / "cluster.toml").write_text(replace(CLUSTER, replicas=proxied).dump() + "[protocol]\nwindow = 256\n")
+    assert refusal(CLUSTER, load_cluster(tmp_path)) == ""
+
+
+@pytest.mark.parametrize(
+    "table", ["[protocol]\npipeline_depth = 2", "[internal]\nwindow = 512", "[internal]\ntimeout_min_ms = 9000"]
+)
+def test_a_key_stands_only_in_its_own_table(table, tmp_path):
+    (tmp_path / "cluster.toml").write_text(f"{CLUSTER.dump()}{table}\n")
+    with pytest.raises(ConfigurationError, match="unknown key"):
+        load_cluster(tmp_path)

@@ -1,0 +1,164 @@
+"""Timeouts and the service's limits change by approval, within bounds, at one batch, and for good."""
+
+from functools import partial
+
+import pytest
+
+from bft import kv
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.settings import TIMEOUTS, decode_settings
+from bft.ops.descriptions import describe_command
+from bft.proofs.changes import Change
+from bft.protocol.messages import RequestKind
+from bft.protocol.parameters import SECOND
+from bft.service import Context, StateMachine
+from bft.service.results import NotOk, Ok, decode_result
+from tests.unit.governance.consortium import Cluster, approval, code
+
+SETTINGS = CommandKind.SETTINGS
+CHANGE = b"leases_per_tenant=100 request_timeout_ms=4000"
+
+
+def timeouts_s(cluster: Cluster) -> tuple[float, float]:
+    parameters = cluster.executor.parameters
+    return parameters.request_timeout_ns / SECOND, parameters.view_change_timeout_ns / SECOND
+
+
+def granted(cluster: Cluster, leases: range) -> int:
+    outcome = cluster.order("north/ada", *[kv.encode_lease_grant(lease, 3600) for lease in leases])
+    return sum(isinstance(decode_result(result), Ok) for result in outcome.results)
+
+
+def test_settings_change_with_the_last_approval_and_not_before():
+    cluster = Cluster()
+    proposal = cluster.propose("north", SETTINGS, CHANGE)
+    cluster.approve("south", proposal)
+    assert (timeouts_s(cluster), cluster.call("west/ada", b"", kind=RequestKind.SETTINGS)) == ((2, 2), Ok(b""))
+    assert code(cluster.approve("east", proposal)) == ""
+    assert (timeouts_s(cluster), cluster.call("west/ada", b"", kind=RequestKind.SETTINGS)) == ((4, 2), Ok(CHANGE))
+    assert granted(cluster, range(1, 111)) == 100
+
+
+def test_a_change_leaves_the_other_settings_as_they_are():
+    cluster = Cluster(service=partial(kv.KeyValue, leases_per_tenant=3))
+    cluster.agree(SETTINGS, b"request_timeout_ms=4000")
+    cluster.agree(SETTINGS, b"view_change_timeout_ms=5000")
+    assert (timeouts_s(cluster), granted(cluster, range(1, 9))) == ((4, 5), 3)
+
+
+def test_the_rest_of_the_batch_has_the_old_limits_and_two_changes_in_one_batch_both_count():
+    cluster = Cluster()
+    proposals = [cluster.propose("north", SETTINGS, command) for command in CHANGE.split()]
+    for proposal in proposals:
+        cluster.approve("south", proposal)
+    words = [("approve", each.digest, approval("east", each, cluster.config.domain)) for each in proposals]
+    last = [cluster.request("east/admin", encode_decision(*each), kind=RequestKind.PROPOSAL) for each in words]
+    grants = [kv.encode_lease_grant(lease, 3600) for lease in range(1, 111)]
+    executed = cluster.execute(*last, cluster.request("north/ada", *grants, kind=RequestKind.APPLICATION))
+    assert all(isinstance(decode_result(result), Ok) for result in executed.outcomes[-1].results)
+    assert (cluster.state.settings, granted(cluster, range(111, 112))) == (decode_settings(CHANGE), 0)
+
+
+@pytest.mark.parametrize(("key", "bounds"), [*TIMEOUTS.items(), *kv.KeyValue.limit_bounds.items()])
+def test_a_value_may_be_anything_from_the_floor_to_the_ceiling_and_nothing_else(key, bounds):
+    cluster = Cluster.of_one()
+    for value in bounds:
+        assert code(cluster.agree(SETTINGS, f"{key}={value}".encode())) == ""
+        assert isinstance(cluster.call("ada", kv.encode_put(b"key", b"value")), Ok)
+    for value in (bounds.floor - 1, bounds.ceiling + 1):
+        assert code(cluster.agree(SETTINGS, f"{key}={value}".encode())) == "bad_setting"
+    assert cluster.state.settings == {key: bounds.ceiling}
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        b"",
+        b" ",
+        b"window=512",
+        b"timeout_min_ms=4000",
+        b"request_timeout_ms=04000",
+        b"request_timeout_ms=4000 ",
+        b"request_timeout_ms=4000\n",
+        b"request_timeout_ms=4000 request_timeout_ms=5000",
+        b"request_timeout_ms=4000 history_seconds=1",
+        b"history_seconds=1 request_timeout_ms=1",
+        b"request_timeout_ms=" + b"9" * 5000,
+        "request_timeout_ms=٤٠٠٠".encode(),
+        b"\xff=1",
+    ],
+    ids=lambda command: repr(command[:50]),
+)
+def test_a_command_that_is_wrong_in_any_part_is_refused_before_anybody_can_approve_it(command):
+    cluster = Cluster()
+    refusal = cluster.submit(cluster.draft("north", SETTINGS, command))
+    assert (type(refusal), code(refusal), list(cluster.executor.admin_commands.proposals)) == (NotOk, "bad_setting", [])
+
+
+def test_a_service_of_ones_own_has_only_the_timeouts_to_change():
+    class Own(StateMachine):
+        def apply(self, ctx: Context, operation: bytes) -> bytes:
+            return b""
+
+    cluster = Cluster.of_one(Own)
+    assert code(cluster.agree(SETTINGS, b"history_seconds=60")) == "bad_setting"
+    assert (code(cluster.agree(SETTINGS, b"request_timeout_ms=4000")), timeouts_s(cluster)) == ("", (4, 2))
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        Cluster.restart,
+        partial(Cluster.restart, from_backup=True),
+        Cluster.take_in,  # its twin, which has only the checkpoint, has to give the same results
+        lambda cluster: cluster.change_members(Change(2)),
+    ],
+    ids=["restart", "restore", "state transfer", "change of members"],
+)
+def test_settings_outlast(event):
+    cluster = Cluster()
+    cluster.agree(SETTINGS, CHANGE)
+    event(cluster)
+    assert (timeouts_s(cluster), granted(cluster, range(1, 111))) == ((4, 2), 100)
+
+
+def test_a_replica_that_goes_back_to_a_checkpoint_before_the_change_has_the_first_values_again():
+    cluster = Cluster()
+    cluster.register("north/ada")
+    cluster.executor.checkpoint()
+    seq = cluster.executor.last_executed
+    snapshot = cluster.state.snapshot_at(seq)
+    assert snapshot is not None
+    blocks = list(snapshot.export())
+    cluster.agree(SETTINGS, CHANGE)
+    cluster.state.restore(seq, blocks)
+    cluster.executor.adopt(seq)
+    assert (timeouts_s(cluster), granted(cluster, range(1, 111))) == ((2, 2), 110)
+
+
+@pytest.mark.parametrize("command", [b"history_seconds=60", b"history_bytes=1048576"])
+def test_a_lower_limit_removes_the_history_of_an_idle_cluster(command):
+    cluster = Cluster.of_one()
+    for number in range(40):
+        cluster.call("ada", kv.encode_put(b"key", bytes([number]) * 100_000))
+    oldest = kv.encode_events(2, b"key")
+    cluster.now_ns += 3600 * SECOND
+    before = cluster.call("ada", oldest)
+    assert cluster.executor.due_ns is None
+    cluster.agree(SETTINGS, command)
+    for _ in range(100):
+        if (due_ns := cluster.executor.due_ns) is not None and due_ns <= cluster.now_ns:
+            cluster.execute()
+    assert isinstance(before, Ok)
+    assert cluster.call("ada", oldest) != before
+
+
+def test_the_audit_trail_has_the_change_and_says_that_history_goes():
+    cluster = Cluster()
+    assert isinstance(cluster.agree(SETTINGS, b"history_seconds=60 request_timeout_ms=4000"), PendingCommand)
+    (line,) = cluster.trail().lines
+    assert describe_command(line.kind, line.change) == [
+        "change the settings:",
+        "history_seconds = 60: older history is REMOVED for good, unless the value is 0",
+        "request_timeout_ms = 4000",
+    ]

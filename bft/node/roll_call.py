@@ -97,7 +97,13 @@ class RollCaller:
 
     async def _exchange(self, expected: ClusterConfig, entry: ReplicaEntry, question: AskReady) -> bytes:
         """The body of the newcomer's REQUEST.  Raises InvalidMessage, or what `TlsConnection.dial` raises."""
-        settings = ConnectionSettings(expected, self._identity.subject, self._limits, self._limits.roll_call, first_values=first_values(self._config.cluster))
+        settings = ConnectionSettings(
+            expected,
+            self._identity.subject,
+            self._limits,
+            self._limits.roll_call,
+            first_values=first_values(self._config.cluster),
+        )
         handler = _Asking(question)
         context = self._identity.client_contexts()[0]
         connection = await TlsConnection.dial(entry.peer, entry.id, context, settings, handler)

@@ -257,7 +257,7 @@ class SimOptions:
             byzantine_clients=hostile_clients,
             restarts=tables.choice((2, 4, 8)),
             changes=changes,
-            new_settings=random.Random(f"settings {seed} {n}").choices((0, 1, 3), (17, 1, 2))[0],
+            new_settings=_draw_new_settings(f"{seed} {n}") if Family.RECONFIGURATION in families else 0,
             access_control=access_control or (threshold > 1 and not old_code),
             old_code=old_code,
             threshold=threshold,
@@ -406,6 +406,10 @@ def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], 
         "tenant_reply_bytes_max": chance.choice((3500, 11_000, 1 << 20)),
     }
     return tuple(drawn.items())
+
+
+def _draw_new_settings(run: str) -> int:
+    return random.Random(f"settings {run}").choices((0, 1, 3), (17, 1, 2))[0]
 
 
 def _draw_threshold(seed: str, clients: int) -> int:

@@ -31,7 +31,9 @@ def test_disks_are_lost_while_a_byzantine_replica_of_seven_lies():
 
 def test_a_copy_that_lacks_only_the_newest_snapshot_causes_no_amnesia():
     """Found by seed 210039: the copy held the certificate of a transferred state, but not yet the snapshot."""
-    options = replace(SimOptions.draw(210039, 4), byzantine=(), crash_stop=(), byzantine_clients=(), crashes=6)
+    options = replace(
+        SimOptions.draw(210039, 4), new_settings=0, byzantine=(), crash_stop=(), byzantine_clients=(), crashes=6
+    )
     Simulation(replace(options, rollbacks=4, requests=30)).run()
 
 

@@ -8,6 +8,7 @@ from bft.governance.admin_commands import AdminCommands
 from bft.governance.pending_commands import PER_MEMBER_MAX, PendingCommands
 from bft.governance.policy import Policy
 from bft.governance.revocations import Revocations
+from bft.governance.settings import TIMEOUTS
 from bft.service import ApplicationError
 from bft.sim import governance_checker
 from bft.sim.members import HOSTILE
@@ -110,3 +111,10 @@ def test_a_session_that_outlives_its_members_ca_is_noticed(monkeypatch):
     monkeypatch.setattr(SymbolicAdmission, "has_authority", lambda *_: True)
     with pytest.raises(Violation, match="after its member had left"):
         consortium(**settings).run()
+
+
+def test_the_members_change_the_settings_while_replicas_crash() -> None:
+    simulation = Simulation(SimOptions(seed=1, n=4, clients=3, threshold=2, requests=20, crashes=3, new_settings=3))
+    simulation.run()
+    (in_force,) = {tuple(sorted(host.state.settings.items())) for host in simulation.correct}
+    assert dict(in_force).keys() > TIMEOUTS.keys()

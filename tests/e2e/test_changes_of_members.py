@@ -59,6 +59,18 @@ def test_a_fifth_member_joins_only_once_its_replica_runs_while_another_is_down(p
 
 
 @pytest.mark.slow
+def test_a_newcomer_with_other_settings_is_not_ready_and_the_logs_name_the_key(page):
+    typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
+    other = page.public / "cluster.toml"
+    other.write_text((page.root / "north/north/cluster.toml").read_text() + "\n[protocol]\nsessions_max = 999\n")
+    typed(page, "centre$ bft member join centre ../public/cluster.toml\ncentre$ bft cluster up centre")
+    typed(page, "north$ bft member admit ../centre/centre/centre.card --cluster north\n" + _APPROVE.format("south"))
+    assert "is approved, and waits for 1" in typed(page, _APPROVE.format("east"))
+    (log,) = page.root.glob(f"north/north/replica-*/{launcher.LOG_FILE}")
+    wait_until(lambda: "sessions_max" in log.read_text())
+
+
+@pytest.mark.slow
 def test_the_threshold_withdraws_a_change_that_waits(page):
     typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
     typed(page, "north$ bft member admit ../centre/centre/centre.card --cluster north\n" + _APPROVE.format("south"))

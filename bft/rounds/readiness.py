@@ -50,8 +50,10 @@ class Readiness:
             if self._due_ns[name] > now_ns:
                 continue
             self._due_ns[name] = now_ns + REPEAT_NS
+            if not core.readable:  # the state may be of an earlier epoch, whose changes do not fit the present members
+                continue
             self._process.ask_newcomers(proposal)
-            if core.readable and not core.recovery_state and (own := self._process.say_ready(proposal)):
+            if not core.recovery_state and (own := self._process.say_ready(proposal)):
                 self.submit(core.id, own)
                 self._outgoing.send(
                     [peer for peer in range(core.quorums.n) if peer not in (core.id, core.primary)], own

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from bft.ops import approvals, launcher
+from bft.protocol.parameters import Parameters
 from tests.e2e.harness import ROOT, wait_until
 from tests.e2e.transcript import Transcript
 
@@ -78,6 +79,26 @@ def test_the_threshold_withdraws_a_change_that_waits(page):
     assert "stays open" in typed(page, f"north$ bft withdraw {name} --cluster north")
     assert "1 more end it" in typed(page, f"south$ bft reject {name} --cluster south")
     assert "is withdrawn" in typed(page, f"east$ bft reject {name} --cluster east")
+
+
+@pytest.mark.slow
+def test_a_replica_that_stopped_during_a_roll_call_catches_up_two_epochs_later(page, monkeypatch):
+    monkeypatch.setattr(approvals, "_ROLL_CALL_S", 0)
+    typed(page, "west$ bft cluster down west\ncentre$ bft member init centre --base-port 7104")
+    typed(page, "north$ bft member admit ../centre/centre/centre.card --instead-of north --cluster north")
+    typed(page, _APPROVE.format("south") + _APPROVE.format("east"))
+    for _ in range(Parameters(n=4).checkpoint_interval // 2):  # a registration and a request each
+        proposals(page)
+    typed(page, "east$ bft cluster down east")
+    typed(page, "centre$ bft member join centre ../north/north/cluster.toml\ncentre$ bft cluster up centre")
+    typed(page, "west$ bft cluster up west")
+    wait_until(lambda: proposals(page)[0]["state"] == "applied")
+    typed(page, "centre$ bft kv put centre/price 1 --cluster centre")
+    typed(page, "south$ bft member remove centre --threshold 2 --anyway --cluster south")
+    typed(page, _APPROVE.format("west") + _APPROVE.format("east"))
+    wait_until(lambda: [each["state"] for each in proposals(page)].count("applied") == 2)
+    typed(page, "east$ bft cluster up east\nwest$ bft cluster down west")
+    typed(page, "south$ bft kv put south/price 2 --cluster south")
 
 
 @pytest.mark.slow

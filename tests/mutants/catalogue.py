@@ -642,6 +642,7 @@ MUTANTS = (
     ),
     Mutant("roll call: an answer counts for ever", _ROLL_CALL, "at.clock_ns > self.clock_ns + LENGTH_NS or ", ""),
     Mutant("roll call: an old statement counts", _ROLL_CALL, " or abs(statement.number - at.wall_ns) > AGE_NS_MAX", ""),
+    Mutant("roll call: the state of any epoch asks", "bft/rounds/readiness.py", "if not core.readable:", "if False:"),
     Mutant(
         "roll call: a backup leaves a peer's statement to the primary",
         "bft/rounds/readiness.py",

@@ -139,6 +139,7 @@ class Machine:
         self.written: list[list[Record]] = []
         self.disk_calls: list[tuple[str, Seq]] = []  # all but appends
         self.events: list[Event] = []
+        self.asked: list[PendingCommand] = []  # whose newcomers
         self.registry = Registry(n)
         self.parameters = Parameters(n=n, **parameters)
         self.state = SlowState(service or KeyValue())
@@ -188,7 +189,7 @@ class Machine:
         return self.registry.mint(ready_statement(key, proposal.digest, self.time_ns())) if is_wanted else None
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
-        pass
+        self.asked.append(proposal)
 
     def defragment(self) -> None:
         self.disk_calls.append(("defragment", 0))

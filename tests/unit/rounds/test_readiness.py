@@ -2,6 +2,7 @@
 
 import pytest
 
+from bft.core.replica import Replica
 from bft.governance.pending_commands import CommandKind
 from bft.governance.roll_call import ready_statement
 from bft.protocol.messages import Authenticated, Request, RequestKind
@@ -41,6 +42,12 @@ def test_a_replica_that_is_on_the_roll_says_no_more(backup):
     backup.run(5 * REPEAT_NS)
     assert len(told(backup, 2)) == 1
     assert (backup.core.view, backup.core.active) == (0, True)
+
+
+def test_a_replica_asks_no_newcomer_while_its_state_may_not_be_of_this_epoch(backup, monkeypatch):
+    monkeypatch.setattr(Replica, "knows_admission", False)
+    backup.run(REPEAT_NS)
+    assert len(backup.asked) == 1  # from before
 
 
 def test_a_backup_demands_of_the_primary_the_statement_of_a_peer(backup):

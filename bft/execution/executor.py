@@ -15,7 +15,7 @@ from bft.execution.sessions import RECORDED_BYTES_MAX, Session, Sessions, seq_po
 from bft.execution.trace import Tracer
 from bft.governance.admin_commands import AdminCommands
 from bft.governance.ports import Admission, CertifiedClient
-from bft.governance.roll_call import BatchTime
+from bft.governance.roll_call import BatchTime, Spans
 from bft.governance.settings import with_timeouts
 from bft.protocol.messages import (
     EARLY_RESULT_BYTES_MAX,
@@ -291,7 +291,8 @@ class BatchExecutor:
             if message.kind is RequestKind.REGISTER:
                 return self._register(request, position=position)
             if message.kind is RequestKind.READY:
-                self.admin_commands.on_ready(message, BatchTime(self.last_executed, self.time_ns, self.wall_ns))
+                at = BatchTime(self.last_executed, self.time_ns, self.wall_ns)
+                self.admin_commands.on_ready(message, at, Spans.of(self.parameters))
             return self._no_op_outcome(request, Disposition.UNKNOWN_SESSION), 0
         if (disposition := session.judge(message, self._parameters.session_window)) is not Disposition.FRESH:
             return self._no_op_outcome(request, disposition), 0

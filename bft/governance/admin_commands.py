@@ -27,7 +27,7 @@ from bft.governance.policy import Policy, PolicyChange
 from bft.governance.ports import Admission, CertifiedClient, GovernedState
 from bft.governance.reconfiguration import Reconfiguration
 from bft.governance.revocations import Revocations
-from bft.governance.roll_call import BatchTime, RollCall
+from bft.governance.roll_call import BatchTime, RollCall, Spans
 from bft.governance.settings import encode_settings, validated_change
 from bft.governance.versions import UpgradeCommand
 from bft.invariants import invariant
@@ -195,12 +195,12 @@ class AdminCommands:
         else:
             self._enact(proposal, at)
 
-    def on_ready(self, statement: Request, at: BatchTime) -> None:
+    def on_ready(self, statement: Request, at: BatchTime, spans: Spans) -> None:
         """Execute a READY, which has no session: the request's signature says whose it is."""
         proposal = self.proposals.waiting.get(statement.operations[0])
         if proposal is None or proposal.roll_call is None or not proposal.is_open(at.clock_ns):
             return
-        if (call := proposal.roll_call.answered(statement, at)) != proposal.roll_call:
+        if (call := proposal.roll_call.answered(statement, at, spans)) != proposal.roll_call:
             self._call_roll(proposal, call, at)
 
     def _call_roll(self, proposal: PendingCommand, call: RollCall, at: BatchTime) -> None:

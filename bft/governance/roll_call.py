@@ -1,8 +1,8 @@
 """The roll call: an approved change of members waits until a quorum of the next epoch's replicas is ready.
 
 A replica says so with a request of the kind READY, which names the proposal and which the replica's own key signs.  The
-statements count only if they are ordered within `LENGTH_NS` of each other, so a replica that was ready yesterday does
-not count today.  The first statement after that time begins the call anew, and the others then answer again.
+statements count only if they are ordered within a short time (`Spans`), so a replica that was ready yesterday does not
+count today.  The first statement after that time begins the call anew, and the others then answer again.
 
 Example: replica 3 is down, and the members admit a fifth.  Replicas 0, 1 and 2 answer, and nothing more is sent.  When
 the newcomer starts, its statement begins a new call, replicas 0, 1 and 2 answer again, and the four are a quorum.
@@ -11,11 +11,25 @@ the newcomer starts, its statement begins a new call, replicas 0, 1 and 2 answer
 from typing import Final, NamedTuple, Self
 
 from bft.protocol.messages import ClientKey, Digest, Request, RequestKind
-from bft.protocol.parameters import SECOND
+from bft.protocol.parameters import SECOND, Parameters
 
-LENGTH_NS: Final = 30 * SECOND  # on the agreed clock, which no faulty primary advances
-# On wall clocks, because the agreed clock stands still in an outage.  Far more than a faulty primary can shift them.
-AGE_NS_MAX: Final = 300 * SECOND
+_LENGTH_NS_MIN: Final = 30 * SECOND
+_AGE_NS_MIN: Final = 300 * SECOND
+
+
+class Spans(NamedTuple):
+    """How long statements count: longer than a faulty primary can delay them, or make them seem old.
+
+    Otherwise it could have each statement come too late for the others, and so prevent its own removal.
+    """
+
+    length_ns: int  # of a call, on the agreed clock, which no faulty primary advances
+    age_ns_max: int  # on wall clocks, because the agreed clock stands still in an outage
+
+    @classmethod
+    def of(cls, in_force: Parameters) -> Self:
+        length_ns = max(_LENGTH_NS_MIN, 3 * in_force.request_timeout_ns)
+        return cls(length_ns, max(_AGE_NS_MIN, length_ns + 4 * in_force.clock_bound_ns))
 
 
 class BatchTime(NamedTuple):
@@ -44,11 +58,16 @@ class RollCall(NamedTuple):
     def is_complete(self) -> bool:
         return len(self.ready) >= self.quorum
 
-    def answered(self, statement: Request, at: BatchTime) -> Self:
+    def counts(self, statement: Request, wall_ns: int, spans: Spans) -> bool:
+        """Whether the call lacks this READY for its proposal, and the READY is recent."""
+        is_plain = statement == ready_statement(statement.client, statement.operations[0], statement.number)
+        return is_plain and statement.client in self.missing and abs(statement.number - wall_ns) <= spans.age_ns_max
+
+    def answered(self, statement: Request, at: BatchTime, spans: Spans) -> Self:
         """The call after a READY for its proposal, which anybody may have signed or replayed."""
-        if statement.client not in self.missing or abs(statement.number - at.wall_ns) > AGE_NS_MAX:
+        if not self.counts(statement, at.wall_ns, spans):
             return self
-        if at.clock_ns > self.clock_ns + LENGTH_NS or at.wall_ns > self.wall_ns + AGE_NS_MAX:
+        if at.clock_ns > self.clock_ns + spans.length_ns or at.wall_ns > self.wall_ns + spans.age_ns_max:
             return self._replace(ready=(statement.client,), clock_ns=at.clock_ns, wall_ns=at.wall_ns)
         return self._replace(ready=(*self.ready, statement.client))
 

@@ -16,7 +16,7 @@ from bft.config import ClusterConfig, ReplicaConfig, ReplicaEntry
 from bft.config.first_values import first_values
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import PendingCommand
-from bft.governance.roll_call import AGE_NS_MAX, ready_statement
+from bft.governance.roll_call import Spans, ready_statement
 from bft.governance.versions import Versions
 from bft.net.connection import ConnectionSettings, TlsConnection
 from bft.net.tcp import explain
@@ -85,7 +85,7 @@ class RollCaller:
             statement = opener.open_request(entry.public_key, body)
             if statement.message != ready_statement(entry.public_key, proposal.digest, statement.message.number):
                 raise InvalidMessage("it answers something else")
-            if abs(statement.message.number - time.time_ns()) > AGE_NS_MAX:
+            if abs(statement.message.number - time.time_ns()) > Spans.of(expected.parameters).age_ns_max:
                 raise InvalidMessage("its clock is wrong")
             self._submit(statement)
         except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)

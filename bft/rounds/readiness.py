@@ -7,9 +7,10 @@ leave out one replica's statement, lose only that replica's trust, and so preven
 from collections.abc import Callable
 from typing import Final
 
-from bft.core.events import ClientRequest, Event
+from bft.core.events import ClientRequest, Event, Instant
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
+from bft.governance.roll_call import Spans
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request
 from bft.protocol.parameters import SECOND
 from bft.rounds.outgoing import Outgoing
@@ -60,12 +61,13 @@ class Readiness:
                 )
         return min(self._due_ns.values(), default=None)
 
-    def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now_ns: int) -> None:
-        """As a backup, take a peer's READY.  A correct primary orders it, whatever it says."""
-        message = statement.message
+    def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now: Instant) -> None:
+        """As a backup, take a peer's READY if it would count.  A correct primary orders it, whatever it says."""
+        message, now_ns = statement.message, now.monotonic_ns
         self._paused_until_ns = {name: until for name, until in self._paused_until_ns.items() if until > now_ns}
         proposal, name = self._proposals.waiting.get(message.operations[0]), (sender, message.operations[0])
-        is_wanted = proposal and proposal.roll_call and message.client in proposal.roll_call.missing
+        call = proposal.roll_call if proposal and proposal.is_open(self._executor.time_ns) else None
+        is_wanted = call is not None and call.counts(message, now.wall_ns, Spans.of(self._executor.parameters))
         if is_wanted and name not in self._paused_until_ns:
             self._paused_until_ns[name] = now_ns + _PEER_PAUSE_NS
             self.submit(sender, statement)

@@ -191,9 +191,7 @@ class Rounds:
             return Work.ASKED
         opened = self.gate.open(connection, frame)
         if isinstance(opened, Received) and frame.type == MessageType.REQUEST and self._is_statement(opened):
-            self.readiness.on_statement(
-                opened.sender, cast("Authenticated[Request]", opened.message), self._now.monotonic_ns
-            )
+            self.readiness.on_statement(opened.sender, cast("Authenticated[Request]", opened.message), self._now)
             return Work.ASKED
         if isinstance(opened, Received):
             effects = self._core.absorb(opened, self._now)

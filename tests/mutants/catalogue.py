@@ -637,11 +637,15 @@ MUTANTS = (
     Mutant(
         "roll call: any key answers",
         _ROLL_CALL,
-        "statement.client not in self.missing",
-        "statement.client in self.ready",
+        "statement.client in self.missing",
+        "statement.client not in self.ready",
     ),
-    Mutant("roll call: an answer counts for ever", _ROLL_CALL, "at.clock_ns > self.clock_ns + LENGTH_NS or ", ""),
-    Mutant("roll call: an old statement counts", _ROLL_CALL, " or abs(statement.number - at.wall_ns) > AGE_NS_MAX", ""),
+    Mutant("roll call: an answer counts for ever", _ROLL_CALL, "at.clock_ns > self.clock_ns + spans.length_ns or ", ""),
+    Mutant(
+        "roll call: an old statement counts", _ROLL_CALL, " and abs(statement.number - wall_ns) <= spans.age_ns_max", ""
+    ),
+    Mutant("roll call: shorter than the timeout", _ROLL_CALL, "3 * in_force.request_timeout_ns", "0"),
+    Mutant("roll call: a shifted clock ages a statement", _ROLL_CALL, " + 4 * in_force.clock_bound_ns", ""),
     Mutant("roll call: the state of any epoch asks", "bft/rounds/readiness.py", "if not core.readable:", "if False:"),
     Mutant(
         "roll call: a backup leaves a peer's statement to the primary",

@@ -5,13 +5,15 @@ from dataclasses import replace
 import pytest
 
 from bft.governance.pending_commands import CommandKind, PendingCommand
-from bft.governance.roll_call import AGE_NS_MAX, LENGTH_NS
+from bft.governance.roll_call import Spans
 from bft.ops.descriptions import state
 from bft.proofs.changes import Change
 from bft.protocol.messages import RequestKind
-from tests.unit.governance.consortium import DAY_NS, Cluster, card, code
+from bft.protocol.parameters import SECOND, Parameters
+from tests.unit.governance.consortium import DAY_NS, FOUR, Cluster, card, code, founded
 
 ADMISSION = Change(3, card=card("centre", "new"))
+LENGTH_NS, AGE_NS_MAX = Spans.of(Parameters(n=4))
 
 
 @pytest.fixture
@@ -72,6 +74,20 @@ def test_a_faulty_replica_cannot_begin_the_call_again_and_again(cluster):
     call = cluster.ready(proposal, "r0", "r3").roll_call
     cluster.now_ns += 2 * LENGTH_NS
     assert cluster.ready(proposal, "r3").roll_call == call
+
+
+def test_a_primary_that_uses_up_the_longest_timeout_for_each_statement_is_removed_all_the_same(cluster):
+    assert code(cluster.agree(CommandKind.SETTINGS, b"request_timeout_ms=60000")) == ""
+    proposal = cluster.ready(approved(cluster, Change(2, leaves="west")), "r0")
+    cluster.now_ns += 60 * SECOND
+    assert code(cluster.ready(proposal, "r1", wall_ns=cluster.now_ns - 60 * SECOND)) == ""
+
+
+def test_a_primary_that_shifts_its_wall_clock_as_far_as_the_backups_allow_is_removed_all_the_same():
+    config, bound_ns = founded(*FOUR, threshold=3), 3600 * SECOND
+    cluster = Cluster(replace(config, parameters=replace(config.parameters, clock_bound_ns=bound_ns)))
+    proposal = approved(cluster, Change(2, leaves="west"))
+    assert code(cluster.ready(proposal, "r0", "r1", wall_ns=cluster.now_ns - bound_ns)) == ""
 
 
 def test_a_statement_before_the_last_approval_counts_for_nothing(cluster):

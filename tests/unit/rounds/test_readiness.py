@@ -1,9 +1,10 @@
 """A replica answers a roll call by itself, and no primary can leave a statement out unnoticed."""
 
 import pytest
+from msgspec.structs import replace
 
 from bft.core.replica import Replica
-from bft.governance.pending_commands import CommandKind
+from bft.governance.pending_commands import VALID_NS_MAX, CommandKind
 from bft.governance.roll_call import ready_statement
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import SECOND
@@ -64,3 +65,21 @@ def test_a_peer_gets_one_statement_ordered_at_a_time_and_none_that_the_call_does
     backup.inbound[2].say(true := statement(backup, 3))
     backup.run(SECOND * 9 // 10)
     assert {each.digest for each in told(backup, 0)} == {own.digest, flood[16].digest, true.digest}
+
+
+@pytest.mark.parametrize("odd", [{"session": 1}, {"acked": 1}, {"number": 1}, "padded"])
+def test_a_backup_waits_for_nothing_but_a_statement_that_counts(backup, odd):
+    backup.order(own := told(backup, 0)[0])
+    true = statement(backup, 3).message
+    fields = {"operations": (*true.operations, bytes(10_000))} if odd == "padded" else odd
+    backup.inbound[3].say(backup.registry.mint(replace(true, **fields)))
+    backup.run(SECOND // 2)
+    assert told(backup, 0) == [own]
+
+
+def test_a_backup_waits_for_no_statement_about_a_change_that_has_expired(backup):
+    backup.order(own := told(backup, 0)[0])
+    backup.executor.time_ns += VALID_NS_MAX + SECOND
+    backup.inbound[3].say(statement(backup, 3))
+    backup.run(SECOND // 2)
+    assert told(backup, 0) == [own]

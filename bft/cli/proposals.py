@@ -90,7 +90,7 @@ def reject(identifier: str, **where: Any) -> None:
     """Vote against a proposal, with the administrator's key.
 
     The vote is no veto: the proposal ends only if as many members are against it as decide. So they can also end an
-    approved change of members that waits for its replicas. An approval that you take back in this way is gone for good.
+    approved change of members that waits for its replicas. Your vote is final, and takes your approval back.
     """
     _vote_against(identifier, where, is_own=False)
 

@@ -37,7 +37,7 @@ _WITHDRAWN: Final = encode_error("withdrawn", "the proposer withdrew the proposa
 _REJECTED: Final = encode_error("rejected", "as many members voted against it as decide")
 _VOID: Final = encode_error("void", "the members or their keys changed before it was approved: propose it again")
 _read_signed: Final = typed_reader(tuple[str, int, int, int, bytes, bytes, bytes, tuple[tuple[str, bytes], ...]])
-_read_record: Final = typed_reader(tuple[bytes, bytes, tuple[str, ...], tuple[tuple[str, bool], ...], RollCall | None])
+_read_record: Final = typed_reader(tuple[bytes, bytes, tuple[str, ...], tuple[str, ...], RollCall | None])
 
 
 class CommandKind(IntEnum):
@@ -65,7 +65,7 @@ class PendingCommand:
     reason: bytes = b""  # the proposer's words, in UTF-8 if the proposer is correct
     policy: bytes = b""  # beside a change of the members: a `PolicyChange` that is applied with it
     seconders: tuple[str, ...] = ()  # members that came to propose the same, so the proposer alone cannot withdraw it
-    against: dict[str, bool] = field(default_factory=dict)  # the members that voted no; True: after an approval
+    against: tuple[str, ...] = ()  # the members that voted no
     roll_call: RollCall | None = None  # of a change of the members that the threshold has approved
 
     @cached_property
@@ -85,8 +85,7 @@ class PendingCommand:
 
     def encode(self) -> bytes:
         """Return the record of the replicated state."""
-        votes = self.seconders, list(self.against.items())
-        return pack_strict([self.signed_record(), self.outcome, *votes, self.roll_call])
+        return pack_strict([self.signed_record(), self.outcome, self.seconders, self.against, self.roll_call])
 
     def signed_record(self) -> bytes:
         """The proposal with its approvals, which anybody can verify."""
@@ -110,9 +109,7 @@ class PendingCommand:
     def decode(cls, record: bytes) -> PendingCommand:
         """Decode a record that `encode` returned.  Raises ValueError."""
         signed, outcome, seconders, against, call = _read_record(record)
-        return replace(
-            cls.decode_signed(signed), outcome=outcome, seconders=seconders, against=dict(against), roll_call=call
-        )
+        return replace(cls.decode_signed(signed), outcome=outcome, seconders=seconders, against=against, roll_call=call)
 
     @classmethod
     def decode_signed(cls, record: bytes) -> PendingCommand:
@@ -189,11 +186,11 @@ class PendingCommands:
     def approve(self, proposal: PendingCommand, member: str, signature: bytes, *, seconds: bool = False) -> None:
         """Record a verified approval; a second one of the same member changes nothing.  Raises ApplicationError.
 
-        An approval that was taken back counts no more, because the thief of the member's CA could send it again.
+        A vote against is final, because nothing shows which of two votes was signed first: a faulty primary can hold
+        an approval back, and the thief of the member's CA can send either vote again.
         """
-        if proposal.against.get(member):
-            raise ApplicationError("taken_back", f"{member} has taken its approval back: propose it again")
-        proposal.against.pop(member, None)
+        if member in proposal.against:
+            raise ApplicationError("voted_against", f"{member} has voted against it, which is final: propose it again")
         proposal.approvals.setdefault(member, signature)
         if seconds and member not in (proposal.proposer, *proposal.seconders):
             proposal.seconders += (member,)
@@ -204,10 +201,11 @@ class PendingCommands:
 
         Until then the proposal ends when all who proposed it are against it.  The threshold can end it at any time.
         """
-        proposal.against.setdefault(member, member in proposal.approvals)
+        if member not in proposal.against:
+            proposal.against += (member,)
         if proposal.roll_call is None:
             proposal.approvals.pop(member, None)
-        if proposal.roll_call is None and proposal.against.keys() >= {proposal.proposer, *proposal.seconders}:
+        if proposal.roll_call is None and set(proposal.against) >= {proposal.proposer, *proposal.seconders}:
             self.close(proposal, _WITHDRAWN)
         elif len(proposal.against) >= threshold:
             self.close(proposal, _REJECTED)

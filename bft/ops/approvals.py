@@ -90,7 +90,7 @@ class Administrator:
             each
             for each in found
             if each.is_open(lasting_ns)
-            and not each.against.get(self.admin.member)
+            and self.admin.member not in each.against
             and _is_for(each, kind, command, policy)
         ]
         if equal:

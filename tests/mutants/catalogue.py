@@ -626,12 +626,12 @@ MUTANTS = (
     Mutant(
         "members: a member withdraws another's proposal",
         _PENDING_COMMANDS,
-        " and proposal.against.keys() >= {proposal.proposer, *proposal.seconders}:",
+        " and set(proposal.against) >= {proposal.proposer, *proposal.seconders}:",
         ":",
     ),
     Mutant("members: a vote against is a veto", _PENDING_COMMANDS, "len(proposal.against) >= threshold", "True"),
     Mutant(
-        "members: an approval that was taken back returns", _PENDING_COMMANDS, "proposal.against.get(member)", "False"
+        "members: an approval that was taken back returns", _PENDING_COMMANDS, "member in proposal.against", "False"
     ),
     Mutant("roll call: one replica less is enough", _ROLL_CALL, ">= self.quorum", ">= self.quorum - 1"),
     Mutant(

@@ -164,9 +164,9 @@ def test_only_the_proposer_withdraws(cluster):
     assert code(cluster.approve("south", proposal)) == "proposal_over"
 
 
-def test_votes_against_are_no_veto_and_a_member_may_change_its_mind(cluster):
+def test_votes_against_are_no_veto(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
-    assert [code(cluster.withdraw(member, proposal)) for member in ("west", "west", "south")] == ["open"] * 3
+    assert [code(cluster.withdraw(member, proposal)) for member in ("west", "west", "west")] == ["open"] * 3
     cluster.take_in()
     assert [code(cluster.approve(member, proposal)) for member in ("south", "east")] == ["open", ""]
 
@@ -186,7 +186,16 @@ def test_an_approval_that_was_taken_back_neither_counts_nor_returns_by_a_replay(
     for _ in range(2):
         cluster.withdraw("south", proposal)
     assert code(cluster.approve("east", proposal)) == "open"
-    assert code(cluster.approve("south", proposal)) == "taken_back"
+    assert code(cluster.approve("south", proposal)) == "voted_against"
+
+
+def test_an_approval_that_the_primary_has_held_back_until_after_a_vote_against_does_not_count(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    words = "approve", proposal.digest, approval("south", proposal, cluster.config.domain)
+    held = cluster.request("south/admin", encode_decision(*words), kind=RequestKind.PROPOSAL)
+    cluster.withdraw("south", proposal)
+    cluster.execute(held)
+    assert code(cluster.approve("east", proposal)) == "open"
 
 
 def test_a_member_cannot_veto_a_command_by_proposing_it_first_and_withdrawing_it(cluster):

@@ -36,7 +36,6 @@ from bft_crypto.certificates import Role
 
 REMOVED_GRACE_S: Final = 600.0
 WAITING_TO_JOIN: Final = "waiting to be added to the cluster"  # the `recovery_state` in the status of a joining replica
-_QUESTION_S: Final = 10.0
 _NO_PART: Final = "this replica is no part of the current epoch"
 _log = structlog.get_logger()
 
@@ -54,6 +53,7 @@ class NonMember:
         self._key = identity.key
         self._limits = Limits.of(config.cluster.parameters)
         self._warnings = WarningLog()
+        self._asking: dict[bytes, TlsConnection] = {}  # each replica's latest connection, by its key
         identity.enter_epoch(config)
         self._epochs = epochs
         self._was_member = any(identity.key.public.raw in earlier.replica_keys for earlier in epochs.configs)
@@ -102,12 +102,20 @@ class NonMember:
         return _NO_PART if self._was_member or remote.replica is None else ""
 
     def on_open(self, connection: TlsConnection) -> None:
-        """An administrator's only question is the status.  So the answer comes unasked, and nothing more is read."""
+        """An administrator's only question is the status.  So the answer comes unasked, and nothing more is read.
+
+        A replica has one connection at a time.  Otherwise a faulty one could use up the sockets, and keep the others
+        from asking.
+        """
         if connection.remote.subject.role is Role.ADMIN:
             connection.send(encode_frame(Inspection(0, json.dumps(self._status()).encode())))
             connection.close()
+        elif connection.dialled is None:
+            if earlier := self._asking.get(connection.remote.key):
+                earlier.close()
+            self._asking[connection.remote.key] = connection
         else:
-            asyncio.get_running_loop().call_later(_QUESTION_S, connection.close)
+            connection.close()  # the member is in this epoch too, and so has no proofs
 
     def on_readable(self, connection: TlsConnection) -> None:
         """A replica of the present epoch asks one question."""

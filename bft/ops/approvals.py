@@ -11,7 +11,7 @@ from typing import Final, Self
 from bft.client import Client, connect
 from bft.client.admin import VALID_NS, Admin
 from bft.config import ClusterConfig, Member
-from bft.errors import BftError, ConfigurationError, EnvironmentFailure, NoQuorum
+from bft.errors import ApplicationError, BftError, ConfigurationError, EnvironmentFailure, NoQuorum
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.descriptions import identifier, state, summary
@@ -93,17 +93,33 @@ class Administrator:
             and self.admin.member not in each.against
             and _is_for(each, kind, command, policy)
         ]
-        if equal:
-            self.report(f"{equal[0].proposer} has proposed the same, so this approves that proposal")
-            proposal = await self.admin.approve(equal[0], self.key, seconds=True)
-        else:
-            proposal = await self.admin.propose(
-                kind, command, self.key, valid_ns=valid_ns, reason=self._reason, policy=policy
-            )
+        proposal = await self._second_one_of(equal) or await self.admin.propose(
+            kind, command, self.key, valid_ns=valid_ns, reason=self._reason, policy=policy
+        )
         proposal = await self._after_roll_call(proposal, _ROLL_CALL_S)
         if len(cluster.members) > 1 or not proposal.outcome:
             self.report(summary(proposal, time_ns, cluster, in_force))
         return await self._taken(proposal, cluster)
+
+    async def _second_one_of(self, equal: list[PendingCommand]) -> PendingCommand | None:
+        """None if all are withdrawn by now.
+
+        That is no error.  Otherwise the member that runs the primary could prevent its own removal: it would propose
+        that removal, and have its withdrawal ordered just before each member that seconds it.
+        """
+        for each in equal:
+            try:
+                proposal = await self.admin.approve(each, self.key, seconds=True)
+            except ApplicationError as error:
+                if error.code not in ("proposal_over", "no_proposal"):
+                    raise
+                now = await self.admin.proposal(each.digest)
+                if now is not None and now.outcome and not _is_withdrawn(now):
+                    return now
+                continue
+            self.report(f"{each.proposer} has proposed the same, so this approves that proposal")
+            return proposal
+        return None
 
     async def approve(self, proposal: PendingCommand) -> PendingCommand:
         """Approve the proposal of another member, and report its state.  The last approval puts it in force."""
@@ -182,6 +198,11 @@ class Administrator:
         # The next epoch would refuse the requests of a member that leaves.
         if proposal.kind is CommandKind.MEMBERS and Change.decode(proposal.command).leaves != self.admin.member:
             await self.admin.end_epoch(cluster.epoch)
+
+
+def _is_withdrawn(proposal: PendingCommand) -> bool:
+    outcome = decode_result(proposal.outcome)
+    return isinstance(outcome, NotOk) and outcome.code == "withdrawn"
 
 
 def _is_for(proposal: PendingCommand, kind: CommandKind, command: bytes, policy: bytes) -> bool:

@@ -1,0 +1,69 @@
+"""One faulty member keeps no change of members from being proposed, and no newcomer from answering."""
+
+import asyncio
+from dataclasses import replace
+
+from bft.codec import Limits
+from bft.config.first_values import first_values
+from bft.governance.pending_commands import CommandKind
+from bft.net.connection import ConnectionSettings, TlsConnection
+from bft.node.identity import OwnIdentity
+from bft.node.non_member import NonMember
+from bft.ops.approvals import Administrator
+from bft.proofs.changes import Change
+from bft.proofs.epochs import Epochs
+from tests.integration.fake_replicas import until
+from tests.integration.harness import give_new_key, make_cluster, replica_config, replica_identity, running_cluster
+from tests.unit.governance.consortium import FOUR
+
+
+async def test_a_member_that_withdraws_its_own_removal_just_before_another_seconds_it_prevents_nothing(
+    tmp_path, monkeypatch
+):
+    make_cluster(tmp_path, members=FOUR, threshold=3)
+    removal = Change(2, leaves="west").encode()
+    async with (
+        running_cluster(tmp_path),
+        Administrator.open(tmp_path / "west") as west,
+        Administrator.open(tmp_path / "north") as north,
+    ):
+        bait, approve = await west.propose(CommandKind.MEMBERS, removal), north.admin.approve
+
+        async def after_withdrawal(*arguments, **options):
+            await west.admin.reject(bait, west.key)
+            return await approve(*arguments, **options)
+
+        monkeypatch.setattr(north.admin, "approve", after_withdrawal)
+        proposal = await north.propose(CommandKind.MEMBERS, removal)
+    assert (proposal.proposer, proposal.outcome) == ("north", b"")
+
+
+class _Mute:
+    def on_open(self, connection: TlsConnection) -> None:
+        pass
+
+    on_readable = on_written = on_closed = on_open
+
+
+async def test_a_newcomer_keeps_one_connection_of_each_replica(tmp_path):
+    cluster = make_cluster(tmp_path)
+    config, limits = replica_config(tmp_path, 3), Limits.of(cluster.parameters)
+    entry = replace(cluster.replicas[3], public_key=give_new_key(tmp_path, 3).public.raw)
+    expected = replace(cluster, replicas=(*cluster.replicas[:3], entry))
+    newcomer = asyncio.ensure_future(NonMember(config, OwnIdentity(config), Epochs((cluster,))).run())
+    connections: list[TlsConnection] = []
+    try:
+        await asyncio.sleep(0)
+        for replica in (0, 1, 1, 1):
+            own = replica_identity(tmp_path, replica)
+            settings = ConnectionSettings(
+                expected, own.subject, limits, limits.roll_call, first_values=first_values(cluster)
+            )
+            connections.append(await TlsConnection.dial(entry.peer, 3, own.client_contexts()[0], settings, _Mute()))
+            await connections[-1].begun
+        await until(lambda: [each.read() or each.is_open for each in connections] == [True, False, False, True])
+    finally:
+        for connection in connections:
+            connection.close()
+        newcomer.cancel()
+        await asyncio.gather(newcomer, return_exceptions=True)

@@ -7,16 +7,21 @@ from pathlib import Path
 
 import pytest
 
+from bft import kv
 from bft.cli.main import run
 from bft.codec import encode_body
 from bft.errors import ConfigurationError, VerificationFailed
+from bft.governance.pending_commands import CommandKind
 from bft.ops.backup import open_backups
-from bft.proofs.epochs import Epochs
+from bft.proofs.changes import Change
+from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.protocol import messages as m
 from bft.storage import backup
 from bft.storage.backup import LaterBatch
+from tests.checkpoints import blocks_at
+from tests.unit.governance.consortium import Cluster
 from tests.unit.governance.test_retired_keys import STATE, certified, replaced
-from tests.unit.storage.test_backup_batches import CONFIG, EPOCHS, committed, prepared
+from tests.unit.storage.test_backup_batches import CONFIG, EPOCHS, committed, prepared, signer
 
 Write = Callable[..., Path]
 
@@ -103,3 +108,53 @@ def test_only_later_batches_need_the_service(write: Write):
     with pytest.raises(ConfigurationError, match=r"the batches after 8 have to be executed.*install it"):
         last(file, epochs=epochs)
     assert last(file, epochs=epochs, until=8) == (8, 0)
+
+
+class Recording(Cluster):
+    """Takes checkpoints as a replica does, and keeps them and the certified batches."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.batches: list[LaterBatch] = []
+        self.checkpoints: dict[int, tuple[m.CheckpointCertificate, list[bytes]]] = {}
+
+    def execute(self, *requests, evidence=()):
+        executed, seq, config = super().execute(*requests), self.executor.last_executed, self.config
+        batch = m.Batch(self.now_ns, requests, (), self.now_ns)
+        commits = [signer(i, config).sign(m.Commit(0, seq, batch.digest, i)) for i in range(3)]
+        self.batches.append(LaterBatch(config.epoch, m.CertifiedBatch(batch, tuple(commits))))
+        if seq % config.parameters.checkpoint_interval == 0:
+            self.checkpoints[seq] = certified(config, self.executor.checkpoint(), 3, seq), blocks_at(self.state, seq)
+        return executed
+
+    def until_checkpoint(self) -> int:
+        while self.executor.last_executed not in self.checkpoints:
+            self.execute()
+        return self.executor.last_executed
+
+
+def test_the_replay_reaches_the_replicas_state_across_new_settings_a_roll_call_and_the_end_of_an_epoch(tmp_path):
+    cluster = Recording()
+    cluster.call("north/ada", kv.encode_put(b"k", b"1"))
+    bases = [cluster.until_checkpoint()]
+    cluster.agree(CommandKind.SETTINGS, b"history_seconds=1 request_timeout_ms=60000")
+    proposal = cluster.propose("north", CommandKind.MEMBERS, Change(2).encode())
+    for member in ("south", "east"):
+        cluster.approve(member, proposal)
+    cluster.ready(proposal, "r0", "r1")
+    bases.append(cluster.until_checkpoint())
+    cluster.now_ns += 60 * 10**9  # within the call only by the new timeout
+    cluster.ready(proposal, "r2")
+    end = cluster.until_checkpoint()
+    ended = cluster.state.snapshot_at(end)
+    assert ended is not None
+    proof = make_epoch_proof(cluster.checkpoints[end][0], ended)
+    cluster.next_epoch()
+    cluster.call("north/ada", kv.encode_put(b"k", b"2"))
+    certificate = cluster.checkpoints[cluster.until_checkpoint()][0]
+    for base in bases:
+        stable, blocks = cluster.checkpoints[base]
+        path, body = tmp_path / str(base), encode_body(m.StableCheckpoint(stable))[1]
+        backup.write(path, EPOCHS.provenance(0), body, blocks, cluster.batches[base:], [proof])
+        with open_backups([path], EPOCHS) as state:
+            assert (state.config.epoch, state.seq, state.snapshot.root) == (1, certificate.seq, certificate.root)

@@ -89,8 +89,8 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
 def reject(identifier: str, **where: Any) -> None:
     """Vote against a proposal, with the administrator's key.
 
-    The vote is no veto: the proposal ends only if as many members are against it as decide. So they can also end an
-    approved change of members that waits for its replicas. Your vote is final, and takes your approval back.
+    The vote is final, and takes your approval back. It is no veto: the proposal ends only if too few members are left
+    to approve it. An approved change of members that waits for its replicas ends if the threshold votes against it.
     """
     _vote_against(identifier, where, is_own=False)
 
@@ -113,9 +113,13 @@ def _vote_against(identifier: str, where: dict[str, Any], *, is_own: bool) -> No
         if is_own and own.admin.member not in (proposal.proposer, *proposal.seconders):
             raise BftError(f"only {proposal.proposer} withdraws this proposal: `bft reject` votes against it")
         proposal = await own.admin.reject(proposal, own.key)
-        more = own.cluster.threshold - len(proposal.against)
-        still_open = f"stays open, with your vote against it; {more} more end it, by `bft reject {identifier}`"
-        click.echo(f"proposal {identifier} {'is withdrawn' if proposal.outcome else still_open}")
+        if proposal.outcome:
+            click.echo(f"proposal {identifier} is {'withdrawn' if is_own else 'rejected'}")
+        elif proposal.roll_call is None:
+            click.echo(f"proposal {identifier} stays open, with your vote against it")
+        else:
+            more = own.cluster.threshold - len(proposal.against)
+            click.echo(f"proposal {identifier} is approved and stays open: {more} more end it, by `bft reject`")
 
     as_member(where, vote)
 

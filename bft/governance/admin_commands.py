@@ -128,7 +128,9 @@ class AdminCommands:
             case ["reject", bytes(digest), bytes(signature)]:
                 proposal = proposals.find_open(digest, time_ns=at.clock_ns)
                 self._verify_signature(rejection_of(digest), member, signature)
-                proposals.reject(proposal, member, threshold=self._admission.threshold)
+                proposals.reject(
+                    proposal, member, threshold=self._admission.threshold, members=self._admission.member_count
+                )
             case ["approve" | "second" as word, bytes(digest), bytes(signature)]:
                 proposal = proposals.find_open(digest, time_ns=at.clock_ns)
                 self._verify_signature(proposal.digest, member, signature)

@@ -34,7 +34,7 @@ BESIDE_BYTES_MAX: Final = 4 << 10  # of the policy's change beside a card: both 
 _TAG: Final = b"bft-proposal-v3"
 _REJECTION_TAG: Final = b"bft-rejection-v1"
 _WITHDRAWN: Final = encode_error("withdrawn", "the proposer withdrew the proposal")
-_REJECTED: Final = encode_error("rejected", "as many members voted against it as decide")
+_REJECTED: Final = encode_error("rejected", "too many members voted against it")
 _VOID: Final = encode_error("void", "the members or their keys changed before it was approved: propose it again")
 _read_signed: Final = typed_reader(tuple[str, int, int, int, bytes, bytes, bytes, tuple[tuple[str, bytes], ...]])
 _read_record: Final = typed_reader(tuple[bytes, bytes, tuple[str, ...], tuple[str, ...], RollCall | None])
@@ -196,10 +196,11 @@ class PendingCommands:
             proposal.seconders += (member,)
         self._write(proposal)
 
-    def reject(self, proposal: PendingCommand, member: str, *, threshold: int) -> None:
+    def reject(self, proposal: PendingCommand, member: str, *, threshold: int, members: int) -> None:
         """Record a verified vote against, which takes the member's approval back unless the threshold has approved.
 
-        Until then the proposal ends when all who proposed it are against it.  The threshold can end it at any time.
+        Until then the proposal ends when all who proposed it are against it, or too few members are left to approve it.
+        The threshold can end it at any time.
         """
         if member not in proposal.against:
             proposal.against += (member,)
@@ -207,7 +208,9 @@ class PendingCommands:
             proposal.approvals.pop(member, None)
         if proposal.roll_call is None and set(proposal.against) >= {proposal.proposer, *proposal.seconders}:
             self.close(proposal, _WITHDRAWN)
-        elif len(proposal.against) >= threshold:
+        elif len(proposal.against) >= threshold or (
+            proposal.roll_call is None and members - len(proposal.against) < threshold
+        ):
             self.close(proposal, _REJECTED)
         else:
             self._write(proposal)

@@ -35,6 +35,9 @@ class Admission(Protocol):
         """So many members approve an admin command."""
         ...
 
+    @property
+    def member_count(self) -> int: ...
+
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         """None when the certificate does not admit the client's key at ``time_ns``."""
         ...

@@ -19,6 +19,7 @@ class CertificateAdmission:
         self._cluster = cluster
         self._authorities = {authority.public_raw: authority for authority in cluster.authorities}
         self.threshold = cluster.threshold
+        self.member_count = len(cluster.members)
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         try:

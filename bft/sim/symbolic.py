@@ -298,6 +298,7 @@ class SymbolicAdmission:
         self._begun = begun
         self._members = {symbolic_authority(member): member for member in members}
         self.threshold = threshold
+        self.member_count = len(self._members)
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         for authority, member in self._members.items():

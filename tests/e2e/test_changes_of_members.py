@@ -78,7 +78,7 @@ def test_the_threshold_withdraws_a_change_that_waits(page):
     (name,) = re.findall(r"proposal (\w+): is approved, and waits", typed(page, _APPROVE.format("east")))
     assert "stays open" in typed(page, f"north$ bft withdraw {name} --cluster north")
     assert "1 more end it" in typed(page, f"south$ bft reject {name} --cluster south")
-    assert "is withdrawn" in typed(page, f"east$ bft reject {name} --cluster east")
+    assert "is rejected" in typed(page, f"east$ bft reject {name} --cluster east")
 
 
 @pytest.mark.slow

@@ -629,7 +629,7 @@ MUTANTS = (
         " and set(proposal.against) >= {proposal.proposer, *proposal.seconders}:",
         ":",
     ),
-    Mutant("members: a vote against is a veto", _PENDING_COMMANDS, "len(proposal.against) >= threshold", "True"),
+    Mutant("members: a vote against is a veto", _PENDING_COMMANDS, "len(proposal.against) >= threshold or", "True or"),
     Mutant(
         "members: an approval that was taken back returns", _PENDING_COMMANDS, "member in proposal.against", "False"
     ),

@@ -51,6 +51,7 @@ class Authority:
     """The members `owner` and `north`, who both approve.  A certificate is a name and a serial number."""
 
     threshold = 2
+    member_count = 3
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         if not certificate:

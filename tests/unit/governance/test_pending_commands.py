@@ -171,13 +171,9 @@ def test_votes_against_are_no_veto(cluster):
     assert [code(cluster.approve(member, proposal)) for member in ("south", "east")] == ["open", ""]
 
 
-def test_the_threshold_ends_a_proposal_by_votes_against(cluster):
+def test_a_proposal_ends_when_too_few_members_are_left_to_approve_it(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
-    assert [code(cluster.withdraw(each, proposal)) for each in ("west", "south", "east")] == [
-        "open",
-        "open",
-        "rejected",
-    ]
+    assert [code(cluster.withdraw(member, proposal)) for member in ("west", "south")] == ["open", "rejected"]
 
 
 def test_an_approval_that_was_taken_back_neither_counts_nor_returns_by_a_replay(cluster):

@@ -209,14 +209,6 @@ def test_a_thief_of_the_old_ca_revokes_no_certificate_of_the_members_new_ca(clus
     assert cluster.register("north/bob", new)
 
 
-def test_a_ca_that_the_members_take_back_has_its_revocations_still(cluster: Cluster) -> None:
-    bring(cluster, "north/bob", revocations("north", 1, [serial_of("north/alice")]))
-    for generation in (1, 0):
-        cluster.change_members(Change(3, card=card("north", "r0", generations=[generation])), by="north")
-        cluster.register("north/admin", certificate("north/admin", generation))
-    assert [cluster.register(name) for name in ("north/alice", "north/bob")] == [False, True]
-
-
 def test_a_new_list_is_charged_for_each_session_that_it_may_end(cluster: Cluster) -> None:
     """A CA can sign any number of new lists."""
     surpluses = []

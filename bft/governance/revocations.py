@@ -1,7 +1,7 @@
 """The latest list of revoked certificates of each CA, in the replicated state.
 
 Every change happens while a batch executes, so all correct replicas have the same lists, under the Merkle root.  The
-list of a CA that left stays on record, because the members may take the CA back.
+list of a CA that left stays on record, because a restored cluster may be founded with that CA again.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ pytestmark = pytest.mark.campaign
 
 N = 4
 LIMITS = Limits.of(Parameters(n=N, checkpoint_interval=2, window=4, pipeline_depth=2))
-EVERY_FRAME = {**LIMITS.peer, **LIMITS.client, **LIMITS.sdk}
+EVERY_FRAME = {**LIMITS.roll_call, **LIMITS.peer, **LIMITS.client, **LIMITS.sdk}
 # Drawing a message takes far longer than decoding one, so a test of damage tries each message many times.
 FEW_MESSAGES = settings(max_examples=settings().max_examples // 5)
 

@@ -73,16 +73,16 @@ def _revoked_by_any_ca(self, authority, serial):
 
 
 def _one_capacity_for_all(self, new, *, time_ns):
-    if sum(proposal.is_open(time_ns) for proposal in self) >= 3:
+    if len(list(self)) >= 3:
         raise ApplicationError("too_many_proposals", "")
     _ADD(self, new, time_ns=time_ns)
 
 
-def _apply_at_once(self, proposal, member, signature, at):
+def _apply_at_once(self, proposal, at):
     self._apply(proposal, at)
 
 
-def _count_for_the_next_member(self, proposal, member, signature):
+def _count_for_the_next_member(self, proposal, member, signature, **_):
     proposal.approvals.setdefault("member-1" if member == HOSTILE else member, signature)
 
 
@@ -92,7 +92,7 @@ def _count_for_the_next_member(self, proposal, member, signature):
         (Policy, "of", lambda *_: None, "outside its rights"),
         (SymbolicAdmission, "admit", _admit_as_the_certificate_says, "passed as member-"),
         (Revocations, "is_revoked", _revoked_by_any_ca, "a correct client's"),
-        (AdminCommands, "_count_approval", _apply_at_once, "the threshold is 3"),
+        (AdminCommands, "_count_approvals", _apply_at_once, "the threshold is 3"),
         (PendingCommands, "approve", _count_for_the_next_member, "member-1 never signed"),
         (PendingCommands, "add", _one_capacity_for_all, "can no longer change the policy"),
         (governance_checker, "PER_MEMBER_MAX", 2, "more than 2 proposals"),

@@ -164,7 +164,7 @@ def test_an_administrators_key_counts_only_in_the_epochs_that_name_the_key(world
     epochs = world.after(Epochs((world.config,)), change)
     late = world.proposal(epochs.current, Change(4), (east, north, south))
     with pytest.raises(VerificationFailed, match="2 members approved"):
-        epochs.extended((world.proof(epochs.current, late.encode()),))
+        epochs.extended((world.proof(epochs.current, late.signed_record()),))
     assert world.after(epochs, Change(4)).current.threshold == 4
 
 

@@ -346,8 +346,8 @@ def _forged_changes(w: Consortium) -> Named:
     """Receipts by the replicas of epoch 1, with a bad proof of that epoch."""
     first, joining, card = w.configs[0], w.joining, w.card("centre")
     two, approved = w.proposal(first, joining, approvals=2), w.proposal(first, joining)
-    repeated = msgpack.unpackb(two.encode())
-    repeated[5] += repeated[5]
+    repeated = msgpack.unpackb(two.signed_record())
+    repeated[7] += repeated[7]
     unheld = w.card("centre", replicas=[CardReplica.new(w.key(), "another", *_NOWHERE)])
     taken = w.card("centre", replicas=[CardReplica.of(first.replicas[1])])
     many = w.card("centre", replicas=[CardReplica.new(w.key(), "centre", *_NOWHERE) for _ in range(3)])
@@ -476,8 +476,8 @@ def _files(w: Consortium) -> Named:
     yield "a file cut short", w.forged(true[:-1], malformed)
     yield "a file with more", w.forged(true + b"\0", malformed)
     yield "a flipped bit", w.forged(true[:99] + bytes([true[99] ^ 1]) + true[100:], "damaged or changed")
-    later = w.true(pack((magic, 3, content, checksum, "more")), "No verdict")
-    yield "a later format", later._replace(refusal="(?s)^(?!.*proves nothing).*has format version 3")
+    later = w.true(pack((magic, 4, content, checksum, "more")), "No verdict")
+    yield "a later format", later._replace(refusal="(?s)^(?!.*proves nothing).*has format version 4")
     yield "an array in a longer form", w.forged(mended(true, b"\xdc\x00\x0b" + content[1:]), malformed)
     fields = msgpack.unpackb(content)
     yield "a field too many", w.forged(mended(true, pack((*fields, 0))), malformed)

@@ -128,7 +128,7 @@ class HostileMember:
                 everything = PolicyChange(policy.revision, (("access-control",),), ()).encode()
                 commands = [(CommandKind.MEMBERS, change.encode()) for change in changes]
                 commands += [(CommandKind.POLICY, everything)] * (PER_MEMBER_MAX - len(commands))
-                proposals = [await own.propose(*command) for command in commands]
+                proposals = [await own.admin.propose(*command, own.key) for command in commands]
                 for proposal in proposals[: len(changes) + 1]:
                     assert list((await own.approve(proposal)).approvals) == [self.own.name]
                     for held in (self.scratch / "false-card", *self.retired):

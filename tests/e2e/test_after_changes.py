@@ -51,7 +51,7 @@ LINES: Final = (
     ("withdraw 00", "no proposal has the id", 2),
     ("reject 00", "no proposal has the id", 2),
     ("settings show", "request_timeout_ms", 0),
-    ("settings set request_timeout_ms=1", "request_timeout_ms", 2),
+    ("settings set request_timeout_ms=1", "must be from", 1),
     ("audit", "take the card of owner", 0),
     ("evidence list", "", 0),
     ("kv put greeting hello --receipt receipt", "", 0),

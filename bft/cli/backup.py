@@ -1,6 +1,7 @@
 """`bft backup` and `bft restore`: the certified state in a file, and a new cluster that begins with that state."""
 
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -66,7 +67,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     next checkpoint is due.
 
     From a replica's directory: the saved checkpoint, and the later batches that the replica has committed or prepared.
-    That takes no right and no quorum, and the replica may run or not.
+    That takes no right and no quorum, and the replica may run or not. A member without the right gets this backup of
+    its own replica, if that is in DIR.
 
     Everything in the file has a quorum's signatures, so no replica can forge a backup.
     """
@@ -76,7 +78,9 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 
     began = time.monotonic()
     if not (directory / FILE_NAME).exists():
-        made = take_backup(directory, out, identity=identity, fresh=fresh, progress=show_transfer)
+        made = take_backup(
+            directory, out, identity=identity, fresh=fresh, progress=show_transfer, report=partial(click.echo, err=True)
+        )
     elif fresh:
         raise click.UsageError("a replica's directory has the latest batches anyway: leave out --fresh")
     else:
@@ -187,7 +191,8 @@ def restore(
 ) -> None:
     """Make a new cluster in DIR that begins with the latest state that the backups prove.
 
-    Each FILE is a backup, a member's card (*.card), or a member's list of revoked certificates (*.crl).
+    Each FILE is a backup, a member's card (*.card), or a member's list of revoked certificates (*.crl). A list that
+    lies beside its card counts without being named.
 
     Without cards the new cluster has a single member, with a new CA and new keys, as after `bft cluster init`. Several
     members restore together as they founded: each makes DIR and a card with `bft member init DIR --keep OLD`, gives
@@ -211,6 +216,9 @@ def restore(
         raise click.UsageError(
             f"without cards the cluster gets a new CA, and no old certificate counts: omit {lists[0]}"
         )
+    lists += [
+        beside for card in cards if (beside := card.with_suffix(REVOCATIONS_SUFFIX)).exists() and beside not in lists
+    ]
     if cards and any(context.get_parameter_source(option) is not click.core.ParameterSource.DEFAULT for option in plan):
         raise click.UsageError("the cards say where the replicas run: give such options to `bft member init`")
     with open_backups(backups, load_epochs(cluster), until=until, near=directory) as found:

@@ -495,6 +495,7 @@ def reconfigure(
 
 @cluster.command(epilog=examples("bft cluster upgrade mycluster", "bft cluster upgrade mycluster --without 3"))
 @cluster_directory
+@reason_option
 @as_administrator
 @click.option(
     "--without",
@@ -504,7 +505,7 @@ def reconfigure(
     help="Do not wait for replica N, which may be faulty. Replica N stops until it gets the new version.",
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the replicas.")
-def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout: float) -> None:
+def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout: float, reason: str) -> None:
     """Switch all replicas in DIR to the newest version of execution that the replicas know, at the same batch.
 
     Run the command after the new version is installed everywhere: until then new replicas execute as the old replicas
@@ -526,7 +527,9 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
             for o in seen
         ],
     )
-    upgrade_cluster(cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo)
+    upgrade_cluster(
+        cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo, reason=reason
+    )
 
 
 @cluster.command(epilog=examples("bft cluster defragment mycluster", "bft cluster defragment mycluster --replica 2"))

@@ -35,9 +35,9 @@ from bft.node.admission import CertificateAdmission
 from bft.ops import founding
 from bft.ops.backup_replay import BackedUpState, replay
 from bft.ops.certificates import unusable_is_misconfigured
-from bft.ops.directory import CA_DIRECTORY, local_epochs
+from bft.ops.directory import CA_DIRECTORY, local_epochs, replicas_by_key
 from bft.ops.founding import Genesis, Terms
-from bft.ops.progress import TransferProgress, ignore
+from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
 from bft.proofs.epochs import Epochs, certificate_in, known_epochs
 from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq, StableCheckpoint
@@ -71,9 +71,18 @@ class SavedBackup(NamedTuple):
 
 
 def take_backup(
-    directory: Path, out: Path, *, identity: str = "admin", fresh: bool = False, progress: TransferProgress = ignore
+    directory: Path,
+    out: Path,
+    *,
+    identity: str = "admin",
+    fresh: bool = False,
+    progress: TransferProgress = ignore,
+    report: Report = ignore,
 ) -> SavedBackup:
-    """Write the state at the latest stable checkpoint to a new file; with `fresh`, at the next.  Raises BftError."""
+    """Write the state at the latest stable checkpoint to a new file; with `fresh`, at the next.  Raises BftError.
+
+    A member whom the policy does not let read all keys has them on its own replica's disk, and gets them from there.
+    """
     epochs = local_epochs(directory)
     who = load_identity(identity_directory(directory, identity))
     if who.subject.role is not Role.ADMIN:
@@ -92,6 +101,10 @@ def take_backup(
                 if epochs is earlier:  # otherwise the members changed during the backup
                     raise
     except (NoQuorum, Timeout, NotAuthorised) as error:
+        own = [path for key, path in replicas_by_key(directory).items() if key in epochs.current.replica_keys]
+        if own and isinstance(error, NotAuthorised):
+            report(f"{error}; so this backup is from {min(own)}, and as recent as that replica is")
+            return back_up_replica(min(own), out)
         replica = quote(str(min(directory.glob("replica-*"), default=directory / "replica-N")))
         error.args = (
             f"{error}; a replica's operator needs no right and no quorum for `bft backup {replica} --out FILE`",
@@ -261,7 +274,7 @@ def _require_own_revocations(directory: Path, lists: Revocations, given: Sequenc
         )
     raise ConfigurationError(
         f"{authority.member} has revoked certificates that the backup admits: send {file} to the other members, and "
-        "let all name it beside the cards"
+        "let all put it beside the card"
     )
 
 

@@ -36,6 +36,7 @@ def upgrade_cluster(
     without: Collection[int] = (),
     timeout_s: float = 60.0,
     report: Report = ignore,
+    reason: str = "",
 ) -> None:
     """Switch, one version at a time, to the newest version that the observed replicas know.
 
@@ -50,7 +51,7 @@ def upgrade_cluster(
     if wanted is None:
         report("nothing to do: the replicas know no newer version")
     while wanted is not None:
-        _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report)
+        _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report, reason=reason)
         observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
         with_code = f", with the code {wanted.code}" * bool(wanted.code)
         report(f"all replicas that answer execute by version {wanted.versions}{with_code}")
@@ -131,10 +132,12 @@ def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
 
 
 def _submit(
-    cluster: ClusterDirectory, identity: str, wanted: UpgradeCommand, *, timeout_s: float, report: Report
+    cluster: ClusterDirectory, identity: str, wanted: UpgradeCommand, *, timeout_s: float, report: Report, reason: str
 ) -> None:
     async def send() -> None:
-        async with Administrator.open(cluster.directory, identity=identity, timeout_s=timeout_s, report=report) as own:
+        async with Administrator.open(
+            cluster.directory, identity=identity, timeout_s=timeout_s, report=report, reason=reason
+        ) as own:
             await own.enact(CommandKind.UPGRADE, wanted.encode())
 
     asyncio.run(send())

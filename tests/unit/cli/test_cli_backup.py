@@ -1,5 +1,6 @@
 """After a total loss only the backup and cluster.toml are left."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -77,15 +78,16 @@ def records_in(directory: str, kind: SystemRecord) -> list[bytes]:
 
 
 def test_a_member_cannot_restore_without_the_certificates_that_it_revoked_after_the_backup(bft, new_cards):
-    done = bft("restore", "backup", *new_cards, "--cluster", "north", "--out", "north-2")
+    alone = [shutil.copy(card, f"sent-{Path(card).name}") for card in new_cards]
+    done = bft("restore", "backup", *alone, "--cluster", "north", "--out", "north-2")
     assert done.code == ExitCode.CONFIGURATION
     assert "send north-2/north.crl to the other members" in done.err
     assert not Path("north-2/cluster.toml").exists()
 
 
-def test_all_members_begin_with_the_list_that_one_of_them_sent(bft, new_cards):
-    for member in ("north", "south"):
-        bft("restore", "backup", "north-2/north.crl", *new_cards, "--cluster", member, "--out", f"{member}-2")
+def test_all_members_begin_with_the_list_that_one_of_them_sent_whether_it_is_named_or_beside_the_card(bft, new_cards):
+    for member, named in (("north", ["north-2/north.crl"]), ("south", [])):
+        bft("restore", "backup", *named, *new_cards, "--cluster", member, "--out", f"{member}-2")
     assert load_cluster(Path("north-2")).fingerprint == load_cluster(Path("south-2")).fingerprint
     (record,) = records_in("south-2", SystemRecord.REVOCATIONS)
     assert Path("north/ca/revoked.crl").read_bytes() in record

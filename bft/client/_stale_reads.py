@@ -111,8 +111,9 @@ class StaleReader:
             del self._waiting[asked]
         if not encoded:
             raise VerificationFailed(
-                "has no stable checkpoint yet (`bft backup take --fresh --out FILE` takes one), or the service does "
-                "not let this key be proven, or access control is enabled and this client may not read all keys"
+                "has no stable checkpoint yet in this epoch (`bft backup take --fresh --out FILE` takes one), or the "
+                "service does not let this key be proven, or access control is enabled and this client may not read "
+                "all keys"
             )
         # Only the present replicas count, whichever epoch the answer names.
         proof = replace(StateProof.decode(encoded), provenance=self._epochs.provenance(self._epochs.current.epoch))

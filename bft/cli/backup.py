@@ -67,8 +67,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     next checkpoint is due.
 
     From a replica's directory: the saved checkpoint, and the later batches that the replica has committed or prepared.
-    That takes no right and no quorum, and the replica may run or not. A member without the right gets this backup of
-    its own replica, if that is in DIR.
+    That takes no right and no quorum, and the replica may run or not. Without --fresh, a member that lacks the
+    right gets this backup of its own replica, if that is in DIR.
 
     Everything in the file has a quorum's signatures, so no replica can forge a backup.
     """

@@ -10,6 +10,7 @@ from bft.client._errors import NotAuthorised, by_reason
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
+from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
 from bft.core.state_transfer import Pace
 from bft.errors import InvalidMessage, NoQuorum, VerificationFailed
@@ -31,6 +32,10 @@ _POLL_PAUSE_S: Final = 0.2
 _NONE_YET: Final = "has no stable checkpoint yet"
 Verifier = Callable[[bytes, ClusterConfig], CheckpointCertificate]
 Progress = Callable[[int, int, int, int], None]  # replica, nodes received, nodes known to be missing, bytes
+
+
+class NoRight(NotAuthorised):
+    """The certificate is good, but the policy does not let its name read all keys."""
 
 
 class StateReader:
@@ -118,7 +123,8 @@ class StateReader:
 
     def _check_access(self) -> None:
         if len(self._denials) >= Quorums.of(len(self._config.replicas)).weak:
-            raise NotAuthorised(f"the replicas refuse {self._identity.subject.name}: {by_reason(self._denials)}")
+            refusal = NoRight if set(self._denials.values()) == {Rejection.NO_RIGHT} else NotAuthorised
+            raise refusal(f"the replicas refuse {self._identity.subject.name}: {by_reason(self._denials)}")
 
     @property
     def _newest(self) -> Seq:

@@ -13,7 +13,7 @@ from bft.client._client import Client
 from bft.client._discovery import discover
 from bft.client._receipts import Prover, WithReceipt
 from bft.client._result import Result
-from bft.client._state_reader import StateReader
+from bft.client._state_reader import NoRight, StateReader
 from bft.errors import ApplicationError
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy
@@ -24,7 +24,17 @@ from bft.protocol.messages import RequestKind
 from bft_crypto.key_files import SigningKey
 from bft_crypto.signatures import MemberStatement
 
-__all__ = ["AccessDenied", "Admin", "BadResponse", "StateReader", "ask_for_json", "connected", "discover", "inspect"]
+__all__ = [
+    "AccessDenied",
+    "Admin",
+    "BadResponse",
+    "NoRight",
+    "StateReader",
+    "ask_for_json",
+    "connected",
+    "discover",
+    "inspect",
+]
 
 VALID_NS: Final = 7 * 86_400 * 10**9
 

@@ -11,7 +11,7 @@ from shlex import quote
 from typing import Final, NamedTuple
 
 from bft.client import NotAuthorised, connect
-from bft.client.admin import Admin, StateReader, discover
+from bft.client.admin import Admin, NoRight, StateReader, discover
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.codec import Limits, encode_body
 from bft.config import ClusterConfig, ReplicaConfig, load_replica, read_file
@@ -102,7 +102,7 @@ def take_backup(
                     raise
     except (NoQuorum, Timeout, NotAuthorised) as error:
         own = [path for key, path in replicas_by_key(directory).items() if key in epochs.current.replica_keys]
-        if own and isinstance(error, NotAuthorised):
+        if own and isinstance(error, NoRight):
             report(f"{error}; so this backup is from {min(own)}, and as recent as that replica is")
             return back_up_replica(min(own), out)
         replica = quote(str(min(directory.glob("replica-*"), default=directory / "replica-N")))

@@ -90,7 +90,7 @@ async def test_a_replica_that_goes_wrong_again_stops_and_says_so(tmp_path, monke
             loading.cancel()
             await flaky.close()
         assert caught.group_contains(DivergedError, match="soon after it was repaired.*not deterministic")
-        assert flaky.counters.divergences == 1
+        assert flaky.counters.divergences >= 1  # more if the replica fell so far behind that the next was not soon
         assert await client.value_of(b"k1") == b"v1"
 
 

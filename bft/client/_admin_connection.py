@@ -17,7 +17,7 @@ from bft_crypto.certificates import Role
 
 ANSWER_S: Final = 10.0
 _LATER_EPOCH: Final = "is in a later epoch"
-_DENIALS: Final = (Rejection.REVOKED, Rejection.NO_RIGHT)
+_DENIALS: Final = (Rejection.REVOKED, Rejection.NO_RIGHT, Rejection.NO_JOURNAL_RIGHT)
 _NOT_ACCEPTED: Final = "certificate not accepted: its CA is not that of a present member, or a clock is wrong"
 
 

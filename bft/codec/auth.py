@@ -68,6 +68,8 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is n
         MessageType.WATCH_PROGRESS,
         MessageType.PROVE,
         MessageType.PROOF,
+        MessageType.ASK_JOURNAL,
+        MessageType.JOURNAL_NOTE,
     }
 )
 
@@ -194,7 +196,7 @@ class Authenticator:
         return decoded.unverified
 
     def open_question(self, frame_type: int, body: bytes) -> Any:
-        """The message in a client's frame that is no REQUEST; unsigned, so only as good as the connection."""
+        """The message in a frame that the core never sees; unsigned, so only as good as the connection."""
         return decode_body(frame_type, body, self.limits).unverified
 
     # --- the SDK

@@ -6,6 +6,7 @@ from types import GenericAlias
 from typing import Any, Final, TypeVar, cast
 
 from bft.codec.limits import (
+    CONSISTENCY_PROOF,
     EPOCH_PROOFS,
     NODE_NAME_BYTES,
     PATH_BYTES_MAX,
@@ -23,18 +24,25 @@ from bft.codec.limits import (
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
 from bft.codec.transport_messages import (
+    AskJournal,
     AskReady,
     Defragment,
+    Entries,
     EpochProofs,
     Examine,
+    FetchEntries,
+    FetchRecords,
     Heartbeat,
     Hello,
     Inspect,
     Inspection,
+    JournalNote,
+    JournalSignature,
     ProofAnswer,
     Prove,
     Query,
     QueryAnswer,
+    Records,
     Replies,
     Resume,
     Watch,
@@ -55,6 +63,8 @@ from bft.codec.wire import (
     unpack,
 )
 from bft.errors import InvalidMessage
+from bft.journal.notes import NOTE_BYTES_MAX
+from bft.journal.segments import CHUNK_BYTES
 from bft.protocol.messages import (
     EARLY_OPERATIONS_MAX,
     EVIDENCE_IN_BATCH_MAX,
@@ -85,6 +95,7 @@ from bft.protocol.messages import (
 )
 from bft_crypto.certificates import Role
 from bft_crypto.digests import DIGEST_SIZE
+from bft_crypto.keys import SIGNATURE_SIZE
 from bft_crypto.names import NAME_LENGTH_MAX, is_name
 
 B = TypeVar("B", Batch, CertifiedBatch)
@@ -405,6 +416,15 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.RESUME: _flat(Resume, nonce=natural, root=_bytes(32)),
     MessageType.INSPECTION: _flat(Inspection, nonce=natural, status=_bytes(REPLY)),
     MessageType.EPOCH_PROOFS: _flat(EpochProofs, proofs=_bytes(EPOCH_PROOFS)),
+    MessageType.JOURNAL_SIGNATURE: _flat(
+        JournalSignature, size=natural, root=digest, signature=partial(fixed, size=SIGNATURE_SIZE)
+    ),
+    MessageType.ASK_JOURNAL: _flat(AskJournal, nonce=natural),
+    MessageType.JOURNAL_NOTE: _flat(JournalNote, nonce=natural, note=_bytes(NOTE_BYTES_MAX)),
+    MessageType.FETCH_ENTRIES: _flat(FetchEntries, seq=natural, size=natural),
+    MessageType.ENTRIES: _flat(Entries, seq=natural, head=_bytes(REPLY), proof=_bytes(CONSISTENCY_PROOF)),
+    MessageType.FETCH_RECORDS: _flat(FetchRecords, first=natural, offset=natural),
+    MessageType.RECORDS: _flat(Records, first=natural, offset=natural, data=_bytes(CHUNK_BYTES)),
 }
 _BARE: Final = frozenset(  # frames that are one statement of a replica
     {

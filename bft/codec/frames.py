@@ -6,18 +6,25 @@ from typing import Any, Final, TypeAlias
 
 from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.transport_messages import (
+    AskJournal,
     AskReady,
     Defragment,
+    Entries,
     EpochProofs,
     Examine,
+    FetchEntries,
+    FetchRecords,
     Heartbeat,
     Hello,
     Inspect,
     Inspection,
+    JournalNote,
+    JournalSignature,
     ProofAnswer,
     Prove,
     Query,
     QueryAnswer,
+    Records,
     Replies,
     Resume,
     Watch,
@@ -46,7 +53,7 @@ from bft.protocol.messages import (
     Status,
 )
 
-PROTOCOL_VERSION: Final = 9
+PROTOCOL_VERSION: Final = 10
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 
@@ -71,6 +78,13 @@ FrameMessage: TypeAlias = (
     | Resume
     | AskReady
     | EpochProofs
+    | JournalSignature
+    | AskJournal
+    | JournalNote
+    | FetchEntries
+    | Entries
+    | FetchRecords
+    | Records
 )
 
 
@@ -173,4 +187,11 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Resume: (MessageType.RESUME, lambda m: (m.nonce, m.root)),
     Inspection: (MessageType.INSPECTION, lambda m: (m.nonce, m.status)),
     EpochProofs: (MessageType.EPOCH_PROOFS, lambda m: (m.proofs,)),
+    JournalSignature: (MessageType.JOURNAL_SIGNATURE, lambda m: (m.size, m.root, m.signature)),
+    AskJournal: (MessageType.ASK_JOURNAL, lambda m: (m.nonce,)),
+    JournalNote: (MessageType.JOURNAL_NOTE, lambda m: (m.nonce, m.note)),
+    FetchEntries: (MessageType.FETCH_ENTRIES, lambda m: (m.seq, m.size)),
+    Entries: (MessageType.ENTRIES, lambda m: (m.seq, m.head, m.proof)),
+    FetchRecords: (MessageType.FETCH_RECORDS, lambda m: (m.first, m.offset)),
+    Records: (MessageType.RECORDS, lambda m: (m.first, m.offset, m.data)),
 }

@@ -10,6 +10,8 @@ from types import MappingProxyType
 from typing import Final, Self
 
 from bft.codec.wire import ARRAYS_MIN, MessageType
+from bft.journal.notes import NOTE_BYTES_MAX
+from bft.journal.segments import CHUNK_BYTES, head_bytes_max
 from bft.messagepack import pack
 from bft.protocol.messages import (
     EARLY_RESULT_BYTES_MAX,
@@ -34,6 +36,7 @@ HELLO: Final = 1 + INTEGER + 3 * (HEAD + 64) + HEAD + FIRST_VALUES_MAX * (1 + 2 
 REFUSAL_REASON: Final = 256
 REPLY: Final = 16 << 20  # a service's results have no separate limit
 PATH_BYTES_MAX: Final = 64 * 32  # of an inclusion proof
+CONSISTENCY_PROOF: Final = PATH_BYTES_MAX + 32
 PROVE_KEY: Final = 4096  # the longest key of a store
 EPOCH_PROOFS: Final = 1 << 20
 QUERY_OPERATIONS: Final = 256
@@ -126,6 +129,11 @@ class Limits:
             + 2 * HEAD
             + 4 * p.window * (1 + INTEGER + signed(PREPARE))
             + signed(view_change),
+            MessageType.JOURNAL_SIGNATURE: 1 + INTEGER + DIGEST + SIGNATURE,
+            MessageType.FETCH_ENTRIES: 1 + 2 * INTEGER,
+            MessageType.ENTRIES: 1 + INTEGER + 2 * HEAD + head_bytes_max(p.checkpoint_interval) + CONSISTENCY_PROOF,
+            MessageType.FETCH_RECORDS: 1 + 2 * INTEGER,
+            MessageType.RECORDS: 1 + 2 * INTEGER + HEAD + CHUNK_BYTES,
         }
         framed: dict[int, int] = {kind: size + 2 for kind, size in bounds.items()}  # version and type
         everywhere: dict[int, int] = {MessageType.HELLO: HELLO + 2, MessageType.HEARTBEAT: 1 + 2}
@@ -160,6 +168,9 @@ class Limits:
                     MessageType.DEFRAGMENT: 1 + INTEGER + 2,
                     MessageType.EXAMINE: 1 + 2 * INTEGER + HEAD + PROVE_KEY + 3,
                     MessageType.RESUME: 1 + INTEGER + HEAD + DIGEST + 2,
+                    MessageType.ASK_JOURNAL: 1 + INTEGER + 2,
+                    MessageType.FETCH_ENTRIES: framed[MessageType.FETCH_ENTRIES],
+                    MessageType.FETCH_RECORDS: framed[MessageType.FETCH_RECORDS],
                 }
             ),
             sdk=MappingProxyType(
@@ -175,6 +186,9 @@ class Limits:
                     MessageType.INSPECTION: REPLY,
                     MessageType.STABLE_CHECKPOINT: framed[MessageType.STABLE_CHECKPOINT],
                     MessageType.STATE_CHUNK: framed[MessageType.STATE_CHUNK],
+                    MessageType.JOURNAL_NOTE: 1 + INTEGER + HEAD + NOTE_BYTES_MAX + 2,
+                    MessageType.ENTRIES: framed[MessageType.ENTRIES],
+                    MessageType.RECORDS: framed[MessageType.RECORDS],
                 }
             ),
         )

@@ -136,3 +136,57 @@ class Inspection(Struct, frozen=True):
 
     nonce: int
     status: bytes  # JSON
+
+
+# --- the journal
+
+
+class JournalSignature(Struct, frozen=True):
+    """JOURNAL_SIGNATURE: a replica's signature of the journal at a stable checkpoint, for its peers."""
+
+    size: int
+    root: bytes
+    signature: bytes  # of the note's text
+
+
+class AskJournal(Struct, frozen=True):
+    """ASK_JOURNAL: a client asks for the latest journal checkpoint; not signed."""
+
+    nonce: int
+
+
+class JournalNote(Struct, frozen=True):
+    """JOURNAL_NOTE: answers ASK_JOURNAL by a note with the lines of f + 1 replicas; empty if the sender has none."""
+
+    nonce: int
+    note: bytes
+
+
+class FetchEntries(Struct, frozen=True):
+    """FETCH_ENTRIES: asks for the head of the segment with batch `seq`, or of the next one that is kept."""
+
+    seq: int
+    size: int  # of a tree whose root the sender knows
+
+
+class Entries(Struct, frozen=True):
+    """ENTRIES: answers FETCH_ENTRIES; both parts are empty if the sender can prove no such segment."""
+
+    seq: int  # of the question
+    head: bytes
+    proof: bytes  # that the tree of the question continues the tree at the segment's end
+
+
+class FetchRecords(Struct, frozen=True):
+    """FETCH_RECORDS: asks for the joined records of the segment that begins with batch `first`, from `offset` on."""
+
+    first: int
+    offset: int
+
+
+class Records(Struct, frozen=True):
+    """RECORDS: answers FETCH_RECORDS by `CHUNK_BYTES` or the rest; empty if the sender does not keep the segment."""
+
+    first: int
+    offset: int
+    data: bytes

@@ -64,6 +64,13 @@ class MessageType(IntEnum):
     EXAMINE = 61
     RESUME = 62
     ASK_READY = 63
+    JOURNAL_SIGNATURE = 64
+    ASK_JOURNAL = 65
+    JOURNAL_NOTE = 66
+    FETCH_ENTRIES = 67
+    ENTRIES = 68
+    FETCH_RECORDS = 69
+    RECORDS = 70
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

@@ -19,22 +19,19 @@
 In a key, %XX is the byte with that hexadecimal value: %2A is a star, and %25 a percent sign.
 """
 
-import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from string import punctuation
 from typing import Any, Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
-from bft.config.table import Table, read_toml
+from bft.config.table import UNITS, Table, read_toml
 from bft.errors import ConfigurationError
 from bft.governance.policy import Policy, Rule, require_rule
 from bft.kv import prefix_end
 from bft.service import ApplicationError
 from bft.service.grants import ACCESSES, Range
 
-_UNITS: Final = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
-_SIZE: Final = re.compile(rf"([0-9]{{1,19}}) ?({'|'.join(_UNITS)})")
 _PLAIN: Final = "".join([character for character in punctuation if character not in '%*"\\'])
 
 
@@ -49,10 +46,12 @@ def load_policy(path: Path) -> Policy:
 
 def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
     """Raises ConfigurationError."""
-    table = Table(values, origin, ("access_control", "store_limit", "roles", "grants", "quotas"))
+    table = Table(values, origin, ("access_control", "store_limit", "read_journal", "roles", "grants", "quotas"))
     rules: list[Rule] = [("access-control",)] if table.flag("access_control") else []
     if "store_limit" in table:
-        rules.append(("store-limit", _read_size(table, "store_limit")))
+        rules.append(("store-limit", table.size("store_limit")))
+    if "read_journal" in table:
+        rules += [_rule(f'{origin}, "read_journal"', "read-journal", name) for name in table.texts("read_journal")]
     for role, permissions in _subtables(table, "roles", origin):
         where = f"{origin}, [roles.{role}]"
         Table(permissions, where, ACCESSES)
@@ -70,7 +69,7 @@ def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
         quota = Table(limits, where, ("size", "keys"))
         if "*" in prefix:
             raise ConfigurationError(f'{origin}: the quota "{prefix}" is of a prefix: leave the star out')
-        size = _read_size(quota, "size") if "size" in quota else None
+        size = quota.size("size") if "size" in quota else None
         count = quota.integer("keys") if "keys" in quota else None
         rules.append(_rule(where, "quota", unquote_to_bytes(prefix), size, count))
     try:
@@ -85,6 +84,8 @@ def policy_document(policy: Policy) -> dict[str, Any]:
     for kind, *rest in policy.rules:
         if kind == "store-limit":
             document["store_limit"] = size_text(*rest)
+    if policy.journal_readers:
+        document["read_journal"] = sorted(policy.journal_readers)
     roles: dict[str, dict[str, list[Any]]] = {role: {} for role in sorted(policy.roles)}
     for role, permissions in policy.roles.items():
         for keys, access in permissions:
@@ -121,7 +122,7 @@ def keys_text(start: bytes, end: bytes | None) -> str:
 
 def size_text(size: int) -> str:
     """A number of bytes, exactly, in the largest unit that divides it."""
-    return next(f"{size // factor} {unit}" for unit, factor in _UNITS.items() if size % factor == 0)
+    return next(f"{size // factor} {unit}" for unit, factor in UNITS.items() if size % factor == 0)
 
 
 def _rule(where: str, *words: object) -> Rule:
@@ -150,10 +151,3 @@ def _read_keys(keys: object, origin: str) -> Range:
         case {"from": str(start), "to": str(end), **rest} if not rest:
             return unquote_to_bytes(start), unquote_to_bytes(end)
     raise ConfigurationError(f'{origin}: {keys!r} names no keys: write "key", "prefix*" or {{from = "a", to = "m"}}')
-
-
-def _read_size(table: Table, key: str) -> int:
-    match = _SIZE.fullmatch(table.text(key))
-    if match is None:
-        raise table.fail(key, f'must be a whole number and one of {", ".join(_UNITS)}, as in "100 MiB"')
-    return int(match[1]) * _UNITS[match[2]]

@@ -10,6 +10,7 @@
     listen_client = "0.0.0.0:7200"
     listen_admin = "127.0.0.1:7300"
     durability = "fsync"               # "os": survives a crash of the process only; "memory": survives nothing
+    journal_size = "1 GiB"             # the replica keeps so much of the journal at most; "0 B": nothing
     log_level = "info"                 # debug, info, warning, error
     timeout_min_ms = 20000             # this replica waits at least so long for a primary
     joins = true                       # the replica is not in cluster.toml, and waits to be added
@@ -48,6 +49,7 @@ _KEYS: Final = (
     "listen_client",
     "listen_admin",
     "durability",
+    "journal_size",
     "log_level",
     "timeout_min_ms",
     "joins",
@@ -78,6 +80,7 @@ class ReplicaConfig:
     genesis: Path  # the restored state, if cluster.toml has a genesis_root
     first_start: Path  # marks a replica that never ran
     durability: Durability = Durability.FSYNC
+    journal_bytes_max: int = 1 << 30
     log_level: str = "info"
     timeout_min_ms: int = 0
     joins: bool = False
@@ -119,6 +122,7 @@ class ReplicaConfig:
             listen_client=table.address("listen_client", entry.client if entry else None),
             listen_admin=table.address("listen_admin", entry.admin if entry else None),
             durability=Durability(table.choice("durability", tuple(Durability), Durability.FSYNC)),
+            journal_bytes_max=table.size("journal_size", "1 GiB"),
             log_level=table.choice("log_level", LOG_LEVELS, "info"),
             timeout_min_ms=timeout_min_ms,
             joins=joins,

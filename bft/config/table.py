@@ -1,5 +1,6 @@
 """Reads TOML tables key by key: types checked, unknown keys refused with the key that was probably meant."""
 
+import re
 import tomllib
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
@@ -10,6 +11,8 @@ from bft.config.addresses import Address
 from bft.errors import ConfigurationError, EnvironmentFailure, OtherFormat
 
 FORMAT_VERSION: Final = 1  # of every TOML file; a file of a later format says so by the key `format`
+UNITS: Final = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
+_SIZE: Final = re.compile(rf"([0-9]{{1,19}}) ?({'|'.join(UNITS)})")
 
 
 def read_file(path: Path) -> bytes:
@@ -94,6 +97,13 @@ class Table:
         if not isinstance(value, int) or isinstance(value, bool) or not least <= value < 2**63:
             raise self.fail(key, f"must be a whole number from {least} up")
         return value
+
+    def size(self, key: str, default: str | None = None) -> int:
+        """A number of bytes, from a text with a unit."""
+        value = self._get(key, default)
+        if (match := _SIZE.fullmatch(value) if isinstance(value, str) else None) is None:
+            raise self.fail(key, f'must be a whole number and one of {", ".join(UNITS)}, as in "100 MiB"')
+        return int(match[1]) * UNITS[match[2]]
 
     def flag(self, key: str, *, default: bool | None = None) -> bool:
         value = self._get(key, default)

@@ -248,6 +248,7 @@ class Rejection(StrEnum):
     ALL_CONNECTIONS = "too many connections"
     OTHER_MEMBER = "only an administrator of the replica's own member may do that"
     NO_RIGHT = "a backup takes the right to read all keys"
+    NO_JOURNAL_RIGHT = "the policy does not name this client in read_journal"
 
 
 class Rejected(Struct, frozen=True, gc=False):

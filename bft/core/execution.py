@@ -40,8 +40,19 @@ class Execution:
 
         That follows from the executed batches, so a backup accepts such a batch whatever it knows of the disks.
         """
-        following = (self.last_executed // self._interval + 1) * self._interval
-        return seq <= following and self.executor.transient_bytes >= TRANSIENT_BYTES
+        return seq <= self._next_checkpoint and self.executor.transient_bytes >= TRANSIENT_BYTES
+
+    def completes_journal(self, seq: Seq, clock_ns: int) -> bool:
+        """Whether an empty batch at ``seq``, with this reading, brings a checkpoint nearer that the journal waits for.
+
+        Replicas sign the journal only at a stable checkpoint, which an idle cluster would never reach.
+        """
+        due_ns = self.executor.journal_due_ns
+        return due_ns is not None and due_ns <= clock_ns and seq <= self._next_checkpoint
+
+    @property
+    def _next_checkpoint(self) -> Seq:
+        return (self.last_executed // self._interval + 1) * self._interval
 
     def execute(self, committed: CommittedBatch, *, with_disk_costs: bool = False) -> tuple[Batch, ExecutedBatch]:
         """Execute the next batch; only ``last_executed + 1`` may come."""

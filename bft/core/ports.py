@@ -139,6 +139,11 @@ class Executor(Protocol):
         ...
 
     @property
+    def journal_due_ns(self) -> int | None:
+        """The reading of the agreed clock from which the journal wants a checkpoint; None: it has nothing new."""
+        ...
+
+    @property
     def parameters(self) -> Parameters:
         """With the timeouts that the members have agreed on, as of ``last_executed``."""
         ...

@@ -352,8 +352,8 @@ class Replica:
     def _needs_empty_batch(self) -> bool:
         """Whether an empty batch is due: something expires, or a checkpoint is needed.
 
-        An amnesiac needs a checkpoint, and so do a primary that is about to transfer leadership and a low disk.  Few
-        empty batches are in flight at a time, so that the pipeline always has capacity for requests.
+        An amnesiac needs a checkpoint, and so do a primary that is about to transfer leadership, a low disk and the
+        journal.  Few empty batches are in flight at a time, so that the pipeline always has capacity for requests.
         """
         following = self._ordering.next_seq
         if self._execution.wants_batch(following):  # many at once, because all replicas wait for the end
@@ -364,6 +364,8 @@ class Replica:
             return True  # a single batch at a time would take a busy cluster too long
         if in_flight:
             return False
+        if self._is_idle and self._execution.completes_journal(following, self._clock.read_ns()):
+            return True
         return self._amnesiac_helper.wants_batch(following) or self._clock.due_in_ns(self._ordering.log) == 0
 
     def _disk_wants(self, seq: Seq) -> bool:
@@ -396,6 +398,7 @@ class Replica:
             or self._amnesiac_helper.wants_batch(header.seq)
             or self._execution.wants_batch(header.seq)
             or self._execution.frees_space(header.seq)
+            or self._execution.completes_journal(header.seq, batch.clock_ns)
             or header.seq <= self._amnesia.until
             or self._clock.is_due(batch, self._ordering.log)
         )

@@ -67,8 +67,11 @@ class EventLog:
         self._service: Final = service
         self._keys: Final = keys
         self._context: Context | None = None  # of the operation that may emit
-        self._pending: list[bytes] = []
+        self._pending: list[tuple[bytes, bytes, bytes]] = []  # record, topic, data
         self._held: dict[str, int] = {}  # with the pending events, by the tenants of those events
+        self.kept: list[
+            tuple[int, int, bytes, bytes]
+        ] = []  # offset, operation, topic, data; until the journal has them
         self.due_ns: int | None = None  # when `remove_due` has something to do
 
     def load(self) -> None:
@@ -103,23 +106,27 @@ class EventLog:
             text = f"{tenant or 'the service'} may hold {bytes_max} bytes of events, which stay {seconds} s: try later"
             raise ApplicationError("events_full", text)
         self._held[tenant] = held
-        self._pending.append(record)
+        self._pending.append((record, topic, data))
 
-    def end(self, *, is_kept: bool) -> int:
-        """Store or forget the operation's events; return how many offsets they use up after the operation's own."""
+    def end(self, *, is_kept: bool, operation: int = 0) -> int:
+        """Store or forget the operation's events; return how many offsets they use up after the operation's own.
+
+        `operation` is the place of the operation in its request.
+        """
         context, self._context = self._context, None
         if not self._pending:
             return 0
         records, held, self._pending, self._held = self._pending, self._held, [], {}
         if context is None or not is_kept:
             return 0
-        for offset, record in enumerate(records, context.offset):
+        for offset, (record, topic, data) in enumerate(records, context.offset):
             self._keys.set(_EVENT + _NUMBER.pack(offset), record)
+            self.kept.append((offset, operation, topic, data))
         for tenant, size in held.items():
             self._set_held(tenant, size)
         self._keys.commit()
         if self.due_ns is None:
-            self.due_ns = _read_record(records[0])[0] + _SLACK_NS
+            self.due_ns = _read_record(records[0][0])[0] + _SLACK_NS
         return len(records) - 1
 
     # --- retention

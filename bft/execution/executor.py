@@ -7,6 +7,7 @@ alone, so every correct replica computes the same outcome.
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import compress
 
 from bft.core.ports import Disposition, ExecutedBatch, Upgrade
 from bft.execution.convictions import Convictions
@@ -17,6 +18,7 @@ from bft.governance.admin_commands import AdminCommands
 from bft.governance.ports import Admission, CertifiedClient
 from bft.governance.roll_call import BatchTime, Spans
 from bft.governance.settings import with_timeouts
+from bft.journal.tree import JournalTree
 from bft.protocol.messages import (
     EARLY_RESULT_BYTES_MAX,
     NO_OP,
@@ -53,6 +55,7 @@ class BatchExecutor:
         self._in_force = state.settings, with_timeouts(parameters, state.settings)
         self.sessions = Sessions(parameters)
         self.convictions = Convictions()
+        self.journal = JournalTree(parameters)
         self.admin_commands = AdminCommands(admission, state, parameters)
         self.last_executed: Seq = 0
         self.time_ns = 0  # the agreed clock: strictly increasing from batch to batch
@@ -82,8 +85,8 @@ class BatchExecutor:
             tracer.end_step()
         self._disk_costs = [] if with_disk_costs else None
         self._logged_bytes += batch.size
-        executed: list[Authenticated[Request]] = []
-        outcomes: list[Outcome] = []
+        outcomes: list[Outcome | None] = []  # of each request
+        events = self.state.take_events(-1)
         surpluses: list[tuple[Tenant, int]] = []
         spent: dict[Tenant | None, int] = {}  # None: all requests without a session
         budget, operations = self._parameters.batch_cost_max, 0
@@ -92,6 +95,7 @@ class BatchExecutor:
             tenant = None if session is None else session.tenant
             spent[tenant] = spent.get(tenant, 0) + declared
             if budget <= 0 and spent[tenant] > SMALL:
+                outcomes.append(None)
                 continue
             self._work, self.state.request_number = 0, request.message.number
             outcome, fresh = self._execute_request(request, session, position=position, only_small=budget <= 0)
@@ -100,12 +104,11 @@ class BatchExecutor:
             budget -= declared + surplus
             if tenant is not None and (fresh or outcome is None):  # not for a replay, which the primary can choose
                 surpluses.append((tenant, surplus))
-            if outcome is not None:
-                executed.append(request)
-                outcomes.append(outcome)
-                operations += fresh
-                if tracer:
-                    tracer.end_step(request, outcome)
+            events += self.state.take_events(len(outcomes))
+            outcomes.append(outcome)
+            operations += fresh
+            if tracer and outcome is not None:
+                tracer.end_step(request, outcome)
         convicted = tuple(
             evidence.accused
             for evidence in batch.evidence
@@ -114,13 +117,16 @@ class BatchExecutor:
         self.state.finish_batch()
         if tracer:
             tracer.end_batch(seq, batch.digest)
+        times_ns = self.wall_ns, self.time_ns
+        self.journal.append(seq, batch, outcomes, events, times_ns=times_ns, next_offset=self.state.next_offset)
         if self.sessions.recorded_bytes > RECORDED_BYTES_MAX:
             self._flush()
             self.state.commit_records()
             self.sessions.recorded_bytes = 0
         self.state.hash_ahead(-seq % self._parameters.checkpoint_interval)
         disk_costs = tuple(self._disk_costs or ())
-        return ExecutedBatch(tuple(executed), tuple(outcomes), tuple(surpluses), operations, convicted, disk_costs)
+        executed = tuple(compress(batch.requests, outcomes))
+        return ExecutedBatch(executed, (*filter(None, outcomes),), (*surpluses,), operations, convicted, disk_costs)
 
     def _times_of(self, batch: Batch) -> tuple[int, int]:
         """The agreed clock and the wall clock while the next batch is executed."""
@@ -251,11 +257,18 @@ class BatchExecutor:
         """The reading of the agreed clock from which time alone changes the state; None: never."""
         return self.state.due_ns
 
+    @property
+    def journal_due_ns(self) -> int | None:
+        """See `JournalTree.checkpoint_due_ns`."""
+        return self.journal.checkpoint_due_ns
+
     def checkpoint(self) -> Digest:
         """Root of the state after ``last_executed``, held for state transfer until released."""
         self._flush()
         self.sessions.recorded_bytes = self._logged_bytes = 0
-        return self.state.checkpoint(self.last_executed)
+        root = self.state.checkpoint(self.last_executed)
+        self.journal.on_checkpoint(self.last_executed, root, clock_ns=self.time_ns)
+        return root
 
     def root(self) -> Digest:
         """A hash of the state after ``last_executed``; right after a checkpoint, the root."""
@@ -265,6 +278,7 @@ class BatchExecutor:
     def _flush(self) -> None:
         """Write the framework's records into the hashed state; the result does not depend on when that happens."""
         self.sessions.flush(self.state.records)
+        self.journal.flush(self.state.records)
         self.state.records.put(SystemRecord.WALL_CLOCK, self.wall_ns.to_bytes(8, "big"))
         self.state.records.put(SystemRecord.AGREED_CLOCK, self.time_ns.to_bytes(8, "big"))
 
@@ -277,6 +291,8 @@ class BatchExecutor:
         self.sessions.load(self.state.records)
         self.convictions.load(self.state.records)
         self.admin_commands.load()
+        self.journal.load(self.state.records)
+        self.journal.on_checkpoint(seq, self.state.root_at(seq) or b"", clock_ns=self.time_ns if seq else 0)
         begins = self._parameters.begins
         if seq == begins.seq and begins.previous:  # before the first batch, so at every replica alike
             self.convictions.renumber(begins.previous, self.state.records)

@@ -17,6 +17,8 @@ from bft.execution.trace import Write
 from bft.governance.policy import Policy
 from bft.governance.settings import decode_settings, encode_settings
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, UpgradeCommand, Versions
+from bft.journal.entries import JournalEnd
+from bft.journal.tree import Emitted, edge_in
 from bft.messagepack import bytes_of
 from bft.service import ApplicationError, Context, Grants, ReadContext, ReadWriteStore, Service, StateMachine
 from bft.service.grants import shown
@@ -84,6 +86,8 @@ def restored_state(
             tree.delete(key)
     tree.put(SystemRecord.POSITION.tree_key(), _position_record(position._replace(operations=last, seq=0), versions))
     tree.put(SystemRecord.LOST_OFFSETS.tree_key(), _RESTORED.pack(position.operations + 1, last + 1))
+    journal = edge_in(backup)
+    tree.put(SystemRecord.JOURNAL_FOLLOWS.tree_key(), JournalEnd(journal.size, journal.root).encode())
     keys = KeySpace(system_key(b""), tree, work_max=sys.maxsize)
     amend(SystemRecords(keys))
     keys.commit()
@@ -234,7 +238,7 @@ class ReplicatedState:
                 store.commit()
             else:
                 store.rollback()
-            self._operations += self._events.end(is_kept=is_kept and not is_too_much)
+            self._operations += self._events.end(is_kept=is_kept and not is_too_much, operation=len(results))
             if is_too_much:
                 break
             if result is _NO_SPACE:
@@ -289,6 +293,7 @@ class ReplicatedState:
     def pass_time(self, *, seq: int, time_ns: int) -> None:
         """Begin a batch: readers see the new time, and the service does the work that is due, at no tenant's cost."""
         self._last_seq, self._last_time_ns = seq, time_ns
+        self._events.kept.clear()
         self._events.remove_due(time_ns)
         self._store.begin_batch()
         work = 0
@@ -328,6 +333,13 @@ class ReplicatedState:
         if self._timer_pause != (failures, until_ns):
             self._timer_pause = failures, until_ns
             self.records.put(SystemRecord.TIMER_PAUSE, _TIMER_PAUSE.pack(failures, until_ns) if failures else None)
+
+    def take_events(self, request: int) -> list[Emitted]:
+        """The events since the last call or the beginning of the batch, as those of the request at this place."""
+        kept = self._events.kept
+        emitted = [(offset, request, operation, topic, data) for offset, operation, topic, data in kept] if kept else []
+        kept.clear()
+        return emitted
 
     @property
     def next_offset(self) -> int:
@@ -648,6 +660,10 @@ class ReplicatedState:
         """Whether the name may see the whole state, as in a backup or in the hashes of a proof."""
         grants = self.policy.of(client_name)
         return grants is None or grants.may("read", b"", None)
+
+    def may_read_journal(self, client_name: str, *, is_administrator: bool) -> bool:
+        """Whether the name may see all that ever happened: if the policy names it, or is off for an administrator."""
+        return self.policy.may_read_journal(client_name) if self.policy.enabled else is_administrator
 
     def may_read(self, tree_key: bytes, *, client_name: str) -> bool:
         """Whether the policy lets the name see the value under a key of the tree."""

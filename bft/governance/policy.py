@@ -33,6 +33,7 @@ _GRANTEE: Final = (
 # ("role", role)                        the role exists
 # ("permit", role, access, start, end)  start <= key < end; None: to the last key
 # ("grant", name, role)                 the name `north/*` stands for all clients of north
+# ("read-journal", name)                likewise; the name may read all that ever happened
 # ("quota", prefix, bytes, keys)        None: any number
 Rule: TypeAlias = tuple[Any, ...]
 
@@ -78,6 +79,7 @@ class Policy:
         self.quotas: Final[dict[bytes, Limits]] = {prefix: (size, keys) for prefix, size, keys in of_kind["quota"]}
         self.roles: Final[dict[str, list[tuple[Range, str]]]] = {role: [] for (role,) in of_kind["role"]}
         self.holders: Final[dict[str, list[str]]] = {}  # the roles of each name
+        self.journal_readers: Final = frozenset([name for (name,) in of_kind["read-journal"]])
         self._grants: dict[str, Grants] = {}
         self._of_roles: dict[frozenset[str], Grants] = {}  # shared, because a member issues any number of names
         for role, access, start, end in of_kind["permit"]:
@@ -119,9 +121,14 @@ class Policy:
             grants = self._grants[name] = self._of_roles[roles]._given_to(name)  # noqa: SLF001 (not for a service)
         return grants
 
+    def may_read_journal(self, name: str) -> bool:
+        """Whether a rule lets the name read the whole journal.  No role does, because it has deleted values."""
+        return not self.journal_readers.isdisjoint((name, prefix_of(member_of(name)) + "*"))
+
     def visible_to(self, name: str) -> "Policy":
         """The roles and permissions of `name` alone."""
         rules: list[Rule] = [("access-control",)] if self.enabled else []
+        rules += [("read-journal", name)] * self.may_read_journal(name)
         for role in self.roles_of(name):
             rules += [("grant", name, role), *([("role", role)] if role != ROOT else [])]
             rules += [("permit", role, access, *keys) for keys, access in self.roles.get(role, ())]
@@ -184,6 +191,8 @@ def require_rule(rule: Any) -> Rule:
         case ("grant", str(name), str(role)):
             is_valid = _is_grantee(name) and _is_role_name(role)
             need = _GRANTEE if _is_role_name(role) else _ROLE_NAME
+        case ("read-journal", str(name)):
+            is_valid, need = _is_grantee(name), _GRANTEE
         case ("quota", bytes(prefix), int() | None as size, int() | None as keys):
             counts = [count for count in (size, keys) if count is not None]
             is_valid = len(prefix) <= KEY_BYTES_MAX and bool(counts) and all(map(_is_count, counts))

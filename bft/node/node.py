@@ -24,6 +24,7 @@ from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.trace import Tracer
 from bft.governance.pending_commands import PendingCommand
+from bft.journal.notes import origin_of
 from bft.net.network import Network
 from bft.net.schedule import Schedule
 from bft.node.admission import CertificateAdmission
@@ -45,7 +46,7 @@ from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import CheckpointCertificate, DiskRoom, Seq, StableCheckpoint
 from bft.protocol.parameters import MS
 from bft.rounds.greeting import client_refusal, peer_refusal
-from bft.rounds.ports import Ports
+from bft.rounds.ports import JournalPorts, Ports
 from bft.rounds.rounds import Rounds
 from bft.service import StateMachine
 from bft.service.loader import ServiceNotFound, load_service
@@ -53,6 +54,7 @@ from bft.state.snapshot import Snapshot
 from bft.storage.directory import DataDirectory, Recovered
 from bft.storage.recent_results import RecentResults
 from bft.storage.wal_format import Identity
+from bft_crypto.verifier import verify
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +155,17 @@ class Node:
         self.defragment: Final = self._disk_keeper.ask_to_defragment
         self.member: Final = cluster.replicas[config.id].member
         authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
-        ports = Ports(process=self, clock=time, disk=self._disk, opener=authenticator, encode=encode_frame)
+        journal = JournalPorts(
+            files=self.data.journal,
+            bytes_max=0 if self.data.snapshots is None else config.journal_bytes_max,
+            origin=origin_of(cluster.cluster),
+            keys=cluster.replica_keys,
+            sign=identity.key.sign,
+            verify=verify,
+        )
+        ports = Ports(
+            process=self, clock=time, disk=self._disk, journal=journal, opener=authenticator, encode=encode_frame
+        )
         self.rounds: Final[Rounds] = Rounds(self.core, self.executor, cluster.parameters, ports)
         self.network: Final = Network(
             config,

@@ -2,8 +2,10 @@
 
 import os
 import time
+from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
@@ -14,6 +16,7 @@ from bft.config import ReplicaConfig
 from bft.config.runtime import Runtime
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
+from bft.journal.segments import NotKept
 from bft.net.network import Network
 from bft.node.disk_keeper import DiskKeeper
 from bft.node.observations import Observations
@@ -160,6 +163,7 @@ class StatusReport:
             },
             "defragmentation": self.disk.document(),
             "wal": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
+            "journal": self._journal(),
             "history": list(self.observations.history.samples),
         }
 
@@ -171,6 +175,28 @@ class StatusReport:
             tuple(peer for peer in self.network.dialers if not self.rounds.connections.is_connected(peer)),
             tuple(evidence.accused for evidence in self.core.evidence),
         )
+
+    def _journal(self) -> dict[str, Any]:
+        """How far back the replica's journal reaches; `first` and `since` are 0 if it keeps nothing."""
+        journal = self.rounds.journal
+        kept, interval = journal.kept, journal.kept.segments.interval
+        firsts = kept.files.firsts[: bisect_right(kept.files.firsts, kept.certified.size)]
+        since_ns = 0
+        with suppress(NotKept):
+            since_ns = kept.segments.head_from(1).entries[0].time_ns
+        return {
+            "first": firsts[0] if firsts else 0,
+            "since": since_ns // SECOND,
+            "last": kept.certified.size,
+            "missing": kept.certified.size - firsts[0] + 1 - interval * len(firsts) if firsts else 0,
+            "signed": journal.signatures.size,
+            "bytes": kept.bytes,
+            "bytes_max": kept.bytes_max,
+            "bytes_allowed": kept.limit,
+            "fetched_segments": journal.fetch.fetched,
+            "damaged_segments": kept.damaged,
+            "failure": self.data.journal.failure,
+        }
 
     def _accounts(self) -> dict[str, dict[str, dict[str, int]]]:
         """The accounts of the peers, and of the few tenants that hold most."""

@@ -71,13 +71,14 @@ class Change:
         _require_enough_staying(len(config.replicas), previous)
         if not 0 <= self.view < len(replicas) or previous[self.view] is None:
             raise InvalidMessage(f"replica {self.view} cannot lead the next epoch")
+        begins = Beginning(seq, root, self.view, previous, config.epoch + 1)
         after = replace(
             config,
-            epoch=config.epoch + 1,
+            epoch=begins.epoch,
             members=tuple([members[name] for name in sorted(members)]),
             replicas=replicas,
             threshold=self.threshold,
-            parameters=replace(config.parameters, n=len(replicas), begins=Beginning(seq, root, self.view, previous)),
+            parameters=replace(config.parameters, n=len(replicas), begins=begins),
             genesis_root=None,
         )
         return replace(after, retired_keys=(config.retired_keys | config.keys) - after.keys)

@@ -18,6 +18,7 @@ class Beginning:
     view: int = 0  # the first view, so that an epoch need not begin with a primary that is down
     # For each replica, the number that the replica had in the epoch before; None: the replica is new.
     previous: tuple[int | None, ...] = ()
+    epoch: int = 0
 
 
 ORIGIN = Beginning()  # of a new cluster
@@ -60,6 +61,7 @@ class Parameters:
     rejoin_interval_ns: int = 600 * SECOND  # between two view changes requested by a peer with amnesia
     straggler_wait_ns: int = 30 * SECOND  # a peer alone in a view change waits so long for other replicas to follow
     straggler_doublings_max: int = 7  # that wait doubles each time, up to this often: an hour
+    journal_interval_ns: int = 60 * SECOND  # between two checkpoints that an idle cluster takes for its journal
     clock_bound_ns: int = 30 * SECOND  # a fresh proposal's time may differ this much from the local wall clock
 
     batch_memory_bytes_max: int = 32 << 20  # of the batches in memory; further batches are read from the WAL

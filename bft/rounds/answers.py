@@ -1,4 +1,4 @@
-"""Answers that one replica gives without ordering: queries, proofs of the state, backups.  For watches see `watches`.
+"""Answers that one replica gives without ordering: queries, proofs, backups, the journal.  For watches see `watches`.
 
 A query waits until the batches that were prepared when it came are executed.  It waits at its tenant's cost, and is
 answered in its tenant's turns.
@@ -9,7 +9,22 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from bft.codec import Defragment, Examine, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Resume, Watch
+from bft.codec import (
+    AskJournal,
+    Defragment,
+    Examine,
+    FetchEntries,
+    FetchRecords,
+    Inspect,
+    Inspection,
+    JournalNote,
+    ProofAnswer,
+    Prove,
+    Query,
+    QueryAnswer,
+    Resume,
+    Watch,
+)
 from bft.core.effects import Rejection
 from bft.core.events import Event, Instant, ReleaseCheckpoint
 from bft.core.replica import Replica
@@ -18,10 +33,12 @@ from bft.protocol.messages import FetchState, Refusal, Seq
 from bft.protocol.parameters import Parameters
 from bft.rounds.accounts import WAITING, Accounts, Connection
 from bft.rounds.gate import Question
+from bft.rounds.journal import JournalKeeper
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Process
 from bft.rounds.watches import Watches
 from bft.service.results import abridge
+from bft_crypto.certificates import Role
 
 _QUESTION_BYTES: Final = 512  # of memory for a question that waits, besides its operations
 _OPERATION_BYTES: Final = 48
@@ -38,6 +55,7 @@ class Answers:
         *,
         accounts: Accounts,
         outgoing: Outgoing,
+        journal: JournalKeeper,
         process: Process,
         post: Callable[[Event], None],
     ) -> None:
@@ -46,6 +64,7 @@ class Answers:
         self._result_bytes_max = parameters.result_bytes_max
         self._accounts = accounts
         self._outgoing = outgoing
+        self._journal = journal
         self._process = process
         self._post = post
         self.waiting: Final[dict[Connection, deque[tuple[Seq, Query]]]] = {}  # each with the batch that it waits for
@@ -76,6 +95,17 @@ class Answers:
                 self._outgoing.answer_at_once(connection, self._core.read_state(question, now))
             case FetchState():
                 self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_RIGHT))
+            case AskJournal(nonce):
+                self._outgoing.answer_at_once(connection, JournalNote(nonce, self._journal.signatures.note))
+            case FetchEntries() | FetchRecords():
+                self._read_journal(connection, question)
+
+    def _read_journal(self, connection: Connection, question: FetchEntries | FetchRecords) -> None:
+        subject = connection.remote.subject
+        if self._state.may_read_journal(subject.name, is_administrator=subject.role is Role.ADMIN):
+            self._outgoing.answer_at_once(connection, self._journal.read(question))
+        else:
+            self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_JOURNAL_RIGHT))
 
     def _operate(self, connection: Connection, order: Defragment | Resume) -> None:
         """No member decides for another: a copy takes the disk's space and time, and a released vote is spent."""

@@ -1,10 +1,22 @@
 """Turns frames into events and questions: decodes the frames and verifies the signatures."""
 
 from collections import Counter
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from bft.codec import Defragment, Examine, Inspect, MessageType, Prove, Query, Resume, Watch
+from bft.codec import (
+    AskJournal,
+    Defragment,
+    Examine,
+    FetchEntries,
+    FetchRecords,
+    Inspect,
+    MessageType,
+    Prove,
+    Query,
+    Resume,
+    Watch,
+)
 from bft.core.events import ClientRequest, Received
 from bft.core.replica import Replica
 from bft.errors import InvalidMessage, rejection_reason
@@ -22,6 +34,7 @@ from bft.protocol.messages import (
 )
 from bft.rounds.accounts import Connection, Frame
 from bft.rounds.connections import Connections
+from bft.rounds.journal import JournalMessage
 from bft.rounds.ports import Opener
 from bft_crypto.certificates import Role
 
@@ -39,11 +52,35 @@ _ADMIN_ONLY: Final[dict[int, str]] = {
     MessageType.EXAMINE: "examines the execution",
     MessageType.RESUME: "ends a halt",
 }
-_QUESTIONS: Final = frozenset({MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, *_ADMIN_ONLY})
+_JOURNAL_READS: Final = (MessageType.FETCH_ENTRIES, MessageType.FETCH_RECORDS)
+_JOURNAL: Final = frozenset({MessageType.JOURNAL_SIGNATURE, MessageType.ENTRIES, MessageType.RECORDS, *_JOURNAL_READS})
+_QUESTIONS: Final = frozenset(
+    {MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, MessageType.ASK_JOURNAL, *_JOURNAL_READS, *_ADMIN_ONLY}
+)
 _LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
 _NAMES: Final = {int(kind): kind.name for kind in MessageType}
 
-Question: TypeAlias = Query | Watch | Prove | Inspect | Defragment | Examine | Resume | FetchState
+
+class JournalFrame(NamedTuple):
+    """A peer's message about the journal, which the core does not see."""
+
+    sender: ReplicaId
+    message: JournalMessage
+
+
+Question: TypeAlias = (
+    Query
+    | Watch
+    | Prove
+    | Inspect
+    | Defragment
+    | Examine
+    | Resume
+    | FetchState
+    | AskJournal
+    | FetchEntries
+    | FetchRecords
+)
 
 
 class Gate:
@@ -62,7 +99,7 @@ class Gate:
         self.received: Counter[str] = Counter()  # frames that came, by type
         self.redundant = 0  # votes after the quorum was complete, and answers to no question
 
-    def open(self, connection: Connection, frame: Frame) -> Received | ClientRequest | Question | None:
+    def open(self, connection: Connection, frame: Frame) -> Received | JournalFrame | ClientRequest | Question | None:
         """The content of the frame; None if the frame is refused or redundant."""
         name, sender = _NAMES[frame.type], connection.account.replica
         self.received[name] += 1
@@ -75,9 +112,11 @@ class Gate:
             self._connections.close(connection, f"{name}: {rejection_reason(error)}")
             return None
 
-    def _open_peer(self, connection: Connection, frame: Frame, sender: ReplicaId) -> Received | None:
+    def _open_peer(self, connection: Connection, frame: Frame, sender: ReplicaId) -> Received | JournalFrame | None:
         if connection.transport.dialled is not None:
             raise InvalidMessage("a frame on a connection that only sends")
+        if frame.type in _JOURNAL:
+            return JournalFrame(sender, self._opener.open_question(frame.type, frame.body))
         if frame.type in _VOTES:
             message = self._opener.open_vote(sender, frame.type, frame.body, self._core.is_redundant)
         elif frame.type in _ANSWERS and not self._core.expects(sender, _ANSWERS[frame.type]):

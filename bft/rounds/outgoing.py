@@ -14,7 +14,7 @@ from msgspec import Struct, field
 from bft.codec import FrameMessage, Replies
 from bft.core.effects import Record, SendReply, batch_in
 from bft.protocol import footprint
-from bft.protocol.messages import ClientKey, EarlyReply, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
+from bft.protocol.messages import ClientKey, EarlyReply, Refusal, ReplicaId, Reply, ReplyStatus, Seq
 from bft.rounds.accounts import OUTGOING, TENANT_MAX, Connection
 from bft.rounds.connections import Connections
 from bft.rounds.ports import Ports
@@ -78,7 +78,7 @@ class Outgoing:
     def on_executed(self, seq: Seq) -> None:
         self._present.executed = seq
 
-    def send(self, peers: Iterable[ReplicaId], message: PeerMessage) -> None:
+    def send(self, peers: Iterable[ReplicaId], message: FrameMessage) -> None:
         """Add a message to peers.  Without a connection or room it is dropped; the protocol retransmits."""
         frame, outbound = self._frame(message), self._connections.outbound
         for peer in peers:

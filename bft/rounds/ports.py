@@ -8,6 +8,7 @@ from bft.codec import Examine, FrameMessage
 from bft.core.effects import Effect, Record
 from bft.core.events import Event
 from bft.governance.pending_commands import PendingCommand
+from bft.journal.kept import JournalFiles
 from bft.protocol.messages import (
     Authenticated,
     CheckpointCertificate,
@@ -184,11 +185,24 @@ class Process(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class JournalPorts:
+    """Where a replica keeps its journal, and how the replicas sign it."""
+
+    files: JournalFiles
+    bytes_max: int
+    origin: str
+    keys: Sequence[bytes]  # of the replicas
+    sign: Callable[[bytes], bytes]
+    verify: Callable[[bytes, bytes, bytes], bool]  # key, text, signature
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Ports:
     """All surroundings of one replica."""
 
     process: Process
     clock: Clock
     disk: Disk
+    journal: JournalPorts
     opener: Opener
     encode: Callable[[FrameMessage], bytes]

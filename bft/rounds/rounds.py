@@ -4,7 +4,7 @@
    `answers`.
 2. The core gets the replica's own events, settles, and looks at its timers.
 3. The round's records go to the WAL, and the round's messages wait for them (`outgoing`).
-4. A stable checkpoint goes to the disk (`saves`).
+4. A stable checkpoint goes to the disk (`saves`), after its part of the `journal`.
 """
 
 from collections.abc import Iterable
@@ -22,7 +22,8 @@ from bft.rounds.accounts import Connection, Frame
 from bft.rounds.answers import Answers
 from bft.rounds.connections import Connections
 from bft.rounds.fair_share import FairShare
-from bft.rounds.gate import Gate
+from bft.rounds.gate import Gate, JournalFrame
+from bft.rounds.journal import JournalKeeper
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Ports
 from bft.rounds.readiness import Readiness
@@ -58,13 +59,15 @@ class Rounds:
         self.shares: Final = FairShare(core.waiting_tenants)
         self.gate: Final = Gate(ports.opener, self.connections, core)
         self.outgoing: Final = Outgoing(self.connections, ports)
-        self.saves: Final = Saves(state, ports, self.post)
+        self.journal: Final = JournalKeeper(core, executor, self.connections, self.outgoing, ports)
+        self.saves: Final = Saves(state, self.journal, ports, self.post)
         self.answers: Final = Answers(
             core,
             state,
             parameters,
             accounts=self.accounts,
             outgoing=self.outgoing,
+            journal=self.journal,
             process=ports.process,
             post=self.post,
         )
@@ -135,8 +138,9 @@ class Rounds:
         self._turns.serve(core.primary, self._now.monotonic_ns, is_behind=core.last_executed < core.stable.seq)
         self._settle()
         roll_call_ns = self.readiness.answer_if_due(self._now.monotonic_ns)
+        journal_ns = self.journal.run_if_due(self._now.monotonic_ns)
         self._submit()
-        return self._plan_next(self._clock.monotonic_ns(), roll_call_ns)
+        return self._plan_next(self._clock.monotonic_ns(), roll_call_ns, journal_ns)
 
     def _read_clock(self) -> Instant:
         return Instant(self._clock.monotonic_ns(), self._clock.time_ns())
@@ -167,8 +171,8 @@ class Rounds:
         """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
         self.connections.admit_by(self._executor.admin_commands.revocations.lists, is_known=self._core.knows_admission)
 
-    def _plan_next(self, now_ns: int, roll_call_ns: int | None) -> int | None:
-        due = [self._core.next_deadline_ns, roll_call_ns, self.saves.commit_if_due(now_ns)]
+    def _plan_next(self, now_ns: int, *planned_ns: int | None) -> int | None:
+        due = [self._core.next_deadline_ns, *planned_ns, self.saves.commit_if_due(now_ns)]
         watches = self.answers.watches
         if self.answers.waiting or watches.watchers or self.accounts.is_any_blocked:
             if sweep := self._sweep_ns <= now_ns:
@@ -197,6 +201,8 @@ class Rounds:
             effects = self._core.absorb(opened, self._now)
             self._gather(opened, effects)
             return Work.ASKED if _PROGRESS.isdisjoint(map(type, effects)) else Work.USEFUL
+        if isinstance(opened, JournalFrame):
+            return Work.USEFUL if self.journal.on_peer(*opened, self._now.monotonic_ns) else Work.ASKED
         if isinstance(opened, ClientRequest):
             effects = self._core.absorb(opened, self._now)
             self._gather(opened, effects)

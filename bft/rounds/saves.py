@@ -7,8 +7,10 @@ from bft.core.events import DiskMeasured, Event, SnapshotSaved
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import GENESIS, CheckpointCertificate, DiskRoom, Seq
 from bft.protocol.parameters import MS, SECOND
+from bft.rounds.journal import JournalKeeper
 from bft.rounds.ports import Ports
-from bft.scheduling.disk_guard import room_of
+from bft.scheduling.disk_guard import DiskUse, room_of
+from bft.state.snapshot import Snapshot
 
 LAG_BYTES_MAX: Final = 64 << 20  # that the WAL may grow while a stable checkpoint is not durable
 RETRY_NS: Final = 2 * SECOND  # after this time a full disk may have free space
@@ -20,8 +22,11 @@ _MEASURED_EVERY_BYTES: Final = 256 << 10
 class Saves:
     """Saves only certified states, so that a replica can recover from whatever it finds."""
 
-    def __init__(self, state: ReplicatedState, ports: Ports, post: Callable[[Event], None]) -> None:
+    def __init__(
+        self, state: ReplicatedState, journal: JournalKeeper, ports: Ports, post: Callable[[Event], None]
+    ) -> None:
         self._state = state
+        self._journal = journal
         self._disk = ports.disk
         self._clock = ports.clock
         self._wake = ports.process.wake
@@ -41,6 +46,9 @@ class Saves:
     def on_recovered(self, certificate: CheckpointCertificate) -> None:
         """The state that was on the disk at the start."""
         self.durable, self._stable = certificate.seq, certificate
+        self._measure(0)  # before the replay writes to the journal
+        if (state := self._certified_state()) is not None:
+            self._journal.on_certified(state)
 
     @property
     def lags(self) -> bool:
@@ -61,11 +69,16 @@ class Saves:
         if now_ns < self._measured[0] and abs(written - self._measured[1]) < _MEASURED_EVERY_BYTES:
             return None
         self._measured = now_ns + _MEASURED_EVERY_NS, written
-        use = disk.measure(unstored_bytes=unstored_bytes)
+        use = self._measure(unstored_bytes)
         if use is None or room_of(use) is self._room:
             return None
         self._room = room_of(use)
         return DiskMeasured(use)
+
+    def _measure(self, unstored_bytes: int) -> DiskUse | None:
+        if (use := self._disk.measure(unstored_bytes=unstored_bytes)) is not None:
+            self._journal.kept.on_measured(use)
+        return use
 
     def want(self, seq: Seq) -> None:
         """Save the state at checkpoint `seq` soon after `seq` is stable, unless a later checkpoint overtakes `seq`."""
@@ -81,11 +94,16 @@ class Saves:
         stable = self._stable
         is_wanted = stable.seq in self._wanted
         self._wanted = {seq for seq in self._wanted if seq > stable.seq}
-        if is_wanted and self._state.root_at(stable.seq) == stable.root:
+        if is_wanted and (state := self._certified_state()) is not None:
+            self._journal.on_certified(state)  # first, because no replay repeats the batches before a saved state
             self._disk.save(stable, self._state.save(stable.seq))
             if self._written is None:
                 self._wal_bytes = self._disk.wal_bytes
             self._written = stable.seq
+
+    def _certified_state(self) -> Snapshot | None:
+        state = self._state.snapshot_at(self._stable.seq)
+        return state if state is not None and state.root == self._stable.root else None
 
     def commit_if_due(self, now_ns: int) -> int | None:
         """At the end of a round: begin a commit if one is due; otherwise return when one will be, monotonic."""

@@ -46,6 +46,12 @@ class AccountabilityChecker(Checker):
     def on_sent(self, host: Host, message: Any) -> None:
         pass
 
+    def on_sealed(self, host: Host, first: Seq) -> None:
+        pass
+
+    def on_journal_signed(self, host: Host, text: bytes) -> None:
+        pass
+
     def on_restart(self, host: Host) -> None:
         host.state.applied.clear()
 

@@ -67,6 +67,7 @@ from bft.sim.early_outcomes import EarlyOutcomes
 from bft.sim.faults import ActiveFaults
 from bft.sim.governance_checker import GovernanceChecker
 from bft.sim.hosts import Host, Observer
+from bft.sim.journal import JournalChecker
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND, Scheduler
@@ -100,6 +101,7 @@ class Checker(Observer):
         self.active_faults = ActiveFaults()  # of the run, if anybody makes some
         self.governance = GovernanceChecker(members, self._fail)
         self.early = EarlyOutcomes(self._fail)
+        self.journal = JournalChecker(options.parameters.checkpoint_interval, self._fail)
         self._members = members
         self.accused: set[ReplicaId] = set()  # by evidence in an executed batch
         self._executed: dict[Seq, Digest] = {}  # the one history
@@ -156,6 +158,7 @@ class Checker(Observer):
     def begin_epoch(self, before: Checker, begins: Beginning) -> None:
         """The epoch goes on where the one before ended: nothing that was executed there may be executed again."""
         self._operations, self._outcomes = before._operations, before._outcomes
+        self.journal, before.journal.fail = before.journal, self._fail
         self._clock = before._clock[-1:]
         self._before_crash = [(-1, b"")] * self._options.n
         self._proven.stable.add(begins.seq)
@@ -258,6 +261,15 @@ class Checker(Observer):
             self._fail(f"replica {host.id} cuts its WAL at {seq}, but its saved state is of {host.disk.saved_seq}")
         self._recoverable[host.id] = max(seq, self._recoverable[host.id])
 
+    def on_sealed(self, host: Host, first: Seq) -> None:
+        if host.correct:
+            self.journal.on_sealed(host.id, first, host.disk.journal.sealed[first], self._executed)
+
+    def on_journal_signed(self, host: Host, text: bytes) -> None:
+        if host.correct and host.core is not None:
+            stable, begins = max(host.core.stable.seq, host.disk.saved_seq), self._options.parameters.begins.seq
+            self.journal.on_signed(host.id, text, stable=stable, begins=begins)
+
     def on_restart(self, host: Host) -> None:
         core = host.core
         if not host.correct or core is None:
@@ -306,6 +318,7 @@ class Checker(Observer):
             return
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
             self._fail(f"a correct client's {describe(request)} ended in {outcome.status.name}")
+        self.journal.on_accepted(outcome)
         executed = self._outcomes.get(_place(request.id, outcome.seq))
         if not accepted.replies:
             self.coverage.note("accepted early")

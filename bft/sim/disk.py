@@ -26,6 +26,7 @@ from bft.core.effects import (
 )
 from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
 from bft.protocol.parameters import Beginning
+from bft.sim.journal import MemoryJournal
 from bft.state.blocks import MemoryBlockStore
 
 
@@ -48,6 +49,7 @@ class DiskCopy:
     records: tuple[Record, ...]
     saved: Saved | None
     lost: bool
+    journal: dict[Seq, bytes]
 
 
 class Disk:
@@ -56,7 +58,7 @@ class Disk:
     A state is durable when `save` is called; the caller delays that call.
     """
 
-    def __init__(self, inherited: Saved | None = None) -> None:
+    def __init__(self, inherited: Saved | None = None, journal: MemoryJournal | None = None) -> None:
         """`inherited`: the state that an earlier epoch saved, whose certificate counts for nothing in this one."""
         self.appended = 0  # records ever appended
         self.synced = 0  # how many of the appended records are durable
@@ -67,6 +69,7 @@ class Disk:
             inherited[1],
         )
         self.saved_before: Saved | None = None  # of an earlier checkpoint
+        self.journal = journal or MemoryJournal()
         self._lost = False
 
     def append(self, record: Record) -> None:
@@ -116,6 +119,7 @@ class Disk:
     def lose(self) -> None:
         """Everything is gone; to be called while the process is down."""
         self._durable, self.saved, self._lost = [], None, True
+        self.journal.replace({})
 
     def lose_block(self) -> None:
         """A block of the saved state is damaged, and the next start salvages the others."""
@@ -128,13 +132,14 @@ class Disk:
 
     def copy(self) -> DiskCopy:
         """A copy of the durable contents, like a backup or a virtual machine's snapshot."""
-        return DiskCopy(tuple(self._durable), self.saved, self._lost)
+        return DiskCopy(tuple(self._durable), self.saved, self._lost, dict(self.journal.sealed))
 
     def roll_back(self, copy: DiskCopy) -> list[Record]:
         """Put an older copy in place, while the process is down; the records that were lost by that."""
         kept = {id(record) for record in copy.records}
         lost = [record for record in self._durable if id(record) not in kept]
         self._durable, self.saved, self._lost = list(copy.records), copy.saved, copy.lost
+        self.journal.replace(copy.journal)
         return lost
 
     def recover(self) -> tuple[list[Record], CheckpointCertificate, SavedState | None]:

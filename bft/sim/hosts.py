@@ -26,6 +26,7 @@ from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.clock import Clock
 from bft.sim.conspiracy import Conspiracy
 from bft.sim.disk import Disk, Saved
+from bft.sim.journal import journal_ports
 from bft.sim.members import Members
 from bft.sim.network import Address
 from bft.sim.observed_state import ObservedState
@@ -63,6 +64,12 @@ class Observer(ABC):
 
     @abstractmethod
     def on_truncated(self, host: Host, seq: Seq) -> None: ...
+
+    @abstractmethod
+    def on_sealed(self, host: Host, first: Seq) -> None: ...
+
+    @abstractmethod
+    def on_journal_signed(self, host: Host, text: bytes) -> None: ...
 
     @abstractmethod
     def on_restart(self, host: Host) -> None: ...
@@ -132,6 +139,7 @@ class Host:
             conspiracy.join(replica, self._signer)
         self._behaviour_random = random.Random(f"behaviour {scheduler.random.random()}")
         self._scrub_random = random.Random(f"scrub {options.seed} {address}")
+        self._journal_random = random.Random(f"journal {options.seed} {address}")
         self.core: Replica | None = None
         self._boot()
 
@@ -170,7 +178,13 @@ class Host:
             wal=RecordedBatches(self.disk.records),
         )
         opener, seal = self._registry.opener(self.id), self._registry.seal
-        ports = Ports(process=self, clock=self, disk=self, opener=opener, encode=seal)
+        files = self.disk.journal
+        files.on_sealed, files.lies = (
+            partial(self._observer.on_sealed, self),
+            None if self.correct else self._journal_random,
+        )
+        journal = journal_ports(files, self.id, self._parameters.n, partial(self._observer.on_journal_signed, self))
+        ports = Ports(process=self, clock=self, disk=self, journal=journal, opener=opener, encode=seal)
         self.rounds = Rounds(core, self.executor, self._parameters, ports)
 
     def begin_epoch(self, disk: Disk) -> None:
@@ -214,6 +228,7 @@ class Host:
             return
         self.incarnation += 1
         self._observer.on_durable(self, self.disk.crash(self._scheduler.random))
+        self.disk.journal.crash(self._journal_random)
         self._observer.on_crash(self)
         self.core, self.is_serving = None, False
         for transport in self._transports.values():
@@ -268,6 +283,7 @@ class Host:
 
     def damage(self, chance: random.Random) -> None:
         """Lose a block on disk or change a value, in turn; the replica notices before executing anything more."""
+        self.disk.journal.damage(self._journal_random)
         if self.executor.last_executed % 2 and self.disk.saved_seq:
             self.crash()
             self.disk.lose_block()
@@ -440,6 +456,7 @@ class Host:
     wal_bytes = unsaved_bytes = 0  # so the replica never waits for a save
 
     def measure(self, *, unstored_bytes: int) -> DiskUse:
+        self.disk.journal.has_lost |= self.disk_use != AMPLE_DISK
         return self.disk_use
 
     def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
@@ -483,9 +500,11 @@ class Host:
             saved = self._head[0], self.state.on_disk(self._head[1])
         elif saved is not None:
             saved = saved[0], self.state.on_disk(saved[1].name, is_salvaged=saved[1].is_salvaged)
-        self._later(int(self._scheduler.random.random() * 2 * self._options.snapshot_ns), self._committed, saved)
+        delay_ns = int(self._scheduler.random.random() * 2 * self._options.snapshot_ns)
+        self._later(delay_ns, self._committed, saved, set(self.disk.journal.unsynced))
 
-    def _committed(self, saved: Saved | None) -> None:
+    def _committed(self, saved: Saved | None, segments: set[Seq]) -> None:
+        self.disk.journal.unsynced -= segments
         if saved is not None:
             self.disk.save(*saved)
         self.rounds.saves.on_committed()

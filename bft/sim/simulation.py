@@ -53,6 +53,7 @@ from bft.sim.transport import SimulatedTransport
 from bft.sim.violation import Violation
 from bft.state.blocks import StateDamage
 
+_JOURNAL_TIMEOUT_NS = 200 * SECOND  # two passes of the scrub, and the longest pause of the fetch
 _SETTLED_EVERY_NS = 100 * MS
 _DECISION_ATTEMPTS = 5  # a client of a small table may lose the answer that holds the policy
 
@@ -238,7 +239,29 @@ class Simulation(Carrier):
             self._change_policy()
         self._check_convictions()
         self._check_history()
-        return self._report()
+        run = self._report()
+        self._check_journal()
+        return run
+
+    def _check_journal(self) -> None:
+        """All correct replicas come to have the whole journal, with every acknowledged result."""
+        scheduler, journal, files = self._scheduler, self.checker.journal, [host.disk.journal for host in self.correct]
+        journal.may_have_gaps |= any(each.has_lost for each in files) or bool(self.options.crash_stop)
+        size = min(host.rounds.journal.kept.certified.size for host in self.correct)
+        if self.options.parameters.journal_interval_ns < self.options.liveness_timeout_ns // 2 and self._is_calm:
+            interval = self.options.parameters.checkpoint_interval
+            size = -(-journal.acknowledged_until // interval) * interval
+        deadline_ns = scheduler.now_ns + _JOURNAL_TIMEOUT_NS
+        while self.options.within_f and (lacking := journal.lacking(files, size)):
+            if scheduler.now_ns >= deadline_ns:
+                raise self._violation(lacking)
+            scheduler.run_until(scheduler.now_ns + _SETTLED_EVERY_NS)
+        journal.check_results()
+
+    @property
+    def _is_calm(self) -> bool:
+        """Whether an idle cluster has to reach a checkpoint: a faulty primary need not order the empty batches."""
+        return all(host.correct for host in self.hosts) and not (self.options.byzantine_clients or self.options.tenants)
 
     def _settle(self) -> None:
         scheduler, self._target_seq = self._scheduler, 0
@@ -306,7 +329,7 @@ class Simulation(Carrier):
         last_seq, root = self._last_state()
         self._check_convictions()
         view = chance.choice([new for new, old in enumerate(previous) if old is not None])
-        begins = Beginning(last_seq, root, view, previous)
+        begins = Beginning(last_seq, root, view, previous, self.options.parameters.begins.epoch + 1)
         states = inherited(self.hosts, begins, chance)
         self._is_over = True
         for host in self.hosts:
@@ -328,8 +351,15 @@ class Simulation(Carrier):
         begins = self.options.parameters.begins
         if self._before is not None:
             self.checker.begin_epoch(self._before.checker, begins)
-        for host, saved in zip(self.hosts, states, strict=True):
-            host.begin_epoch(Disk(saved))
+        earlier = [] if self._before is None else self._before.hosts
+        journals = [
+            earlier[old].disk.journal if saved and old is not None else None
+            for old, saved in zip(begins.previous, states, strict=True)
+        ]
+        for host in earlier:
+            self.checker.journal.may_have_gaps |= host.correct and host.disk.journal not in journals
+        for host, saved, journal in zip(self.hosts, states, journals, strict=True):
+            host.begin_epoch(Disk(saved, journal))
         return self._run()
 
     def watch(self, after_ns: int) -> None:

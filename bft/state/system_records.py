@@ -31,6 +31,11 @@ class SystemRecord(Enum):
     EVICTED_SESSIONS = b"evicted/", _DROPPED
     CONVICTION = b"evidence/", _DROPPED  # the new cluster has other replicas
 
+    # --- the journal
+    JOURNAL_EDGE = b"journal/edge", _DROPPED  # the new cluster begins a new journal
+    JOURNAL_FOLLOWS = b"journal/follows", _DROPPED  # of a restored cluster: the end of the old journal
+    JOURNAL_SECRET = b"journal/secret", _KEPT  # from which the salts of events are derived
+
     # --- governance
     POLICY = b"policy", _KEPT
     SETTINGS = b"settings", _KEPT  # that admin commands have changed

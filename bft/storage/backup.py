@@ -54,7 +54,7 @@ from bft.state.snapshot import Snapshot, named_blocks
 from bft.storage.files import sync_directory
 from bft.storage.scratch import scratch_directory
 
-FORMAT_VERSION: Final = 7
+FORMAT_VERSION: Final = 8
 _MAGIC: Final = b"bft-back"
 _HEADER: Final = struct.Struct(">8sII")
 _NUMBER_BYTES: Final = 4

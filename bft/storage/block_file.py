@@ -87,6 +87,7 @@ class BlockFile:
         self._reread_to = dict.fromkeys((BLOCKS_FILE, INDEX_FILE), 0)
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="state")
         self.commits = 0  # that are durable
+        self.before_commit: Callable[[], None] = lambda: None  # is called in the other thread
         self.on_commit: Callable[[Iterable[bytes]], None] | None = None  # gets the names, once `saved` shows them
         self._open()
 
@@ -314,6 +315,7 @@ class BlockFile:
             self._write(runs)
             if runs and self._sync:
                 files.sync(self._blocks.fileno())
+            self.before_commit()
 
     def _end_commit(self) -> None:
         commit, self._commit = self._commit, None

@@ -28,6 +28,7 @@ from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
 from bft.protocol.messages import Seq
 from bft.storage.disk_space import DiskSpace
 from bft.storage.files import remove, rename, sync_directory, touch
+from bft.storage.journal import JournalWriter
 from bft.storage.records import RecordType, WalEntry, decode_records, encode_record, epoch_begins, of_epoch, retained
 from bft.storage.snapshot import Saved, SnapshotStore, salvage_if_reported
 from bft.storage.wal import SEGMENT_BYTES, FileWal, MemoryWal, Wal
@@ -131,7 +132,12 @@ class DataDirectory:
         wal: Wal,
         snapshots: SnapshotStore | None,
         batches: WalBatches | None = None,
+        *,
+        sync: bool = False,
     ) -> None:
+        self.journal: Final = JournalWriter(path, sync=sync)
+        if snapshots is not None:
+            snapshots.blocks.before_commit = self.journal.sync
         self.batches = batches  # None with `durability = "memory"`
         self._disk_space = DiskSpace(path)
         self._lock = lock
@@ -241,11 +247,12 @@ class DataDirectory:
         except BaseException:
             snapshots.close()
             raise
-        return cls(path, lock, wal, snapshots, batches), Recovered(records, len(entries), saved, amnesiac)
+        return cls(path, lock, wal, snapshots, batches, sync=sync), Recovered(records, len(entries), saved, amnesiac)
 
     async def close(self) -> None:
         """Write the entries that wait, and unlock."""
         await self.wal.close()
         if self.snapshots is not None:
             await asyncio.to_thread(self.snapshots.close)  # may take long, and the connections are to close now
+        self.journal.close()
         self._lock.release()

@@ -28,7 +28,7 @@ from bft.errors import DataDirectoryError, ForeignDataError
 from bft.storage.records import WalEntry
 
 # A start and a repair check this before they touch the state's files, so it also rises when their layout changes.
-FORMAT_VERSION: Final = 11
+FORMAT_VERSION: Final = 12
 PAGE: Final = 4096  # no write to a page can harm another page
 _PADDING: Final = memoryview(bytes(PAGE))
 _MAGIC: Final = b"bft-log\0"

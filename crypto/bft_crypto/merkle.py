@@ -1,15 +1,19 @@
-"""Binary Merkle tree with inclusion proofs, shaped and hashed as in Certificate Transparency.  RFC 9162 §2.1
+"""Binary Merkle tree with inclusion and consistency proofs, hashed as in Certificate Transparency.  RFC 9162 §2.1
 
 Built bottom-up: a level of odd length hands its last node up unchanged, which yields the RFC's tree (split at the
 largest power of two).  Leaves and inner nodes are hashed under different prefixes, so neither passes for the other.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from hashlib import sha256
+from typing import NamedTuple, Self, TypeAlias
 
 _LEAF = b"\x00"
 _NODE = b"\x01"
 _HASH_SIZE = 32
+_SIZE_BYTES = 8
+
+Subtree: TypeAlias = Callable[[int, int], bytes]  # the hash of the tree's node over the leaves from start up to end
 
 
 def root(leaves: Sequence[bytes]) -> bytes:
@@ -57,6 +61,112 @@ def verify_inclusion(root: bytes, leaf: bytes, index: int, count: int, proof: by
         index >>= 1
         last >>= 1
     return used == len(proof) and node == root
+
+
+# --- a tree that grows
+
+
+class Edge(NamedTuple):
+    """A tree's right edge, which is all that the root and further leaves need."""
+
+    size: int = 0
+    hashes: tuple[bytes, ...] = ()  # of the full subtrees from left to right: one for each set bit of the size
+
+    @property
+    def root(self) -> bytes:
+        return _fold(self.hashes[:-1], self.hashes[-1]) if self.size else root(())
+
+    def extended(self, leaf: bytes) -> "Edge":
+        """The tree with one leaf more."""
+        kept = (self.size + 1).bit_count() - 1
+        return Edge(self.size + 1, (*self.hashes[:kept], _fold(self.hashes[kept:], sha256(_LEAF + leaf).digest())))
+
+    def subtree(self, start: int, leaf: bytes) -> bytes:
+        """The hash of the node that begins with leaf number `start` and ends with the next leaf, which is `leaf`."""
+        return _fold(self.hashes[start.bit_count() :], sha256(_LEAF + leaf).digest())
+
+    def encode(self) -> bytes:
+        return self.size.to_bytes(_SIZE_BYTES) + b"".join(self.hashes)
+
+    @classmethod
+    def decode(cls, encoded: bytes) -> Self:
+        """Read any bytes.  Raises ValueError."""
+        size = int.from_bytes(encoded[:_SIZE_BYTES])
+        if len(encoded) != _SIZE_BYTES + _HASH_SIZE * size.bit_count():
+            raise ValueError("a tree's edge has a hash for each set bit of the size")
+        return cls(size, tuple(_split(encoded[_SIZE_BYTES:])))
+
+
+def inclusion_proof(before: Edge, size: int, subtree: Subtree) -> bytes:
+    """The proof for the leaf after `before` in the tree of `size` leaves.  RFC 9162 §2.1.3.1
+
+    `subtree` is asked only for nodes to the right of that leaf.
+    """
+    if not before.size < size:
+        raise ValueError(f"a tree of {size} leaves has no leaf {before.size}")
+    return b"".join(_siblings(before, size, subtree, lambda start, end: end - start == 1)[::-1])
+
+
+def consistency_proof(old: Edge, size: int, subtree: Subtree) -> bytes:
+    """The proof that the tree of `size` leaves begins with `old`; empty if that has all leaves or none.  §2.1.4.1
+
+    `subtree` is asked only for nodes to the right of `old`.
+    """
+    if size < old.size:
+        raise ValueError(f"a tree of {size} leaves does not begin with {old.size}")
+    if old.size in (0, size):
+        return b""
+    siblings = _siblings(Edge(old.size - 1, old.hashes), size, subtree, lambda _, end: end == old.size)
+    return b"".join([*old.hashes[-1:] * (len(old.hashes) > 1), *siblings[::-1]])
+
+
+def verify_consistency(old_size: int, old_root: bytes, size: int, new_root: bytes, proof: bytes) -> bool:
+    """Whether the tree with `new_root` begins with the old one; hostile arguments are simply False.  RFC 9162 §2.1.4.2
+
+    Both sizes must come from a trusted or signed source.
+    """
+    if not 0 < old_size < size or len(proof) % _HASH_SIZE:
+        expected = new_root if old_size == size else root(())
+        return old_size in (0, size) and size >= 0 and not proof and old_root == expected
+    path = [old_root] * (old_size.bit_count() == 1) + _split(proof)
+    shift = (old_size & -old_size).bit_length() - 1
+    index, last = (old_size - 1) >> shift, (size - 1) >> shift
+    old = new = path[0] if path else b""
+    used = 1
+    while last:
+        if index & 1 or index < last:
+            if used >= len(path):
+                return False
+            sibling, used = path[used], used + 1
+            old = sha256(_NODE + sibling + old).digest() if index & 1 else old
+            new = sha256(_NODE + sibling + new if index & 1 else _NODE + new + sibling).digest()
+        index >>= 1
+        last >>= 1
+    return used == len(path) and (old, new) == (old_root, new_root)
+
+
+def _siblings(left: Edge, size: int, subtree: Subtree, is_end: Callable[[int, int], bool]) -> list[bytes]:
+    """From the root down towards leaf number `left.size`, as far as the node that `is_end` names."""
+    siblings, start, end = [], 0, size
+    while not is_end(start, end):
+        middle = start + (1 << (end - start - 1).bit_length() - 1)
+        if left.size < middle:
+            siblings.append(subtree(middle, end))
+            end = middle
+        else:
+            siblings.append(left.hashes[start.bit_count()])
+            start = middle
+    return siblings
+
+
+def _fold(lefts: Sequence[bytes], node: bytes) -> bytes:
+    for left in reversed(lefts):
+        node = sha256(_NODE + left + node).digest()
+    return node
+
+
+def _split(joined: bytes) -> list[bytes]:
+    return [joined[at : at + _HASH_SIZE] for at in range(0, len(joined), _HASH_SIZE)]
 
 
 def _leaf_hashes(leaves: Sequence[bytes]) -> list[bytes]:

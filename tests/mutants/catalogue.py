@@ -1948,7 +1948,7 @@ MUTANTS = (
     Mutant(
         "rounds: a state that is not the certified one is saved",
         _SAVES,
-        " and self._state.root_at(stable.seq) == stable.root",
+        " and state.root == self._stable.root",
         "",
     ),
     Mutant(

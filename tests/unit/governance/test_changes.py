@@ -39,7 +39,7 @@ def test_the_next_epoch_has_the_changes_members_threshold_and_beginning(four):
     after = Change(4, view=2, card=card("centre", "new")).apply(replace(four, genesis_root=b"g"), seq=16, root=b"r")
     assert [member.name for member in after.members] == ["centre", "east", "north", "south", "west"]
     assert (after.epoch, after.threshold, after.parameters.n, after.genesis_root) == (1, 4, 5, None)
-    assert after.parameters.begins == Beginning(16, b"r", 2, (0, 1, 2, 3, None))
+    assert after.parameters.begins == Beginning(16, b"r", 2, (0, 1, 2, 3, None), epoch=1)
     assert after.replicas == (*four.replicas, offer("centre", "new").entry(4, "centre"))
 
 

@@ -29,6 +29,7 @@ from bft.rounds.accounts import Account
 from bft.rounds.ports import Ports, Remote
 from bft.rounds.rounds import Rounds
 from bft.scheduling.disk_guard import DiskUse
+from bft.sim.journal import MemoryJournal, journal_ports
 from bft.sim.scheduler import WALL_EPOCH_NS
 from bft.sim.symbolic import (
     Registry,
@@ -147,7 +148,9 @@ class Machine:
         self.executor = executor = BatchExecutor(self.parameters, SymbolicAdmission(n=n), self.state)
         signer = SymbolicSigner(self.registry, me)
         self.core = Replica(id=me, parameters=self.parameters, signer=signer, executor=executor, state=self.state)
-        ports = Ports(process=self, clock=self, disk=self, opener=self.registry, encode=seal)
+        self.journal = MemoryJournal()
+        journal = journal_ports(self.journal, me, n)
+        ports = Ports(process=self, clock=self, disk=self, journal=journal, opener=self.registry, encode=seal)
         self.rounds = Rounds(self.core, executor, self.parameters, ports)
         self.rounds.start(Start())
         self.inbound = {peer: self.connect(symbolic_replica(peer)) for peer in range(n) if peer != me}

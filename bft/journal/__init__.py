@@ -1,0 +1,1 @@
+"""The journal: one RFC 9162 tree over all executed batches.  Pure; docs/concepts/journal.md has the design."""

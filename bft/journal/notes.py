@@ -1,0 +1,67 @@
+"""A journal checkpoint: the tree's size and root as a signed note (C2SP `tlog-checkpoint` and `signed-note`).
+
+Every replica signs the same three lines under the journal's own name, because some verifiers take no further line and
+no other name.  A note has no NUL, and everything else that a replica's key signs has one.
+"""
+
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+from bft.protocol.messages import Digest
+
+NOTE_BYTES_MAX: Final = 1 << 16
+_ED25519: Final = b"\x01"
+_KEY_ID_BYTES: Final = 4
+_TEXT: Final = re.compile(rb"([!-~]+)\n(0|[1-9][0-9]{0,18})\n([A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=)\n")
+_LINE: Final = re.compile("— ([^ \n]+) ((?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?)\n".encode())
+
+
+def origin_of(cluster: str) -> str:
+    """The name of a cluster's journal."""
+    return f"bft/{cluster}"
+
+
+def key_id(origin: str, key: bytes) -> bytes:
+    """The four bytes by which a line names a replica's key."""
+    return sha256(origin.encode() + b"\n" + _ED25519 + key).digest()[:_KEY_ID_BYTES]
+
+
+def verifier_key(origin: str, key: bytes) -> str:
+    """A replica's key in the form that other verifiers of signed notes take."""
+    return f"{origin}+{key_id(origin, key).hex()}+{b64encode(_ED25519 + key).decode()}"
+
+
+class JournalCheckpoint(NamedTuple):
+    """A claim about the journal's first `size` batches."""
+
+    origin: str
+    size: int
+    root: Digest
+
+    @property
+    def text(self) -> bytes:
+        """The bytes that are signed."""
+        return f"{self.origin}\n{self.size}\n{b64encode(self.root).decode()}\n".encode()
+
+    def note(self, signatures: Iterable[tuple[bytes, bytes]]) -> bytes:
+        """The signed note, with a line for each key and signature."""
+        lines = [f"— {self.origin} {b64encode(key_id(self.origin, key) + s).decode()}\n" for key, s in signatures]
+        return self.text + b"\n" + "".join(lines).encode()
+
+
+def read_note(note: bytes) -> tuple[JournalCheckpoint, list[tuple[bytes, bytes]]]:
+    """The claim in any bytes, and key id and signature of each line under the journal's name.  Raises ValueError.
+
+    Nothing is verified.  Lines under other names, such as a witness's, are passed over.
+    """
+    text, _, lines = note.partition(b"\n\n")
+    claim = _TEXT.fullmatch(text + b"\n") if len(note) <= NOTE_BYTES_MAX else None
+    found = [_LINE.fullmatch(line) for line in lines.splitlines(keepends=True)] if claim else []
+    if claim is None or not found or None in found:
+        raise ValueError("not a signed note with a journal's name, size and root")
+    signed = [b64decode(line[2]) for line in found if line and line[1] == claim[1]]
+    checkpoint = JournalCheckpoint(claim[1].decode(), int(claim[2]), b64decode(claim[3]))
+    return checkpoint, [(each[:_KEY_ID_BYTES], each[_KEY_ID_BYTES:]) for each in signed]

@@ -1,0 +1,185 @@
+"""A segment has the batches from one checkpoint to the next: first the joined records, then the *head*.
+
+The head has the tree's edge before the segment, and the entries.  So a segment proves itself to a reader that knows
+the tree at its end, and no proof needs an earlier segment: the oldest can go.  A segment is named by the sequence
+number of its first batch, and has the same bytes at every correct replica.
+"""
+
+import errno
+import struct
+from bisect import bisect_left
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property, lru_cache
+from hashlib import sha256
+from typing import Final, Protocol, Self
+
+from bft.journal.entries import ENTRY_BYTES_MAX, Entry
+from bft.messagepack import pack, typed_reader
+from bft.protocol.messages import Digest, Seq
+from bft_crypto import merkle
+from bft_crypto.merkle import Edge
+
+CHUNK_BYTES: Final = 256 << 10  # of records, in one answer
+_TRAILER: Final = struct.Struct(">32sI")  # the head's hash and length
+_HEADS_CACHED: Final = 16
+_SUBTREES_CACHED: Final = 1024
+_read_head: Final = typed_reader(tuple[bytes, tuple[bytes, ...]])
+
+
+def head_bytes_max(interval: int) -> int:
+    """The longest head of a segment with `interval` batches."""
+    return 32 + 64 * 32 + interval * (ENTRY_BYTES_MAX + 3)
+
+
+class NotKept(Exception):
+    """A segment is not there, or is damaged."""
+
+
+@dataclass(frozen=True)
+class Head:
+    """The public part of a segment."""
+
+    before: Edge
+    leaves: tuple[bytes, ...]  # the encoded entries
+
+    @property
+    def first(self) -> Seq:
+        return self.before.size + 1
+
+    @cached_property
+    def entries(self) -> tuple[Entry, ...]:
+        return tuple(map(Entry.decode, self.leaves))
+
+    @cached_property
+    def after(self) -> Edge:
+        return self.edge_at(self.before.size + len(self.leaves))
+
+    def edge_at(self, size: int) -> Edge:
+        """The tree of this size, which ends within the segment or right before it."""
+        edge = self.before
+        for leaf in self.leaves[: size - edge.size]:
+            edge = edge.extended(leaf)
+        return edge
+
+    def encode(self) -> bytes:
+        return pack((self.before.encode(), self.leaves))
+
+    @classmethod
+    def decode(cls, encoded: bytes, interval: int) -> Self:
+        """Read any bytes; only a trusted root for `after` proves the head.  Raises ValueError."""
+        edge, leaves = _read_head(encoded)
+        head = cls(Edge.decode(edge), leaves)
+        if head.before.size % interval or len(leaves) != interval or not head.entries:
+            raise ValueError("a segment has the batches from one checkpoint to the next")
+        return head
+
+    def trailer(self) -> bytes:
+        """The bytes that follow the records in the segment's file."""
+        encoded = self.encode()
+        return encoded + _TRAILER.pack(sha256(encoded).digest(), len(encoded))
+
+
+class SegmentFiles(Protocol):
+    """The complete segments of one replica."""
+
+    @property
+    def sizes(self) -> Mapping[Seq, int]:
+        """The length of each segment."""
+        ...
+
+    @property
+    def firsts(self) -> list[Seq]:
+        """The segments in ascending order."""
+        ...
+
+    def read(self, first: Seq, offset: int, length: int) -> bytes:
+        """Raises OSError."""
+        ...
+
+
+class Segments:
+    """Reads entries and records, and makes proofs.  Every method raises NotKept for what is missing or damaged."""
+
+    def __init__(self, files: SegmentFiles, interval: int) -> None:
+        self._files = files
+        self.interval: Final = interval
+        self.damaged: Final[set[Seq]] = set()  # segments that were found so; the owner removes them
+        self._head = lru_cache(_HEADS_CACHED)(self.read_head)
+        self._subtree = lru_cache(_SUBTREES_CACHED)(self._hash_subtree)
+
+    def first_of(self, seq: Seq) -> Seq:
+        """The segment that a batch belongs to."""
+        return seq - (seq - 1) % self.interval
+
+    def head(self, seq: Seq) -> Head:
+        """The head of the segment with this batch."""
+        if (first := self.first_of(seq)) not in self._files.sizes:
+            raise NotKept
+        return self._head(first)
+
+    def head_from(self, seq: Seq) -> Head:
+        """As `head`, or the next segment that is kept."""
+        firsts = self._files.firsts
+        if (place := bisect_left(firsts, self.first_of(seq))) == len(firsts):
+            raise NotKept
+        return self.head(firsts[place])
+
+    def read_head(self, first: Seq) -> Head:
+        """From the file, and not from the cache."""
+        end = self._files.sizes.get(first, 0) - _TRAILER.size
+        digest, length = _TRAILER.unpack(self._read(first, end, _TRAILER.size))
+        encoded = self._read(first, end - length, length) if length <= head_bytes_max(self.interval) else b""
+        try:
+            head = Head.decode(encoded, self.interval) if sha256(encoded).digest() == digest else None
+        except ValueError:
+            head = None
+        if head is None or head.first != first or sum([each.record_bytes for each in head.entries]) != end - length:
+            raise self._damage(first)
+        return head
+
+    def chunk(self, first: Seq, offset: int) -> bytes:
+        """`CHUNK_BYTES` of the segment's joined records, or the rest; unchecked."""
+        head = self.head(first)
+        left = sum([entry.record_bytes for entry in head.entries]) - offset
+        if head.first != first or left <= 0:
+            raise NotKept
+        return self._read(first, offset, min(left, CHUNK_BYTES))
+
+    def record(self, seq: Seq) -> tuple[Entry, bytes]:
+        """The entry of a batch, and its record."""
+        head = self.head(seq)
+        *earlier, entry = head.entries[: seq - head.before.size]
+        record = self._read(head.first, sum([each.record_bytes for each in earlier]), entry.record_bytes)
+        if sha256(record).digest() != entry.record:
+            raise self._damage(head.first)
+        return entry, record
+
+    def inclusion_proof(self, seq: Seq, size: int) -> bytes:
+        """The proof that the entry of `seq` is in the tree of `size` batches, which is at least `seq`."""
+        return merkle.inclusion_proof(self.head(seq).edge_at(seq - 1), size, self._subtree)
+
+    def consistency_proof(self, old: Edge, size: int) -> bytes:
+        """The proof that the tree of `size` batches continues `old`."""
+        return merkle.consistency_proof(old, size, self._subtree)
+
+    def _hash_subtree(self, start: int, end: int) -> Digest:
+        head = self.head(end)
+        return head.edge_at(end - 1).subtree(start, head.leaves[end - head.first])
+
+    def _read(self, first: Seq, offset: int, length: int) -> bytes:
+        if first not in self._files.sizes:
+            raise NotKept
+        try:
+            data = self._files.read(first, offset, length) if offset >= 0 else b""
+        except OSError as error:
+            if error.errno not in (errno.EIO, errno.ENOENT):  # too many open files, say: no reason to lose a segment
+                raise NotKept from error
+            data = b""
+        if len(data) != length:
+            raise self._damage(first)
+        return data
+
+    def _damage(self, first: Seq) -> NotKept:
+        self.damaged.add(first)
+        return NotKept()

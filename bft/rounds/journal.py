@@ -1,0 +1,114 @@
+"""A replica's work on its journal: it seals and signs at stable checkpoints, answers readers, fetches and scrubs."""
+
+from collections.abc import Iterator
+from typing import Final, TypeAlias
+
+from bft.codec import Entries, FetchEntries, FetchRecords, JournalSignature, Records
+from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
+from bft.journal.kept import KeptJournal
+from bft.journal.segments import NotKept
+from bft.journal.tree import edge_in
+from bft.protocol.messages import ReplicaId
+from bft.protocol.parameters import MS, SECOND
+from bft.rounds.connections import Connections
+from bft.rounds.journal_fetch import JournalFetch
+from bft.rounds.journal_signatures import JournalSignatures
+from bft.rounds.outgoing import Outgoing
+from bft.rounds.ports import Ports
+from bft.state.snapshot import Snapshot
+
+REPEAT_NS: Final = 2 * SECOND  # until the latest signature is sent again, for a peer that was away
+FIRST_SCRUB_NS: Final = 10 * SECOND  # after the first round
+_SCRUB_INTERVAL_NS: Final = 60 * SECOND  # between two passes
+_SCRUB_PAUSE_NS: Final = 50 * MS  # after a step, at least
+_SCRUB_PAUSE_FACTOR: Final = 100  # so the scrub takes a hundredth of the replica's time at most
+
+JournalMessage: TypeAlias = JournalSignature | FetchEntries | Entries | FetchRecords | Records
+
+
+class JournalKeeper:
+    """Times are monotonic."""
+
+    def __init__(
+        self, core: Replica, executor: BatchExecutor, connections: Connections, outgoing: Outgoing, ports: Ports
+    ) -> None:
+        parameters, journal, peers = executor.parameters, ports.journal, connections.accounts.peers
+        self._peers = peers
+        self._outgoing = outgoing
+        self._clock = ports.clock
+        self._begins = parameters.begins.seq
+        self.kept: Final = KeptJournal(
+            journal.files, interval=parameters.checkpoint_interval, bytes_max=journal.bytes_max
+        )
+        self.signatures: Final = JournalSignatures(core.id, core.quorums.weak, journal, journal.files.save_checkpoint)
+        self.fetch: Final = JournalFetch(
+            self.kept,
+            lambda: [peer for peer in peers if connections.is_connected(peer)],
+            lambda peer, question: outgoing.send((peer,), question),
+        )
+        self._repeat_ns = 0
+        self._scrub: Iterator[None] | None = None
+        self._scrub_ns = 0  # when the next step is due; 0: no round has run yet
+        executor.journal.on_entry = self.kept.on_entry
+
+    def on_certified(self, state: Snapshot) -> None:
+        """The replica has the state of a stable checkpoint.  Call this before that state is saved."""
+        edge, kept = edge_in(state), self.kept
+        if edge.size <= kept.certified.size:
+            return
+        since = kept.certified.size
+        kept.on_certified(edge)
+        if any(first not in kept.files.sizes for first in range(since + 1, edge.size, kept.segments.interval)):
+            self.fetch.look_again()
+        if edge.size >= self._begins:  # an earlier state is another epoch's to sign
+            self.signatures.sign(edge)
+            self._repeat_ns = 0
+
+    def run_if_due(self, now_ns: int) -> int:
+        """Do a little of the work in the background; returns when to call again."""
+        if now_ns >= self._repeat_ns:
+            self._repeat_ns = now_ns + REPEAT_NS
+            if self.signatures.latest is not None:
+                self._outgoing.send(self._peers, self.signatures.latest)
+        if now_ns >= self._scrub_ns:
+            self._scrub_ns = now_ns + (self._scrub_step() if self._scrub_ns else FIRST_SCRUB_NS)
+        if self.kept.segments.damaged and self.kept.remove_damaged():
+            self.fetch.look_again()
+        if now_ns >= self.fetch.due_ns:
+            self.fetch.run(now_ns)
+        return min(self._repeat_ns, self._scrub_ns, self.fetch.due_ns)
+
+    def _scrub_step(self) -> int:
+        """Returns the pause before the next step."""
+        began_ns, self._scrub = self._clock.monotonic_ns(), self._scrub or self.kept.scrub()
+        for _ in self._scrub:
+            return max(_SCRUB_PAUSE_NS, _SCRUB_PAUSE_FACTOR * (self._clock.monotonic_ns() - began_ns))
+        self._scrub = None
+        return _SCRUB_INTERVAL_NS
+
+    def on_peer(self, sender: ReplicaId, message: JournalMessage, now_ns: int) -> bool:
+        """Handle a peer's message; True if this replica needed it, so that the peer pays nothing."""
+        if isinstance(message, JournalSignature):
+            self.signatures.on_signature(sender, message)
+        elif isinstance(message, Entries | Records):
+            return self.fetch.on_answer(sender, message, now_ns)
+        else:
+            self._outgoing.send((sender,), self.read(message))
+        return False
+
+    def read(self, question: FetchEntries | FetchRecords) -> Entries | Records:
+        """The answer for a peer, or for a client that may read the whole journal; empty if that part is not kept."""
+        segments = self.kept.segments
+        if isinstance(question, FetchRecords):
+            try:
+                return Records(question.first, question.offset, segments.chunk(question.first, question.offset))
+            except NotKept:
+                return Records(question.first, question.offset, b"")
+        try:
+            head = segments.head_from(question.seq)
+            if head.after.size <= question.size:
+                return Entries(question.seq, head.encode(), segments.consistency_proof(head.after, question.size))
+        except NotKept:
+            pass
+        return Entries(question.seq, b"", b"")

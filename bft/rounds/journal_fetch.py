@@ -1,0 +1,135 @@
+"""Fetches the segments of the journal that a replica lacks, after a state transfer or damage, the newest first.
+
+The replica knows the tree at the end of a gap, from its state or from the next segment.  That proves the head of the
+last missing segment, and the head proves the records.  So a lying peer only wastes its own turn.
+
+One question is open at a time, and a pause follows each answer.  So the fetch stays within this replica's share at the
+peer, and leaves most of a slow link to the votes.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from bft.codec import Entries, FetchEntries, FetchRecords, Records
+from bft.journal.kept import KeptJournal
+from bft.journal.records import RecordsCheck
+from bft.journal.segments import CHUNK_BYTES, Head
+from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.parameters import MS, SECOND
+from bft_crypto.merkle import Edge
+
+ANSWER_NS: Final = 5 * SECOND  # until the next peer is asked
+_PAUSE_NS: Final = 5 * MS  # after an answer, at least
+_PAUSE_NS_A_BYTE: Final = 100
+_RETRY_NS: Final = SECOND  # until the gaps are tried again; doubles while nothing comes
+_RETRY_MAX_NS: Final = 60 * SECOND
+_NEWEST: Final = 1 << 64
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """One peer is asked for one segment."""
+
+    end: Edge  # trusted
+    first: Seq
+    peers: list[ReplicaId]  # the one that is asked, and those that are left
+    received: tuple[Head, RecordsCheck] | None = None
+    asked_ns: int | None = None  # None between an answer and the next question
+
+
+class JournalFetch:
+    """Times are monotonic."""
+
+    def __init__(
+        self,
+        kept: KeptJournal,
+        connected: Callable[[], Sequence[ReplicaId]],
+        send: Callable[[ReplicaId, FetchEntries | FetchRecords], None],
+    ) -> None:
+        self._kept = kept
+        self._connected = connected
+        self._send = send
+        self._attempt: _Attempt | None = None
+        self._until: Seq = _NEWEST  # this pass has tried the later segments
+        self._retry_ns = _RETRY_NS
+        self._slowest_ns: dict[ReplicaId, int] = {}  # of the answers in each peer's last attempt
+        self.due_ns = 0
+        self.fetched = 0  # segments
+
+    def look_again(self) -> None:
+        """There is a new gap."""
+        self._until, self._retry_ns = _NEWEST, _RETRY_NS
+        if self._attempt is None:
+            self.due_ns = 0
+
+    def run(self, now_ns: int) -> None:
+        """Ask the next question, or give up a silent peer.  To be called from `due_ns` on."""
+        if self._attempt is not None and self._attempt.asked_ns is not None:
+            self._fail(self._attempt, now_ns)
+        if (attempt := self._attempt or self._begin(now_ns)) is None:
+            return
+        if attempt.received is None:
+            self._send(attempt.peers[0], FetchEntries(attempt.first, attempt.end.size))
+        else:
+            self._send(attempt.peers[0], FetchRecords(attempt.first, attempt.received[1].offset))
+        attempt.asked_ns, self.due_ns = now_ns, now_ns + ANSWER_NS
+
+    def _begin(self, now_ns: int) -> _Attempt | None:
+        peers = sorted(self._connected(), key=lambda peer: self._slowest_ns.get(peer, 0))
+        if not (peers and self._kept.limit) or (end := self._kept.newest_gap(self._until)) is None:
+            self._end_pass(now_ns)
+            return None
+        self._until = end.size - 1
+        self._kept.seal_executed(end)
+        if (first := self._kept.segments.first_of(end.size)) not in self._kept.files.sizes:
+            self._attempt = _Attempt(end, first, peers)
+        return self._attempt
+
+    def _end_pass(self, now_ns: int) -> None:
+        self._attempt, self._until, self.due_ns = None, _NEWEST, now_ns + self._retry_ns
+        self._retry_ns = min(2 * self._retry_ns, _RETRY_MAX_NS)
+
+    def _fail(self, attempt: _Attempt, now_ns: int) -> None:
+        """Begin the segment anew with the next peer, so that a wrong byte is always the fault of one peer."""
+        self._kept.discard(attempt.first)
+        self._slowest_ns[attempt.peers.pop(0)] = ANSWER_NS
+        self._attempt = _Attempt(attempt.end, attempt.first, attempt.peers) if attempt.peers else None
+        self.due_ns = now_ns + _PAUSE_NS
+
+    def on_answer(self, sender: ReplicaId, answer: Entries | Records, now_ns: int) -> bool:
+        """Take a peer's answer; False unless it brought the fetch forward."""
+        attempt = self._attempt
+        if attempt is None or attempt.asked_ns is None or sender != attempt.peers[0]:
+            return False
+        took_ns, received = now_ns - attempt.asked_ns, attempt.received
+        match answer:
+            case Entries(attempt.first, data) if received is None:
+                self._slowest_ns[sender] = 0
+                is_right = self._on_head(attempt, data)
+            case Records(attempt.first, offset, data) if received is not None and offset == received[1].offset:
+                is_right = len(data) == min(CHUNK_BYTES, received[1].left) and received[1].take(data)
+            case _:  # for an earlier question
+                return False
+        if not is_right or attempt.received is None:
+            self._fail(attempt, now_ns)
+            return False
+        self._slowest_ns[sender] = max(self._slowest_ns[sender], took_ns)
+        attempt.asked_ns, self.due_ns = None, now_ns + max(_PAUSE_NS, took_ns, _PAUSE_NS_A_BYTE * len(data))
+        head, check = attempt.received
+        if not (self._kept.is_worth_fetching(head) if received is None else self._kept.append(head.first, data)):
+            self._end_pass(now_ns)
+        elif not check.left:
+            self._kept.seal(head)
+            self._attempt, self._retry_ns, self.fetched = None, _RETRY_NS, self.fetched + 1
+        return True
+
+    def _on_head(self, attempt: _Attempt, encoded: bytes) -> bool:
+        try:
+            head = Head.decode(encoded, self._kept.segments.interval)
+        except ValueError:
+            return False
+        if head.after != attempt.end:
+            return False
+        attempt.received = head, RecordsCheck(head.entries)
+        return True

@@ -1,0 +1,57 @@
+"""Signs the journal at each stable checkpoint, and joins the replicas' signatures to a journal checkpoint.
+
+A replica signs only a tree that it has read from a certified state.  So it never signs two histories, whatever its own
+execution or its journal's files have done.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from bft.codec import JournalSignature
+from bft.journal.notes import JournalCheckpoint
+from bft.protocol.messages import ReplicaId
+from bft.rounds.ports import JournalPorts
+from bft_crypto.merkle import Edge
+
+_KEPT: Final = 4  # signatures of each replica, because replicas reach a checkpoint at different times
+
+
+class JournalSignatures:
+    """The latest signatures of all replicas of one epoch."""
+
+    def __init__(self, own: ReplicaId, weak: int, ports: JournalPorts, on_note: Callable[[bytes], None]) -> None:
+        self._own = own
+        self._weak = weak
+        self._ports = ports
+        self._on_note = on_note
+        self._signed: list[dict[int, JournalSignature]] = [{} for _ in ports.keys]  # by size
+        self._signers = 0  # of the note
+        self.latest: JournalSignature | None = None  # this replica's own
+        self.size = 0  # of the note
+        self.note = b""  # the latest checkpoint that f + 1 replicas have signed, this one among them
+
+    def sign(self, certified: Edge) -> None:
+        text = JournalCheckpoint(self._ports.origin, certified.size, root := certified.root).text
+        self.latest = JournalSignature(certified.size, root, self._ports.sign(text))
+        self._keep(self._own, self.latest)
+
+    def on_signature(self, sender: ReplicaId, signed: JournalSignature) -> None:
+        """Take a peer's signature, if it is valid: other verifiers refuse a whole note for one bad line."""
+        if signed.size >= self.size and signed.size not in self._signed[sender]:
+            text = JournalCheckpoint(self._ports.origin, signed.size, signed.root).text
+            if self._ports.verify(self._ports.keys[sender], text, signed.signature):
+                self._keep(sender, signed)
+
+    def _keep(self, signer: ReplicaId, signed: JournalSignature) -> None:
+        held = self._signed[signer]
+        held[signed.size] = signed
+        if len(held) > _KEPT:
+            del held[min(held)]
+        if (own := self._signed[self._own].get(signed.size)) is None:
+            return
+        found = [(key, each.get(own.size)) for key, each in zip(self._ports.keys, self._signed, strict=True)]
+        lines = [(key, each.signature) for key, each in found if each is not None and each.root == own.root]
+        if len(lines) >= self._weak and (own.size, len(lines)) > (self.size, self._signers):
+            self.size, self._signers = own.size, len(lines)
+            self.note = JournalCheckpoint(self._ports.origin, own.size, own.root).note(lines)
+            self._on_note(self.note)

@@ -1,0 +1,137 @@
+"""The files of a replica's journal: one for each segment, and the latest journal checkpoint.
+
+No write waits for the disk.  A sealed segment is synced by the thread that commits the state, before that commit.  So
+the segments up to the saved state are durable, and a start writes the later ones again from the WAL.
+"""
+
+import os
+from bisect import bisect_left, insort
+from collections import deque
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import structlog
+
+from bft.protocol.messages import Seq
+from bft.storage import files
+
+JOURNAL: Final = "journal"  # in the data directory
+CHECKPOINT: Final = "checkpoint"
+_OPEN: Final = ".open"
+_DIGITS: Final = 16
+_BUFFER_BYTES: Final = 256 << 10
+_log = structlog.get_logger()
+
+
+class JournalDirectory:
+    """`SegmentFiles` as they were when the object was made.  The replica may run meanwhile.  Raises OSError."""
+
+    def __init__(self, data: Path) -> None:
+        self.path: Final = data / JOURNAL
+        self.sizes: Final[dict[Seq, int]] = {}
+        self.firsts: Final[list[Seq]] = []
+        with suppress(FileNotFoundError):
+            for name in sorted(os.listdir(self.path)):  # noqa: PTH208 (of very many files)
+                if len(name) == _DIGITS and name.isascii() and name.isdecimal():
+                    with suppress(FileNotFoundError):
+                        self.sizes[int(name)] = (self.path / name).stat().st_size
+                        self.firsts.append(int(name))
+
+    def read(self, first: Seq, offset: int, length: int) -> bytes:
+        with self._path(first).open("rb", buffering=0) as file:
+            return os.pread(file.fileno(), length, offset)
+
+    def _path(self, first: Seq, suffix: str = "") -> Path:
+        return self.path / f"{first:0{_DIGITS}}{suffix}"
+
+
+class JournalWriter(JournalDirectory):
+    """`JournalFiles` in a locked data directory.  Only `sync` may be called from another thread."""
+
+    def __init__(self, data: Path, *, sync: bool) -> None:
+        self._is_synced = sync
+        self._open: dict[Seq, BinaryIO] = {}
+        self._unsynced: deque[Path] = deque()
+        self.failure = ""  # the latest error, until a segment is sealed again
+        try:
+            super().__init__(data)
+            for leftover in self.path.glob(f"*{_OPEN}"):
+                leftover.unlink()
+        except OSError as error:
+            self._note(error)
+
+    def append(self, first: Seq, data: bytes) -> None:
+        try:
+            if (file := self._open.get(first)) is None:
+                if not self.path.is_dir():
+                    self.path.mkdir(mode=0o700)
+                    self._unsynced.append(self.path.parent)
+                file = self._open[first] = os.fdopen(files.create(self._path(first, _OPEN)), "wb", _BUFFER_BYTES)
+            file.write(data)
+        except OSError as error:
+            self._note(error)
+            raise
+
+    def discard(self, first: Seq) -> None:
+        if (file := self._open.pop(first, None)) is not None:
+            with suppress(OSError):
+                file.close()
+            with suppress(OSError):
+                self._path(first, _OPEN).unlink()
+
+    def seal(self, first: Seq) -> None:
+        try:
+            size = self._open[first].tell()
+            self._open[first].close()
+            files.rename(self._path(first, _OPEN), self._path(first))
+        except OSError as error:
+            self._note(error)
+            raise
+        del self._open[first]
+        if first not in self.sizes:
+            insort(self.firsts, first)
+        self.sizes[first], self.failure = size, ""
+        self._unsynced.append(self._path(first))
+
+    def remove(self, first: Seq) -> None:
+        del self.sizes[first], self.firsts[bisect_left(self.firsts, first)]
+        try:
+            self._path(first).unlink(missing_ok=True)
+        except OSError as error:
+            self._note(error)
+
+    def save_checkpoint(self, note: bytes) -> None:
+        if self.sizes:
+            try:
+                (self.path / (CHECKPOINT + _OPEN)).write_bytes(note)
+                files.rename(self.path / (CHECKPOINT + _OPEN), self.path / CHECKPOINT)
+            except OSError as error:
+                self._note(error)
+
+    def sync(self) -> None:
+        """Make the sealed segments durable.  After an error the scrub finds what is lost."""
+        paths = [self._unsynced.popleft() for _ in range(len(self._unsynced))]
+        for path in [*paths, self.path] if paths and self._is_synced else ():
+            try:
+                descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+                try:
+                    os.fsync(descriptor)
+                finally:
+                    os.close(descriptor)
+            except FileNotFoundError:  # removed meanwhile
+                pass
+            except OSError as error:
+                self._note(error)
+
+    def close(self) -> None:
+        for first in list(self._open):
+            self.discard(first)
+        self.sync()
+
+    def _note(self, error: OSError) -> None:
+        if not self.failure:
+            _log.warning(
+                "a part of the journal is not kept; the replica goes on, and fetches it later", error=str(error)
+            )
+        self.failure = error.strerror or str(error)

@@ -79,6 +79,7 @@ _TIGHT: dict[str, Any] = {
     "sessions_max": 48,
     "sessions_per_client_max": 6,
 }
+_JOURNAL_INTERVALS_NS = (*[3600 * SECOND] * 6, 2 * SECOND)
 _BATCH_MEMORY = (32 << 20, 32 << 10, 0)  # by seed: all batches stay in memory, a few, or none
 QUICK_NS = 1 * MS  # mean delay of a message, when delay is no fault
 
@@ -371,6 +372,7 @@ class SimOptions:
             rejoin_interval_ns=10 * SECOND,
             straggler_wait_ns=3 * SECOND,
             straggler_doublings_max=4,
+            journal_interval_ns=_JOURNAL_INTERVALS_NS[self.seed % len(_JOURNAL_INTERVALS_NS)],
             **((_TIGHT if self.byzantine_clients else {"session_window": 16}) | dict(self.limits)),
         )
 

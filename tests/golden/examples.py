@@ -26,6 +26,10 @@ from bft.governance.pending_commands import CommandKind, decode_decision, encode
 from bft.governance.policy import PolicyChange
 from bft.governance.settings import decode_settings
 from bft.governance.versions import FIRST, UpgradeCommand, Versions
+from bft.journal.entries import Entry, JournalEnd
+from bft.journal.notes import JournalCheckpoint, key_id, origin_of, read_note
+from bft.journal.records import decode_record
+from bft.journal.segments import Segments
 from bft.messagepack import pack_strict, unpack
 from bft.proofs import audit
 from bft.proofs.changes import Change
@@ -52,6 +56,7 @@ from bft_crypto.digests import sha256
 from bft_crypto.revocation import verify_revocations
 from tests.golden.files import key_of
 from tests.golden.history import LONG, LONG_KEY, POLICY, START_NS, History, certificate_of, executor_of, history
+from tests.unit.journal.written import Written
 
 D = bytes(range(32))
 IDENTITY = Identity("trade", 2)
@@ -92,7 +97,7 @@ Named = Iterator[tuple[str, Example]]
 @cache
 def examples() -> dict[str, Example]:
     """By the name of the file below a release's `formats`."""
-    parts = {"wire": _wire, "wal": _wal, "state": _state, "admin": _admin, "proofs": _proofs, "config": _config}
+    parts = {part.__name__[1:]: part for part in (_wire, _wal, _state, _journal, _admin, _proofs, _config)}
     return {f"{folder}/{name}": example for folder, part in parts.items() for name, example in part(history())}
 
 
@@ -182,6 +187,13 @@ def _wire(h: History) -> Named:
         codec.WatchProgress(named=(9, 300), keys=66, events=70),
         codec.Prove(9, b"key"),
         codec.ProofAnswer(9, b"proof"),
+        codec.JournalSignature(128, bytes(range(32)), bytes(range(64))),
+        codec.AskJournal(9),
+        codec.JournalNote(9, b"note"),
+        codec.FetchEntries(1, 128),
+        codec.Entries(1, b"head", bytes(range(32))),
+        codec.FetchRecords(1, 70),
+        codec.Records(1, 70, b"records"),
         codec.Inspect(9),
         codec.Defragment(9),
         codec.AskReady(b"record", "1.2"),
@@ -485,6 +497,21 @@ def _proofs(h: History) -> Named:
 
 
 # --- the files that people read
+
+
+def _journal(h: History) -> Named:
+    entry = Entry(1, 1, 2, 3, 4, 5, D, D[::-1], D, D[::-1], D, JournalEnd(64, D))
+    yield "entry", _of_bytes(entry.encode(), Entry.decode, entry)
+    files = Written().until(8).files
+
+    def read_segment(path: Path) -> object:
+        files.sealed[5] = path.read_bytes()
+        entry, record = Segments(files, 4).record(6)
+        return entry.seq, [(event.topic, event.data) for event in decode_record(record).events]
+
+    yield "segment", Example(files.sealed[5], read_segment, (6, [(b"topic", b"x")]))
+    claim = JournalCheckpoint(origin_of("trade"), 64, D)
+    yield "checkpoint", _of_bytes(claim.note([(D, D + D)]), read_note, (claim, [(key_id(claim.origin, D), D + D)]))
 
 
 def _config(h: History) -> Named:

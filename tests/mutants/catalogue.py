@@ -1952,6 +1952,67 @@ MUTANTS = (
         "",
     ),
     Mutant(
+        "journal: a segment is sealed without the certified tree",
+        "bft/journal/kept.py",
+        "if head.after != end:",
+        "if False:",
+    ),
+    Mutant(
+        "journal: the limit removes nothing",
+        "bft/journal/kept.py",
+        "if self.bytes > self.limit and (before is None or first < before):",
+        "if False:",
+    ),
+    Mutant("journal: the disk's space is ignored", "bft/journal/kept.py", " - use.used - HEADROOM_BYTES", ""),
+    Mutant(
+        "journal: a record's hash is not compared",
+        "bft/journal/records.py",
+        "self._hash.digest() != self._entries.pop().record",
+        "not self._entries.pop()",
+    ),
+    Mutant(
+        "journal: a repeated result is stored again",
+        "bft/journal/records.py",
+        "outcome.seq != seq or outcome.leaf in seen",
+        "outcome.seq != seq",
+    ),
+    Mutant("journal: a salt needs no secret", "bft/journal/tree.py", " + self._secret + offset", " + offset"),
+    Mutant("journal: an entry lacks the state's root", "bft/journal/tree.py", 'state if at == seq - 1 else b""', 'b""'),
+    Mutant(
+        "journal: a peer's entries are believed",
+        "bft/rounds/journal_fetch.py",
+        "if head.after != attempt.end:",
+        "if False:",
+    ),
+    Mutant(
+        "journal: a peer may answer a byte at a time",
+        "bft/rounds/journal_fetch.py",
+        "len(data) == min(CHUNK_BYTES, received[1].left) and ",
+        "",
+    ),
+    Mutant(
+        "journal: a peer's line is not verified",
+        "bft/rounds/journal_signatures.py",
+        "if self._ports.verify(self._ports.keys[sender], text, signed.signature):",
+        "if text:",
+    ),
+    Mutant(
+        "journal: a line for another root is joined",
+        "bft/rounds/journal_signatures.py",
+        " and each.root == own.root",
+        "",
+    ),
+    Mutant(
+        "journal: one line proves a checkpoint", "bft/proofs/journal.py", "Quorums.of(len(config.replicas)).weak", "1"
+    ),
+    Mutant(
+        "journal: a line counts outside its epoch",
+        "bft/proofs/journal.py",
+        "        config = epochs.config_at(claim.size)\n",
+        "        config = epochs.configs[0]\n",
+    ),
+    Mutant("journal: an idle cluster fills up at once", "bft/core/execution.py", " and due_ns <= clock_ns", ""),
+    Mutant(
         "rounds: a full disk is tried again without a pause",
         _SAVES,
         "(self._written is None or self._is_disk_full)",

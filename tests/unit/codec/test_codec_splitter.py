@@ -70,6 +70,9 @@ def test_clients_get_through_only_what_clients_and_administrators_send():
         MessageType.DEFRAGMENT,
         MessageType.EXAMINE,
         MessageType.RESUME,
+        MessageType.ASK_JOURNAL,
+        MessageType.FETCH_ENTRIES,
+        MessageType.FETCH_RECORDS,
     }
     assert "type 18" in refusal(STATUS, LIMITS.client)
 

@@ -265,7 +265,7 @@ def test_a_liar_cannot_make_a_restarted_replica_tell_too_early_a_time(backup: Ba
 
 
 def test_a_restarted_primary_does_not_propose_before_it_knows_how_much_time_has_passed() -> None:
-    primary = Stage(n=4, me=0)
+    primary = Stage(n=4, me=0, journal_interval_ns=2 * HOUR)
     primary.commit_batch(1)
     begun_ns = primary.replica._executor.time_ns
     primary.wait(HOUR)

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from bft_crypto import merkle
 from bft_crypto.merkle import all_proofs, root, verify_inclusion
 
 SIZES = range(1, 34)
@@ -121,3 +122,55 @@ def test_any_leaf_of_any_tree_is_proven(leaves, data):
     top, proofs = all_proofs(leaves)
     assert top == rfc_root(leaves)
     assert verify_inclusion(top, leaves[index], index, len(leaves), proofs[index])
+
+
+# --- a tree that grows
+
+
+def grown(leaves):
+    """The edge of each size, and the `Subtree` of the leaves."""
+    edges = [merkle.Edge()]
+    for leaf in leaves:
+        edges.append(edges[-1].extended(leaf))
+    return edges, lambda start, end: edges[end - 1].subtree(start, leaves[end - 1])
+
+
+def rfc_consistency(old, leaves, *, is_whole=True):
+    """SUBPROOF of RFC 9162 §2.1.4.1."""
+    if old == len(leaves):
+        return b"" if is_whole else merkle.root(leaves)
+    k = 1 << (len(leaves) - 1).bit_length() - 1
+    if old <= k:
+        return rfc_consistency(old, leaves[:k], is_whole=is_whole) + merkle.root(leaves[k:])
+    return rfc_consistency(old - k, leaves[k:], is_whole=False) + merkle.root(leaves[:k])
+
+
+GROWN = [bytes([number]) for number in range(40)]
+EDGES, SUBTREE = grown(GROWN)
+
+
+def test_an_edge_gives_the_roots_and_inclusion_proofs_of_the_whole_tree():
+    for size, edge in enumerate(EDGES):
+        proofs = [merkle.inclusion_proof(before, size, SUBTREE) for before in EDGES[:size]]
+        assert (edge.root, proofs) == merkle.all_proofs(GROWN[:size])
+        assert merkle.Edge.decode(edge.encode()) == edge
+
+
+def test_consistency_proofs_are_the_rfcs_and_verify():
+    for size, edge in enumerate(EDGES):
+        for old in EDGES[: size + 1]:
+            proof = merkle.consistency_proof(old, size, SUBTREE)
+            assert proof == (rfc_consistency(old.size, GROWN[:size]) if old.size else b"")
+            assert merkle.verify_consistency(old.size, old.root, size, edge.root, proof)
+
+
+def test_no_other_root_or_proof_shows_consistency():
+    for size, edge in enumerate(EDGES[:20]):
+        for old in EDGES[1 : size + 1]:
+            proof = merkle.consistency_proof(old, size, SUBTREE)
+            changed = [proof[:at] + bytes(32) + proof[at + 32 :] for at in range(0, len(proof) + 1, 32)]
+            for wrong in (*changed, proof + b"?", *[proof[:-32]] * bool(proof)):
+                assert not merkle.verify_consistency(old.size, old.root, size, edge.root, wrong)
+            assert not merkle.verify_consistency(old.size, bytes(32), size, edge.root, proof)
+            assert not merkle.verify_consistency(old.size, old.root, size, bytes(32), proof)
+            assert not merkle.verify_consistency(size + 1, old.root, size, edge.root, proof)

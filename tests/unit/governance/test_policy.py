@@ -174,7 +174,7 @@ def test_any_policy_is_reached_from_any_other_and_comes_back_from_its_record_and
         ("", '"access_control" is missing'),
         ('access_control = "yes"', '"access_control" must be true or false'),
         ("+role = 1", 'unknown key "role"; did you mean "roles"?'),
-        ("+store_limit = 5", '"store_limit" must be a text in quotes'),
+        ("+store_limit = 5", '"store_limit" must be a whole number and one of'),
         ('+store_limit = "1.5 GB"', '"store_limit" must be a whole number and one of TiB'),
         ('+store_limit = "0 B"', "the store's limit is from 1 B to 1 TiB"),
         ('+roles.a = ["x"]', '"a" must be a table, headed [roles."a"]'),

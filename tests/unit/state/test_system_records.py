@@ -8,7 +8,7 @@ from bft.state.store import Store, system_key
 from bft.state.system_records import SystemRecord, SystemRecords
 from tests.restored import restored_content
 
-WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_OFFSETS)
+WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_OFFSETS, SystemRecord.JOURNAL_FOLLOWS)
 
 
 def test_no_kind_of_record_lies_under_the_prefix_of_another():
@@ -27,7 +27,7 @@ def test_the_records_of_one_kind_come_in_order_and_without_those_of_other_kinds(
 @pytest.mark.parametrize("kind", [kind for kind in SystemRecord if kind not in WRITTEN_ANEW])
 def test_a_restore_keeps_a_record_if_and_only_if_the_table_says_so(kind):
     key = kind.tree_key(b"7" if kind.prefix.endswith(b"/") else b"")
-    assert (key in restored_content([(key, b"value")], now_ns=0)) is kind.survives_restore
+    assert (key in restored_content([(key, bytes(8))], now_ns=0)) is kind.survives_restore
 
 
 @pytest.mark.parametrize("key", [b"of-newer-code", b"policy-of-newer-code"])

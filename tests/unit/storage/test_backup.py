@@ -155,6 +155,7 @@ def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session
     }
     backup.write_genesis(tmp_path / "g", restored_state(snapshot_of(items), now_ns=0).export())
     kept = dict(Snapshot.from_export(Blocks(), backup.read_genesis(tmp_path / "g")).items())
+    assert kept.pop(system_key(b"journal/follows"))
     assert kept == {
         application_key(b"k"): b"v",
         system_key(b"clock"): b"time",

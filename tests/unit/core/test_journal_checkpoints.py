@@ -1,0 +1,47 @@
+"""An idle cluster fills up to a checkpoint for its journal, at most once a minute."""
+
+import pytest
+
+from bft.core.effects import Rejection
+from bft.core.rejoin_help import AmnesiacHelper
+from bft.protocol.messages import Batch, Proposal
+from bft.protocol.parameters import SECOND
+from tests.paper.stage import Stage, rejections, sent
+
+
+def filled(primary: Stage, seconds: int) -> list[int]:
+    """The sequence numbers of the batches that the primary orders by itself in this time."""
+    ordered = []
+    for _ in range(seconds):
+        proposals = sent(primary.wait(SECOND), Proposal)
+        while proposals:
+            ordered.append(seq := proposals[0].header.message.seq)
+            proposals = sent(primary._vote(seq, proposals[0].batch.digest, 0), Proposal)
+    return ordered
+
+
+def test_an_idle_primary_orders_empty_batches_up_to_the_checkpoint_after_a_minute_and_then_rests():
+    primary = Stage(n=4, me=0)
+    primary.commit_batch(1)
+    assert filled(primary, 58) == []
+    assert filled(primary, 5) == [2, 3, 4]
+    assert filled(primary, 200) == []
+
+
+def test_the_next_write_waits_for_a_minute_since_that_checkpoint():
+    primary = Stage(n=4, me=0)
+    primary.commit_batch(1)
+    filled(primary, 63)
+    primary.commit_batch(5)
+    assert filled(primary, 50) == []
+    assert filled(primary, 15) == [6, 7, 8]
+
+
+@pytest.mark.parametrize(("seconds", "seq", "is_wanted"), [(61, 4, True), (30, 4, False), (61, 5, False)])
+def test_a_backup_wants_only_the_empty_batches_that_are_due(monkeypatch, seconds, seq, is_wanted):
+    monkeypatch.setattr(AmnesiacHelper, "tolerates_batch", lambda *_: False)
+    backup = Stage(n=4, me=1)
+    backup.commit_batch(1)
+    backup.wait(seconds * SECOND)
+    happened = backup.receive(0, backup.proposal(seq=seq, batch=Batch(backup.now.wall_ns, ())))
+    assert (Rejection.BAD_BATCH not in rejections(happened)) is is_wanted

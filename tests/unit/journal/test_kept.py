@@ -1,0 +1,120 @@
+"""A replica keeps the newest certified segments, proves from them, and gives way to everything else."""
+
+import errno
+
+import pytest
+
+from bft.journal.kept import HEADROOM_BYTES, KeptJournal
+from bft.journal.segments import NotKept
+from bft.scheduling.disk_guard import DiskUse
+from bft.sim.journal import MemoryJournal
+from bft_crypto import merkle
+from tests.unit.journal.written import INTERVAL, Written
+
+BLOCK = 4096  # more than a segment of small requests
+
+
+def reopened(written: Written) -> KeptJournal:
+    kept = KeptJournal(written.files, interval=INTERVAL, bytes_max=1 << 30)
+    kept.on_certified(written.kept.certified)
+    return kept
+
+
+def test_nothing_can_be_read_before_a_stable_checkpoint_certifies_it():
+    written = Written()
+    written.is_stable = False
+    written.until(9)
+    assert not written.files.sealed
+    written.kept.on_certified(Written().until(8).kept.certified)
+    assert written.files.firsts == [1, 5]
+
+
+def test_a_segment_of_a_wrong_execution_is_never_sealed():
+    wrong = Written()
+    wrong.is_stable = False
+    wrong.until(4, b"wrong").kept.on_certified(Written().until(4).kept.certified)
+    assert (wrong.files.sealed, wrong.kept.bytes) == ({}, 0)
+
+
+def test_a_segment_that_a_repair_executes_again_replaces_the_open_one():
+    repaired, right = Written(), Written().until(4)
+    repaired.until(3, b"wrong")
+    head = right.kept.segments.head(1)
+    for seq in range(1, 5):
+        repaired.kept.on_entry(head.edge_at(seq - 1), head.leaves[seq - 1], right.kept.segments.record(seq)[1])
+    repaired.kept.on_certified(head.after)
+    assert repaired.files.sealed == right.files.sealed
+
+
+def test_the_oldest_segments_go_first():
+    written = Written(bytes_max=3 * BLOCK).until(40)
+    assert written.files.firsts == [29, 33, 37]
+    assert written.kept.bytes == 3 * BLOCK
+
+
+@pytest.mark.parametrize("bytes_max", [0, 500])
+def test_a_segment_that_is_larger_than_the_limit_is_not_written(bytes_max):
+    written = Written(bytes_max=bytes_max).until(10, b"x" * 1000)
+    assert (written.files.sealed, written.kept.bytes) == ({}, 0)
+
+
+def test_the_journal_shrinks_when_the_disk_has_less_than_the_headroom_and_a_copy_of_the_state():
+    written = Written().until(40)
+    written.kept.on_measured(DiskUse(free=HEADROOM_BYTES + 10 * BLOCK, gaps=0, used=16 * BLOCK, unsaved=2 * BLOCK))
+    assert written.files.firsts == [33, 37]
+
+
+def test_a_failed_write_costs_only_its_segment():
+    class Failing(MemoryJournal):
+        def append(self, first, data):
+            if first == 5:
+                raise OSError(errno.ENOSPC, "full")
+            super().append(first, data)
+
+    written = Written(files=Failing()).until(12)
+    assert written.files.firsts == [1, 9]
+    assert written.kept.newest_gap(12) == written.kept.segments.head(9).before
+
+
+def test_every_kept_entry_is_proven_without_the_segments_that_are_gone():
+    written = Written(bytes_max=7 * BLOCK).until(44)
+    for size in (32, 44):
+        root = merkle.root(written.leaves[:size])
+        for seq in range(17, size + 1):
+            proof = written.kept.segments.inclusion_proof(seq, size)
+            assert merkle.verify_inclusion(root, written.leaves[seq - 1], seq - 1, size, proof)
+    with pytest.raises(NotKept):
+        written.kept.segments.inclusion_proof(16, 44)
+
+
+def test_the_scrub_finds_every_changed_byte_and_every_cut():
+    written = Written().until(8)
+    sound = written.files.sealed[1]
+    changed = [sound[:at] + bytes([sound[at] ^ 1]) + sound[at + 1 :] for at in range(len(sound))]
+    for content in (*changed, *[sound[:at] for at in range(0, len(sound), 7)], written.files.sealed[5]):
+        written.files.sealed[1] = content
+        kept = reopened(written)
+        list(kept.scrub())
+        assert kept.remove_damaged()
+        assert written.files.firsts == [5]
+
+
+def test_a_segment_stays_if_it_cannot_be_read_for_lack_of_descriptors(monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EMFILE, "too many")
+
+    written = Written().until(4)
+    monkeypatch.setattr(written.files, "read", fail)
+    list(written.kept.scrub())
+    assert not written.kept.remove_damaged()
+
+
+def test_gaps_are_found_from_the_newest_to_the_oldest():
+    written = Written().until(24)
+    for first in (1, 9, 13, 21):
+        written.files.remove(first)
+    kept, found = reopened(written), list[int]()
+    while gap := kept.newest_gap(found[-1] - 1 if found else 1 << 64):
+        assert gap.root == merkle.root(written.leaves[: gap.size])
+        found.append(gap.size)
+    assert found == [24, 16, 4]

@@ -1,0 +1,125 @@
+"""Execution adds an entry for each batch, and the tree lives in the replicated state."""
+
+import pytest
+
+from bft.execution.executor import BatchExecutor
+from bft.execution.replicated_state import ReplicatedState, restored_state
+from bft.journal.entries import Entry, JournalEnd
+from bft.journal.records import NewOutcome
+from bft.journal.tree import edge_in
+from bft.protocol.messages import Batch, ReplyStatus
+from bft.protocol.parameters import SECOND, Beginning
+from bft.sim.symbolic import SymbolicAdmission
+from bft_crypto import merkle
+from tests.emitter import Emitter
+from tests.unit.core.requests import register
+from tests.unit.journal.written import Written
+
+
+def continued(written: Written, snapshot, seq: int) -> tuple[BatchExecutor, list[bytes]]:
+    """Another executor that begins with the state, and its new entries."""
+    state, leaves = ReplicatedState(Emitter()), []
+    state.restore(seq, snapshot.export())
+    executor = BatchExecutor(written.parameters, SymbolicAdmission(), state)
+    executor.journal.on_entry = lambda _edge, entry, _record: leaves.append(entry)
+    executor.adopt(seq)
+    return executor, leaves
+
+
+def test_the_state_has_the_root_of_all_entries():
+    written = Written().until(12)
+    edge = edge_in(written.states[12])
+    assert (edge.size, edge.root) == (12, merkle.root(written.leaves))
+
+
+def test_an_entry_has_the_root_that_the_replies_sign():
+    written = Written()
+    executed = written.execute(written.request(b"emit"), written.request(b"refuse"))
+    assert written.entries[-1].outcomes == merkle.root([outcome.leaf for outcome in executed.outcomes])
+
+
+def test_only_the_entry_after_a_checkpoint_has_the_states_root():
+    written = Written().until(10)
+    found = {entry.seq: entry.state for entry in written.entries if entry.state}
+    assert found == {5: written.states[4].root, 9: written.states[8].root}
+
+
+def test_an_entry_names_its_epoch():
+    assert Written(begins=Beginning(epoch=3)).entries[0].epoch == 3
+
+
+def test_a_replica_that_has_fetched_the_state_writes_the_same_next_entry():
+    written = Written().until(8)
+    executor, leaves = continued(written, written.states[8], 8)
+    written.execute(request := written.request(b"emit a=b"))
+    executor.execute(Batch(9 * SECOND, (request,)))
+    assert leaves == written.leaves[-1:]
+
+
+def test_a_restored_cluster_begins_a_new_journal_that_names_the_end_of_the_old_one():
+    written = Written().until(8)
+    genesis = restored_state(written.states[8], now_ns=0)
+    executor, leaves = continued(written, genesis, 0)
+    executor.execute(Batch(SECOND, ()))
+    executor.execute(Batch(SECOND, ()))
+    first, second = map(Entry.decode, leaves)
+    assert (first.seq, first.state, first.follows) == (1, genesis.root, JournalEnd(8, merkle.root(written.leaves)))
+    assert second.follows is None
+    assert executor.journal.edge.root == merkle.root(leaves)
+
+
+def test_a_request_that_is_ordered_again_leaves_only_the_leaf_of_its_outcome():
+    written = Written()
+    request = written.request(b"emit")
+    first, _ = written.execute(request, request).outcomes
+    written.execute(request)
+    assert [record.outcomes for record in written.records[1:]] == [
+        (NewOutcome(ReplyStatus.EXECUTED, first.name, first.results), first.leaf),
+        (first.leaf,),
+    ]
+
+
+def test_a_request_that_the_batch_left_out_has_no_outcome():
+    written = Written(batch_cost_max=1)
+    written.execute(written.request(b"emit"), written.request(bytes(100_000)))
+    assert written.records[-1].outcomes[1] is None
+
+
+def test_an_event_names_its_request_and_operation_and_a_failed_operation_has_none():
+    written = Written()
+    written.execute(written.request(b"remind 1"), written.request(b"refuse a=1", b"emit b=2 c=3"))
+    written.execute()
+    found = [(e.request, e.operation, e.topic) for record in written.records for e in record.events]
+    assert found == [(1, 1, b"b"), (1, 1, b"c"), (-1, 0, b"reminder")]
+    assert written.entries[1].events == merkle.root([event.leaf for event in written.records[1].events])
+
+
+def test_a_dry_run_leaves_no_event_in_the_journal():
+    written = Written()
+    assert written.executor.dry_run(Batch(2 * SECOND, (written.request(b"emit a=1"),)))
+    written.execute()
+    assert not written.records[-1].events
+
+
+def test_the_salts_differ_from_event_to_event_and_depend_on_what_others_signed_earlier():
+    salts = []
+    for other in (b"\1", b"\2"):
+        written = Written()
+        written.execute(register(client=other * 32))
+        written.execute(written.request(b"emit a=1 a=1"))
+        salts += [event.salt for event in written.records[-1].events]
+    assert len(set(salts)) == 4
+
+
+def test_a_checkpoint_is_due_a_minute_after_the_last_one_and_only_after_a_request():
+    written = Written().until(4)
+    written.execute()
+    assert written.executor.journal_due_ns is None
+    written.until(6)
+    assert written.executor.journal_due_ns == 64 * SECOND
+
+
+@pytest.mark.parametrize("change", [lambda leaf: leaf[:-1], lambda leaf: leaf + b"\0", lambda leaf: b"\2" + leaf[1:]])
+def test_an_entry_of_another_length_or_format_is_refused(change):
+    with pytest.raises(ValueError, match="entry of the journal"):
+        Entry.decode(change(Written().leaves[0]))

@@ -1,0 +1,61 @@
+"""Journals that a real executor has written."""
+
+from typing import Any
+
+from bft.execution.executor import BatchExecutor
+from bft.execution.replicated_state import ReplicatedState
+from bft.journal.entries import Entry
+from bft.journal.kept import KeptJournal
+from bft.journal.records import Record, decode_record
+from bft.protocol.messages import Authenticated, Batch, Request
+from bft.protocol.parameters import SECOND, Parameters
+from bft.sim.journal import MemoryJournal
+from bft.sim.symbolic import SymbolicAdmission
+from tests.emitter import Emitter
+from tests.unit.core.requests import operation, register
+
+INTERVAL = 4
+
+
+class Written:
+    """An executor with its kept journal.  The first batch registers a client; each checkpoint is stable at once."""
+
+    def __init__(self, *, bytes_max: int = 1 << 30, files: Any = None, **parameters: Any) -> None:
+        self.parameters = Parameters(n=4, checkpoint_interval=INTERVAL, **parameters)
+        self.executor = BatchExecutor(self.parameters, SymbolicAdmission(), ReplicatedState(Emitter()))
+        self.files: Any = files or MemoryJournal()
+        self.kept = KeptJournal(self.files, interval=INTERVAL, bytes_max=bytes_max)
+        self.executor.journal.on_entry = self._on_entry
+        self.is_stable = True
+        self.leaves: list[bytes] = []
+        self.records: list[Record] = []
+        self.states: dict[int, Any] = {}  # the snapshot of each checkpoint
+        self._number = 0
+        self.execute(register())
+
+    def _on_entry(self, before, entry, record) -> None:
+        self.leaves.append(entry)
+        self.records.append(decode_record(record))
+        self.kept.on_entry(before, entry, record)
+
+    @property
+    def entries(self) -> list[Entry]:
+        return [Entry.decode(leaf) for leaf in self.leaves]
+
+    def request(self, *operations: bytes) -> Authenticated[Request]:
+        self._number += 1
+        return operation(self._number, *operations)
+
+    def execute(self, *requests: Authenticated[Request]):
+        executed = self.executor.execute(Batch((self.executor.last_executed + 1) * SECOND, requests))
+        if (seq := self.executor.last_executed) % INTERVAL == 0:
+            self.executor.checkpoint()
+            self.states[seq] = self.executor.state.snapshot_at(seq)
+            if self.is_stable:
+                self.kept.on_certified(self.executor.journal.edge)
+        return executed
+
+    def until(self, seq: int, data: bytes = b"x") -> "Written":
+        while self.executor.last_executed < seq:
+            self.execute(self.request(b"emit topic=" + data))
+        return self

@@ -1,0 +1,159 @@
+"""The rounds sign the journal at stable checkpoints only, and fetch what it lacks from peers that may lie."""
+
+import pytest
+from msgspec.structs import replace
+
+from bft.codec import AskJournal, Entries, FetchEntries, FetchRecords, JournalNote, JournalSignature, Records
+from bft.journal.kept import KeptJournal
+from bft.journal.notes import JournalCheckpoint, read_note
+from bft.journal.segments import CHUNK_BYTES
+from bft.protocol.messages import Checkpoint
+from bft.protocol.parameters import SECOND
+from bft.rounds.journal import REPEAT_NS
+from bft.rounds.journal_fetch import JournalFetch
+from bft.sim.journal import MemoryJournal, journal_ports
+from tests.unit.journal.written import INTERVAL, Written
+from tests.unit.rounds.machine import Machine
+
+# --- signatures
+
+
+def at_checkpoint(*, is_stable: bool = True) -> Machine:
+    machine = Machine(checkpoint_interval=2, window=4, pipeline_depth=2)
+    for name in ("ada", "bob"):
+        machine.session(machine.client(name))
+    for peer in (0, 2) if is_stable else ():
+        machine.inbound[peer].say(machine.registry.mint(Checkpoint(2, machine.state.root_at(2) or b"", peer)))
+    machine.run()
+    return machine
+
+
+def signature(signer: int, size: int, root: bytes) -> JournalSignature:
+    ports = journal_ports(MemoryJournal(), signer, 4)
+    return JournalSignature(size, root, ports.sign(JournalCheckpoint(ports.origin, size, root).text))
+
+
+def note_of(machine: Machine) -> bytes:
+    (pipe := machine.client("anybody")).say(AskJournal(1))
+    machine.run(SECOND)
+    return bytes(pipe.heard(JournalNote)[0].note)
+
+
+def test_a_replica_signs_nothing_before_the_checkpoint_is_stable():
+    machine = at_checkpoint(is_stable=False)
+    machine.run(2 * REPEAT_NS)
+    assert not machine.outbound[0].heard(JournalSignature)
+
+
+def test_a_replica_signs_a_stable_checkpoint_and_repeats_that_for_peers_that_were_away():
+    machine = at_checkpoint()
+    machine.run(REPEAT_NS + SECOND)
+    assert machine.outbound[0].heard(JournalSignature) == [signature(1, 2, machine.executor.journal.edge.root)] * 2
+
+
+def test_the_segment_is_sealed_before_the_state_is_saved(monkeypatch):
+    sealed = []
+    monkeypatch.setattr(Machine, "save", lambda self, *_: sealed.extend(self.journal.firsts))
+    at_checkpoint()
+    assert sealed == [1]
+
+
+def test_a_peers_signature_completes_a_note_that_any_client_gets():
+    machine = at_checkpoint()
+    machine.inbound[3].say(signature(3, 2, root := machine.executor.journal.edge.root))
+    claim, lines = read_note(note_of(machine))
+    assert (claim.size, claim.root, len(lines)) == (2, root, 2)
+    assert machine.journal.note == note_of(machine)
+
+
+def test_a_signature_of_another_root_or_by_another_key_makes_no_note():
+    machine = at_checkpoint()
+    machine.inbound[3].say(signature(3, 2, bytes(32)))
+    machine.inbound[0].say(signature(0, 2, bytes(32)))
+    machine.inbound[2].say(signature(3, 2, machine.executor.journal.edge.root))
+    assert note_of(machine) == b""
+
+
+# --- fetching
+
+
+def honest(source: Written, question):
+    segments = source.kept.segments
+    if isinstance(question, FetchEntries):
+        return Entries(question.seq, segments.head(question.seq).encode(), b"")
+    return Records(question.first, question.offset, segments.chunk(question.first, question.offset))
+
+
+def of_records(change):
+    return lambda answer: replace(answer, data=change(answer.data)) if isinstance(answer, Records) else answer
+
+
+OTHER = Written().until(12, b"other")
+LIES = {
+    "silence": lambda _: None,
+    "nothing kept": lambda answer: Entries(answer.seq, b"", b""),
+    "another history": lambda a: honest(
+        OTHER, FetchEntries(a.seq, 0) if isinstance(a, Entries) else FetchRecords(a.first, a.offset)
+    ),
+    "a changed record": of_records(lambda data: data[:-1] + b"?"),
+    "a byte at a time": of_records(lambda data: data[:1]),
+    "too much": of_records(lambda data: data + b"?"),
+    "another offset": lambda answer: replace(answer, offset=1) if isinstance(answer, Records) else answer,
+}
+
+
+def fetched(source: Written, *, lie=lambda answer: answer, kept: KeptJournal | None = None):
+    """The journal of a replica that has the source's state, and its questions with their times; peer 0 lies."""
+    kept = kept or KeptJournal(MemoryJournal(), interval=INTERVAL, bytes_max=1 << 30)
+    kept.on_certified(source.kept.certified)
+    asked, now_ns = [], 0
+    fetch = JournalFetch(kept, lambda: [0, 2], lambda peer, question: asked.append((now_ns, peer, question)))
+    while (now_ns := fetch.due_ns) < 100 * SECOND:
+        before = len(asked)
+        fetch.run(now_ns)
+        for _, peer, question in asked[before:]:
+            if answer := honest(source, question) if peer else lie(honest(source, question)):
+                fetch.on_answer(peer, answer, now_ns + 1)
+    return kept, asked
+
+
+def test_a_replica_fetches_the_whole_journal_from_the_newest_segment_on():
+    source = Written().until(12, b"x" * 60_000)
+    kept, asked = fetched(source)
+    assert kept.files.sealed == source.files.sealed
+    assert [question.seq for _, _, question in asked if isinstance(question, FetchEntries)] == [9, 5, 1]
+
+
+@pytest.mark.parametrize("lie", LIES)
+def test_a_liar_gets_one_turn_and_changes_nothing(lie):
+    source = Written().until(12)
+    kept, asked = fetched(source, lie=LIES[lie])
+    assert kept.files.sealed == source.files.sealed
+    assert sum([peer == 0 for _, peer, _ in asked]) <= 2
+
+
+def test_the_fetch_takes_ten_megabytes_a_second_at_most():
+    _, asked = fetched(Written().until(4, b"x" * 60_000))
+    assert CHUNK_BYTES / (asked[2][0] - asked[1][0]) * SECOND <= 10**7
+
+
+def test_no_records_are_fetched_that_would_not_stay():
+    kept, asked = fetched(Written().until(40), kept=KeptJournal(MemoryJournal(), interval=INTERVAL, bytes_max=10_000))
+    assert kept.files.firsts == [33, 37]
+    assert [question.first for _, _, question in asked if isinstance(question, FetchRecords)] == [37, 33]
+
+
+def test_the_batches_that_a_replica_executed_before_a_state_transfer_need_no_peer():
+    own, source = Written(), Written().until(12)
+    own.is_stable = False
+    kept, asked = fetched(source, kept=own.until(4).kept)
+    assert kept.files.sealed == source.files.sealed
+    assert [question.seq for _, _, question in asked if isinstance(question, FetchEntries)] == [9, 5]
+
+
+def test_a_peer_gets_no_segment_beyond_the_tree_that_it_knows():
+    machine = at_checkpoint()
+    machine.inbound[3].say(FetchEntries(1, 1), FetchRecords(2, 0), FetchRecords(1, 1 << 63), FetchEntries(0, 1 << 63))
+    machine.run(SECOND)
+    assert [each.head for each in machine.outbound[3].heard(Entries)] == [b"", b""]
+    assert [each.data for each in machine.outbound[3].heard(Records)] == [b"", b""]

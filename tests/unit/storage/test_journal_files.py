@@ -1,0 +1,55 @@
+"""The journal's files survive what they should, and no error of the disk gets out."""
+
+import os
+from pathlib import Path
+
+from bft.journal.segments import Segments
+from bft.storage.block_file import BlockFile
+from bft.storage.disk_space import DiskSpace
+from bft.storage.journal import JOURNAL, JournalDirectory, JournalWriter
+from tests.unit.journal.written import INTERVAL, Written
+
+
+def test_a_reader_of_the_directory_finds_the_sealed_segments_and_not_the_open_one(tmp_path):
+    written = Written(files=JournalWriter(tmp_path, sync=False)).until(10)
+    found = JournalDirectory(tmp_path)
+    assert found.firsts == [1, 5]
+    assert Segments(found, INTERVAL).record(7)[0] == written.entries[6]
+    written.files.close()
+
+
+def test_a_start_removes_the_open_segment_and_writes_the_same_bytes_again(tmp_path):
+    Written(files=JournalWriter(tmp_path, sync=False)).until(4)
+    (tmp_path / JOURNAL / "0000000000000005.open").write_bytes(b"torn")
+    before = (tmp_path / JOURNAL / "0000000000000001").read_bytes()
+    files = JournalWriter(tmp_path, sync=False)
+    assert [path.name for path in files.path.iterdir()] == ["0000000000000001"]
+    assert Written(files=files).until(4).kept.bytes == 4096
+    assert (tmp_path / JOURNAL / "0000000000000001").read_bytes() == before
+
+
+def test_only_the_owner_can_read_the_journal(tmp_path):
+    files = Written(files=JournalWriter(tmp_path, sync=False)).until(4).files
+    assert [path.stat().st_mode & 0o077 for path in (files.path, *files.path.iterdir())] == [0, 0]
+
+
+def test_a_sealed_segment_and_its_name_are_synced_once_and_only_with_the_states_commit(tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(Path(f"/proc/self/fd/{descriptor}").readlink()))
+    files = Written(files=JournalWriter(tmp_path, sync=True)).until(4).files
+    assert synced == []
+    blocks = BlockFile(tmp_path / "state", DiskSpace(tmp_path), sync=False)
+    blocks.before_commit = files.sync
+    synced.clear()
+    for content in (b"one", b"two"):
+        blocks.put(bytes(40), content)
+        blocks.flush()
+    blocks.close()
+    assert synced == [tmp_path, files.path / "0000000000000001", files.path]
+
+
+def test_execution_goes_on_where_the_journal_cannot_be_written(tmp_path):
+    (tmp_path / JOURNAL).write_bytes(b"in the way")
+    written = Written(files=JournalWriter(tmp_path, sync=True)).until(8)
+    assert (written.files.firsts, written.kept.bytes) == ([], 0)
+    assert written.files.failure

@@ -53,6 +53,7 @@ class _Executed:
     """An open segment that execution writes."""
 
     before: Edge
+    before_last: Edge  # the tree before the latest leaf
     leaves: list[bytes] = field(default_factory=list)
 
 
@@ -80,8 +81,9 @@ class KeptJournal:
         if not place:  # later segments are open only if a repair has set execution back
             for stale in [each for each in self._executed if each >= first]:
                 self.discard(stale)
-            self._executed[first] = _Executed(before)
+            self._executed[first] = _Executed(before, before)
         if (segment := self._executed.get(first)) is not None and self.append(first, record):
+            segment.before_last = before
             segment.leaves.append(entry)
 
     def on_certified(self, edge: Edge) -> None:
@@ -97,12 +99,11 @@ class KeptJournal:
     def seal_executed(self, end: Edge) -> None:
         """Seal the open segments that lead to this certified tree, and give up one that does not."""
         while (segment := self._executed.get(first := end.size - self._interval + 1)) is not None:
-            head = Head(segment.before, tuple(segment.leaves))
-            if head.after != end:
+            if segment.before_last.extended(segment.leaves[-1]) != end:
                 self.discard(first)
                 return
-            self.seal(head)
-            end = head.before
+            self.seal(Head(segment.before, tuple(segment.leaves)))
+            end = segment.before
 
     # --- open segments
 
@@ -112,12 +113,15 @@ class KeptJournal:
         self.bytes += len(data)
         if self.bytes > self.limit:
             self._trim(before=first)
-        if self.bytes <= self.limit or (self.files.firsts and self.files.firsts[0] < first):
-            with suppress(OSError):
+        has_room = self.bytes <= self.limit or any(older < first for older in self.files.firsts[:1])
+        try:
+            if has_room:
                 self.files.append(first, data)
-                return True
-        self.discard(first)
-        return False
+        except OSError:
+            has_room = False
+        if not has_room:
+            self.discard(first)
+        return has_room
 
     def seal(self, head: Head) -> None:
         """Complete the open segment, which has the records of this certified head."""

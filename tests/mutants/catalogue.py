@@ -1954,7 +1954,7 @@ MUTANTS = (
     Mutant(
         "journal: a segment is sealed without the certified tree",
         "bft/journal/kept.py",
-        "if head.after != end:",
+        "if segment.before_last.extended(segment.leaves[-1]) != end:",
         "if False:",
     ),
     Mutant(

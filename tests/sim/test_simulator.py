@@ -157,7 +157,7 @@ def test_replicas_that_take_many_events_in_one_round_keep_every_promise(monkeypa
 
     def counted(core, now):
         nonlocal settled
-        settled += 1
+        settled += not core._is_settled  # a round that only serves the journal gives the core no event
         return settle(core, now)
 
     monkeypatch.setattr(Replica, "settle", counted)

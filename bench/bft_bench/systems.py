@@ -11,8 +11,9 @@ from functools import partial
 from pathlib import Path
 from typing import ClassVar, Final, Protocol, TypeVar
 
+from bft import kv
 from bft.client import Client, ClientSettings, connect
-from bft.errors import Compacted, ConfigurationError
+from bft.errors import ApplicationError, ConfigurationError
 from bft_bench.disk import SlowDisk
 from bft_bench.network import Links, Profile
 
@@ -132,9 +133,14 @@ class SdkSession:
         return None if entry is None else entry.value
 
     async def has_lost_history(self, key: bytes) -> bool:
-        """Whether the history of a key no longer reaches back to the first revision.  Makes one read."""
+        """Whether the history of a key no longer reaches back to the first revision.
+
+        Orders exactly one operation, which the verdict counts.  `Client.range` would make further reads of its own.
+        """
         try:
-            await self._client.range(key, key + b"\0", revision=1, ordered=True)
-        except Compacted:
+            await self._client.query(kv.encode_range(key, key + b"\0", 1, revision=1), ordered=True)
+        except ApplicationError as error:
+            if error.code != "compacted":
+                raise
             return True
         return False

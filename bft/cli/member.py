@@ -154,7 +154,7 @@ def admit(card: Path, **options: Any) -> None:
 @anyway_option
 @proposal_options
 def remove(**options: Any) -> None:
-    """Propose that MEMBER leaves, with its replicas, clients and grants. The member's data stays in the store."""
+    """Propose that MEMBER leaves, with its replicas, clients and rights. The member's data stays in the store."""
     _propose(**options)
 
 

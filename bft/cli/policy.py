@@ -25,6 +25,7 @@ def policy() -> None:
       revision = 3                 # of which the file is an edit; by default 0
       access_control = true        # false: every client may do everything
       store_limit = "4 GiB"
+      read_journal = ["west/*"]    # may read all that ever happened
       [roles.orders]
       readwrite = ["order/*"]      # all keys that begin with order/
       read = ["price"]
@@ -41,7 +42,7 @@ def policy() -> None:
 @admin_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(*, as_json: bool, **where: Any) -> None:
-    """Print the policy in force, as a file for `apply`. A plain client sees only its own roles."""
+    """Print the policy in force, as a file for `apply`. A plain client sees only its own rights."""
     import tomli_w
 
     from bft.config.policy import policy_document

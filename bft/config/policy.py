@@ -3,6 +3,7 @@
     revision = 3                       # only in a file: the revision of which the file is an edit; by default 0
     access_control = true              # false: every client may do everything
     store_limit = "4 GiB"
+    read_journal = ["west/audit"]      # may read all that ever happened
 
     [roles.orders]
     readwrite = ["order/*"]            # all keys that begin with order/

@@ -16,6 +16,7 @@ from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy, PolicyChange, Rule
 from bft.governance.roll_call import RollCall
 from bft.governance.versions import UpgradeCommand
+from bft.invariants import invariant
 from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.ops.founding import risks, shared_addresses
@@ -67,9 +68,12 @@ def _about_rule(rule: Rule) -> str:
             return f"role {role} may {_ACCESSES[access]} {keys_text(start, end)}"
         case ("grant", name, role):
             return f"grant of the role {role} to {name}"
+        case ("read-journal", name):
+            return f"right of {name} to read the whole journal"
         case ("quota", prefix, size, keys):
             limits = ([] if size is None else [size_text(size)]) + ([] if keys is None else [f"{keys} keys"])
             return f'quota of "{key_text(prefix)}*": {", ".join(limits)}'
+    invariant(rule == ("access-control",), "every rule has words of its own")
     return "access control (without it every client may do everything)"
 
 

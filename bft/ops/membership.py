@@ -83,10 +83,10 @@ async def policy_beside(own: Administrator, change: Change, file: Path | None) -
 
 
 def _policy_after(change: Change, now: Policy, members: list[str]) -> Policy:
-    """A member that leaves loses its grants.  Where all members have the default rights, so has a new one."""
+    """A member that leaves loses its rights.  Where all members have the default rights, so has a new one."""
     joins = change.card.member.name if change.card else ""
     leaves = change.leaves if change.leaves != joins else ""
-    rules = [rule for rule in now.rules if not (rule[0] == "grant" and member_of(rule[1]) == leaves)]
+    rules = [rule for rule in now.rules if not (rule[0] in ("grant", "read-journal") and member_of(rule[1]) == leaves)]
     is_default = all(rule in now.rules for member in members for rule in default_rights(member))
     if joins and joins not in members and is_default:
         taken = {rule[:2] for rule in rules}  # by an earlier member of that name

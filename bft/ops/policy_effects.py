@@ -19,6 +19,7 @@ from bft.state.quotas import Limits
 from bft_crypto.names import OWNER, member_of, prefix_of
 
 _RANGES_SHOWN: Final = 8  # in a line; the members whose keys they are always stand there in full
+_JOURNAL: Final = "MAY READ THE WHOLE JOURNAL: all that ever happened, also deleted values and every member's requests"
 
 
 class _Danger(IntEnum):
@@ -26,6 +27,7 @@ class _Danger(IntEnum):
 
     NO_ACCESS_CONTROL = auto()
     ROOT = auto()
+    JOURNAL = auto()
     WRITES_OTHERS_KEYS = auto()
     READS_OTHERS_KEYS = auto()
     NO_QUOTA = auto()
@@ -65,16 +67,22 @@ def policy_effects(now: Policy, change: PolicyChange, members: Sequence[str]) ->
         return [f"none, because {error.message}"]
     keys = _Keys(now, after, members)
     found = [*_about_access_control(now, after), *_about_names(now, after, keys), *_about_limits(now, after, keys)]
+    found += _about_journal(now, after, members)
     return _in_order(found) or ["no client gains or loses a right"]
 
 
 def waiting_rights(now: Policy, newcomer: str, members: Sequence[str]) -> list[str]:
     """The rights that the policy in force already has for a member that joins, such as those of an earlier member."""
     if not now.enabled:
-        return [f"ACCESS CONTROL IS OFF: every client of {newcomer} may read and write all keys"]
+        return [
+            f"ACCESS CONTROL IS OFF: every client of {newcomer} may read and write all keys",
+            f"every administrator of {newcomer} {_JOURNAL}",
+        ]
     keys = _Keys(now, now, [*members, newcomer])
     names = [name for name in sorted(now.holders) if member_of(name) == newcomer]
-    return _in_order([effect for name in names for effect in _gains(name, keys.rights(now, name), keys)])
+    found = [effect for name in names for effect in _gains(name, keys.rights(now, name), keys)]
+    readers = [name for name in sorted(now.journal_readers) if member_of(name) == newcomer]
+    return _in_order([*found, *[(_Danger.JOURNAL, f"{name} {_JOURNAL}") for name in readers]])
 
 
 def _in_order(effects: list[_Effect]) -> list[str]:
@@ -146,6 +154,7 @@ def _below(prefix: bytes) -> Range:
 def _about_access_control(now: Policy, after: Policy) -> Iterator[_Effect]:
     if now.enabled and not after.enabled:
         yield _Danger.NO_ACCESS_CONTROL, "ACCESS CONTROL IS SWITCHED OFF: every client may read and write all keys"
+        yield _Danger.JOURNAL, f"every administrator {_JOURNAL}"
     elif not after.enabled:
         yield _Danger.NO_ACCESS_CONTROL, "access control stays off: every client may read and write all keys"
     elif not now.enabled:
@@ -172,9 +181,29 @@ def _about_names(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
                     yield _Danger.LOSS, f"{name} {verb} the right to {access} {keys.text(some)}"
 
 
+def _about_journal(now: Policy, after: Policy, members: Sequence[str]) -> Iterator[_Effect]:
+    """Like a grant, `read_journal` counts only while access control is on."""
+    if not after.enabled:
+        for name in sorted(after.journal_readers - now.journal_readers):
+            yield _Danger.JOURNAL, f"once access control is on, {_who(name, members)} {_JOURNAL}"
+        return
+    for name in sorted(now.journal_readers | after.journal_readers):
+        had, has = now.enabled and now.may_read_journal(name), after.may_read_journal(name)
+        everybody = prefix_of(member_of(name)) + "*"
+        if has and not had:
+            yield _Danger.JOURNAL, f"{_who(name, members)} {_JOURNAL}"
+        elif had and not has:
+            yield _Danger.LOSS, f"{name} loses the right to read the whole journal"
+        elif had and everybody in now.journal_readers and everybody not in after.journal_readers:
+            yield _Danger.LOSS, f"{name} keeps the right to read the whole journal"
+
+
+def _who(name: str, members: Sequence[str]) -> str:
+    return name if member_of(name) in members else f"{name}, once {member_of(name)} is a member,"
+
+
 def _gains(name: str, gained: _Rights, keys: _Keys) -> Iterator[_Effect]:
-    member = member_of(name)
-    who = name if member in keys.members else f"{name}, once {member} is a member,"
+    member, who = member_of(name), _who(name, keys.members)
     if ROOT in gained.roles:
         yield _Danger.ROOT, f"{who} BECOMES ROOT: it may read and write all keys, and has every role"
         return

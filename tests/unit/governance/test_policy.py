@@ -117,6 +117,7 @@ def test_all_rules_together_are_bounded():
         ("access-control", "x"),
         *[("role", name) for name in (b"bytes", "", "x" * 65, "root", "tab\t", "a b", "é")],
         *[("grant", name, "root") for name in ("", "a/b/c", "North/a", "north/a*", "owner/a", "owner/*", "*/a")],
+        *[("read-journal", name) for name in ("", "a/b/c", "*/a", "owner/*", "a\n", b"alice")],
         ("permit", "clerk", "rwx", b"", None),
         ("permit", "clerk", "read", b"b", b"a"),
         ("permit", "clerk", "read", b"b" * 5000, None),
@@ -129,6 +130,12 @@ def test_all_rules_together_are_bounded():
 def test_no_change_has_a_rule_that_makes_no_sense(rule):
     with pytest.raises(ApplicationError, check=lambda error: error.code == "bad_policy"):
         PolicyChange.decode(PolicyChange(0, (), (rule,)).encode())
+
+
+@pytest.mark.parametrize(("name", "seen"), [("west/x", {"west/x"}), ("south/x", {"south/x"}), ("south/y", set())])
+def test_a_client_sees_its_own_right_to_the_journal_and_no_other_reader(name, seen):
+    policy = Policy([("access-control",), ("read-journal", "west/*"), ("read-journal", "south/x")])
+    assert policy.visible_to(name).journal_readers == seen
 
 
 # --- any policy
@@ -150,6 +157,7 @@ def policies(draw: st.DrawFn) -> Policy:
         [
             *[("access-control",)] * draw(st.booleans()),
             *[("store-limit", size) for size in draw(st.lists(st.integers(1, 1 << 40), max_size=1))],
+            *[("read-journal", name) for name in draw(st.lists(names, max_size=2))],
             *[("role", role) for role in roles],
             *[("permit", role, access, *keys) for role, access, keys in permits],
             *draw(st.lists(st.tuples(st.just("grant"), names, st.sampled_from([*roles, "root"])), max_size=2)),
@@ -216,6 +224,7 @@ def test_no_two_rules_read_alike_and_all_read_as_visible_ascii():
         *[("permit", "r", access, a, b) for access in ACCESSES for a, b in ranges if b is None or a < b],
         *[("quota", key, *most) for key in keys for most in ((1, None), (None, 1), (1, 1), (1024, 1), (1025, 1))],
         *[("grant", name, role) for name in ("a", "b", "*", "a/*") for role in "ab"],
+        *[("read-journal", name) for name in ("a", "b", "*", "a/*")],
         *[("store-limit", size) for size in (1 << 30, (1 << 30) + 1)],
     ]
     changes = [change for rule in rules for change in (PolicyChange(0, (rule,), ()), PolicyChange(0, (), (rule,)))]

@@ -226,6 +226,7 @@ RULES = [
     ("role", "clerk"),
     ("store-limit", 1),
     ("grant", "north/*", "clerk"),
+    ("read-journal", "north/*"),
     ("quota", b"a", 1, None),
     ("permit", "clerk", "read", b"a", b"b"),
 ]

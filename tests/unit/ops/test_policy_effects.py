@@ -10,6 +10,7 @@ from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy, PolicyChange, Rule
 from bft.ops.descriptions import summary
 from bft.ops.founding import default_policy
+from bft.ops.membership import _policy_after
 from bft.ops.policy_effects import policy_effects
 from bft.proofs.changes import Change
 from tests.unit.governance.consortium import FOUR, card, founded
@@ -17,6 +18,7 @@ from tests.unit.governance.consortium import FOUR, card, founded
 MEMBERS = sorted(FOUR)
 DEFAULT = default_policy(MEMBERS)
 OPEN_RANGE = ("permit", "of-east", "readwrite", b"east/archive/", None)
+JOURNAL = "MAY READ THE WHOLE JOURNAL: all that ever happened, also deleted values and every member's requests"
 EASTS_QUOTA = next(rule for rule in DEFAULT.rules if rule[:2] == ("quota", b"east/"))
 
 
@@ -114,6 +116,42 @@ def test_an_admission_shows_the_rights_that_wait_for_the_name():
     assert "centre/x BECOMES ROOT" in lines[-1]
 
 
+def test_a_new_reader_of_the_journal_comes_before_the_rights_on_other_members_keys():
+    assert effects(OPEN_RANGE, ("read-journal", "west/x"))[0] == f"west/x {JOURNAL}"
+
+
+def test_switching_access_control_off_gives_the_journal_to_all_administrators():
+    assert effects(removed=[("access-control",)])[1] == f"every administrator {JOURNAL}"
+
+
+def test_a_reader_of_the_journal_that_is_named_without_access_control_is_shown_then_and_when_it_begins_to_count():
+    reader = ("read-journal", "west/x")
+    assert f"once access control is on, west/x {JOURNAL}" in effects(reader, now=Policy())
+    assert effects(("access-control",), now=Policy([reader]))[0] == f"west/x {JOURNAL}"
+
+
+def test_a_client_that_keeps_the_journal_when_its_member_loses_it_is_named():
+    everybody = ("read-journal", "west/*")
+    assert effects(("read-journal", "west/x"), removed=[everybody], now=Policy([*DEFAULT.rules, everybody])) == [
+        "west/* loses the right to read the whole journal",
+        "west/x keeps the right to read the whole journal",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("rules", "who"),
+    [([*DEFAULT.rules, ("read-journal", "centre/x")], "centre/x"), ([], "every administrator of centre")],
+)
+def test_an_admission_shows_that_the_newcomer_may_read_the_journal(rules, who):
+    lines = shown(CommandKind.MEMBERS, Change(3, card=card("centre", "r4")).encode(), Policy(rules))
+    assert lines[-1].endswith(f"by the policy in force, {who} {JOURNAL}")
+
+
+def test_a_member_that_leaves_loses_the_journal_so_that_no_later_member_of_that_name_inherits_it():
+    now = Policy([*DEFAULT.rules, *[("read-journal", name) for name in ("west/*", "west/x", "east/x")]])
+    assert _policy_after(Change(3, leaves="west"), now, MEMBERS).journal_readers == {"east/x"}
+
+
 def test_many_harmless_ranges_hide_no_member():
     harmless = [("permit", "of-east", "write", b"a%04d" % n, b"a%04d\0" % n) for n in range(2000)]
     (line,) = effects(*harmless, ("permit", "of-east", "write", b"west/p", b"west/p\0"))
@@ -154,3 +192,15 @@ def test_each_right_on_another_members_key_that_the_replicas_would_newly_allow_i
             keys = [(key, key + b"\0") for key in BOUNDS if key.startswith(f"{owner}/".encode())]
             if any(then.may(access, *key) and not before.may(access, *key) for key in keys):
                 assert any(access.upper() in line and owner in line.partition(" OF ")[2] for line in about)
+
+
+READERS = st.lists(st.sampled_from([("access-control",), *[("read-journal", name) for name in NAMES]])).map(Policy)
+
+
+@given(now=READERS, after=READERS)
+def test_a_client_is_said_to_gain_the_journal_exactly_if_the_replicas_would_newly_allow_it(now: Policy, after: Policy):
+    lines = policy_effects(now, now.change_to(after), MEMBERS)
+    for name in ("east/x", "east/z", "north/y"):
+        had, has = (policy.enabled and policy.may_read_journal(name) for policy in (now, after))
+        if not had:
+            assert (f"{name} {JOURNAL}" in lines or f"{name[:-1]}* {JOURNAL}" in lines) == has

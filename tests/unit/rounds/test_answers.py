@@ -2,7 +2,21 @@
 
 import pytest
 
-from bft.codec import Defragment, Examine, Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Resume
+from bft.codec import (
+    Defragment,
+    Entries,
+    Examine,
+    FetchEntries,
+    FetchRecords,
+    Inspect,
+    Inspection,
+    ProofAnswer,
+    Prove,
+    Query,
+    QueryAnswer,
+    Records,
+    Resume,
+)
 from bft.core.effects import Rejection
 from bft.core.events import ReleaseCheckpoint
 from bft.core.replica import Replica
@@ -113,6 +127,45 @@ def test_a_backup_takes_the_right_to_read_everything(machine, policy, answer):
     (admin := machine.client("admin", role=Role.ADMIN)).say(FetchState(0, (b"",)))
     machine.run()
     assert admin.sent == [answer]
+
+
+@pytest.mark.parametrize("question", [FetchEntries(1, 2), FetchRecords(1, 0)], ids=["entries", "records"])
+@pytest.mark.parametrize(
+    ("rules", "name", "role", "is_allowed"),
+    [
+        ([], "west/admin", Role.ADMIN, True),
+        ([], "west/ada", Role.CLIENT, False),
+        ([("read-journal", "west/ada")], "west/ada", Role.CLIENT, False),
+        ([("access-control",)], "west/admin", Role.ADMIN, False),
+        ([("access-control",), ("grant", "west/admin", "root")], "west/admin", Role.ADMIN, False),
+        ([("access-control",), ("read-journal", "west/ada")], "west/ada", Role.CLIENT, True),
+        ([("access-control",), ("read-journal", "west/ada")], "west/admin", Role.ADMIN, False),
+        ([("access-control",), ("read-journal", "west/*")], "west/ada", Role.CLIENT, True),
+        ([("access-control",), ("read-journal", "west/*")], "east/ada", Role.CLIENT, False),
+        ([("access-control",), ("read-journal", "*")], "west/ada", Role.CLIENT, False),
+    ],
+)
+def test_the_journal_is_for_the_named_readers_or_without_access_control_for_administrators(
+    *, question, rules, name, role, is_allowed
+):
+    machine = Machine(checkpoint_interval=2, window=8)
+    reach_checkpoint(machine)
+    machine.state.set_policy(Policy(rules))
+    (reader := machine.client(name, role=role)).say(question)
+    machine.run()
+    kept = machine.rounds.journal.read(question)
+    assert kept not in (Entries(1, b"", b""), Records(1, 0, b""))
+    assert reader.sent == [kept if is_allowed else Refusal(0, 0, Rejection.NO_JOURNAL_RIGHT)]
+
+
+def test_a_reader_of_the_journal_that_loses_the_right_is_refused_on_its_open_connection(machine):
+    machine.state.set_policy(Policy([("access-control",), ("read-journal", "ada")]))
+    (ada := machine.client()).say(FetchRecords(1, 0))
+    machine.run()
+    machine.state.set_policy(NOBODY_MAY_READ)
+    ada.say(FetchRecords(1, 0))
+    machine.run()
+    assert [isinstance(answer, Refusal) for answer in ada.sent] == [False, True]
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """`bft cluster`: create, start, watch and stop the replicas of a cluster."""
 
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 _SERVICE: Final = click.option(
     "--service", metavar="MODULE:CLASS", default=KEY_VALUE, show_default=True, help="The state machine to replicate."
 )
+_AGES: Final = (("days", 86_400), ("h", 3600), ("min", 60))
 _PORTS_APART: Final = 100  # the dashboard is as far above the admin ports as the admin ports are above the client ports
 
 
@@ -290,8 +292,9 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 def status(directory: Path, identity: str | None, as_json: bool) -> int:
     """Show each replica, whether the cluster makes progress, and how many more faults the cluster tolerates.
 
-    Each row of the table is a replica's own, unverified report. Names the tenants whose requests have waited longer
-    than the request timeout. Exits with 7 when the cluster makes no progress.
+    Each row of the table is a replica's own, unverified report; "journal" is the age of the oldest batch that the
+    replica keeps. Names the tenants whose requests have waited longer than the request timeout. Exits with 7 when the
+    cluster makes no progress.
     """
     from bft.cli.output import print_json, print_table
     from bft.ops.health import cluster_status
@@ -302,7 +305,7 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
     if as_json:
         print_json(condition)
     else:
-        columns = ["replica#", "address", "view#", "executed#", "stable#", "state root", ""]
+        columns = ["replica#", "address", "view#", "executed#", "stable#", "state root", "journal#", ""]
         convicted = {accused for row in condition["replicas"] for accused in row["evidence"]}
         rows = [_cells(row, condition["primary"], convicted) for row in condition["replicas"]]
         if any(row["member"] != OWNER for row in condition["replicas"]):
@@ -349,7 +352,7 @@ def _show_log(error: "ReplicaStopped | NotReady") -> None:
 
 
 def _cells(row: dict[str, Any], primary: int | None, convicted: set[int]) -> list[str]:
-    """A row of the table, narrow enough for a terminal of 80 columns."""
+    """A row of the table, narrow enough for a terminal of 100 columns."""
     from bft.cli.output import shown
 
     numbers = [shown(row[key]) for key in ("view", "last_executed", "stable_checkpoint")]
@@ -365,7 +368,18 @@ def _cells(row: dict[str, Any], primary: int | None, convicted: set[int]) -> lis
         note = "view change"
     else:
         note = "primary" if primary == row["id"] else ""
-    return [str(row["id"]), row["address"], *numbers, (row["state_root"] or "-")[:10], note]
+    return [str(row["id"]), row["address"], *numbers, (row["state_root"] or "-")[:10], _reach(row["journal"]), note]
+
+
+def _reach(journal: dict[str, Any] | None) -> str:
+    """The age of the oldest batch in a replica's journal."""
+    if journal is None:
+        return "-"
+    if not journal["first"]:
+        return "empty" if journal["bytes_max"] else "off"
+    age_s = max(0, int(time.time() - journal["since"]))
+    unit, length_s = next((each for each in _AGES if age_s >= 2 * each[1]), ("s", 1))
+    return f"{age_s // length_s} {unit}" + ", gaps" * bool(journal["missing"])
 
 
 @cluster.command(epilog=examples("bft cluster logs mycluster --replica 0", "bft cluster logs mycluster --follow"))
@@ -468,6 +482,8 @@ def reconfigure(
     the cluster adds the replica. For a replica on another machine, the command says how to start the replica there, and
     waits. Where several members decide, the command waits for the approval of each change. After an interrupt, run the
     command again.
+
+    Before a replica leaves, the command waits until enough others have fetched its journal, unless you give --anyway.
     """
     if sum(each is not None for each in (replicas, replaced, moved, removed)) + cancel != 1:
         raise click.UsageError("give one of --replicas, --replace, --move, --remove and --cancel")

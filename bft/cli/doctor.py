@@ -19,8 +19,8 @@ from bft.errors import ExitCode
 def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
     """Diagnose the cluster in DIR, and suggest a remedy for each problem.
 
-    Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress, and otherwise with 9 when
-    the replicas' states differ.
+    Asks every replica twice, a second apart. Also says how far back the journal reaches. Exits with 7 when the cluster
+    makes no progress, and otherwise with 9 when the replicas' states differ.
     """
     from bft.config import short_id
     from bft.ops.diagnosis import diagnose

@@ -235,11 +235,12 @@ def _propose(
     **asked: Any,
 ) -> None:
     from bft.governance.pending_commands import CommandKind
-    from bft.ops.membership import planned, policy_beside
+    from bft.ops.membership import planned, policy_beside, warn_of_journal
 
     async def propose(own: "Administrator") -> None:
         change = planned(own, **asked)
         policy = await policy_beside(own, change, policy_file)
+        await warn_of_journal(own, change)
         if (await own.propose(CommandKind.MEMBERS, change.encode(), valid_ns=valid_ns, policy=policy)).outcome:
             show_members(own.cluster)
 

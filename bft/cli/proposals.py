@@ -63,7 +63,10 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
     Without PROPOSAL, go through all proposals that wait for your vote. You sign exactly what is shown. An approved
     change of members takes effect once a quorum of its replicas is ready, and until then says for which it waits.
     """
+    from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions import summary
+    from bft.ops.membership import warn_of_journal
+    from bft.proofs.changes import Change
 
     if yes and not identifiers:
         raise click.UsageError("--yes approves only the proposals that you name: `bft proposals` shows them")
@@ -77,6 +80,8 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
             click.echo("nothing waits for you")
         for each in wanted:
             click.echo(summary(each, time_ns, own.cluster, await own.admin.policy()))
+            if each.kind is CommandKind.MEMBERS:
+                await warn_of_journal(own, Change.decode(each.command))
             if yes or click.confirm("approve it?"):
                 await own.approve(each)
 

@@ -48,6 +48,7 @@ def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
     The replica then rejoins as after a lost disk: the replica fetches the state from the peers, and signs nothing until
     no earlier statement can matter any more. Meanwhile the replica counts as faulty: repair no more than f replicas (1
     of 4) at a time, and the next only when a repaired replica votes again. A sound directory is left unchanged.
+    The journal is set aside too, and the replica fetches it again as far as its peers have it.
     """
     from bft.ops.repair import repair_replica
 

@@ -32,6 +32,15 @@ _BY_LABEL: Final = {
     "received_frames": ("type", "Frames received"),
     "closed_connections": ("port", "Connections closed because of invalid input"),
 }
+_OF_JOURNAL: Final = {
+    "first": ("first", "Sequence number of the oldest batch in the replica's journal; 0 if it has none"),
+    "first_timestamp_seconds": ("since", "Time of that batch; 0 if there is none"),
+    "missing_batches": ("missing", "Later batches up to the stable checkpoint that the replica lacks"),
+    "signed": ("signed", "Size of the latest journal checkpoint with f+1 signatures"),
+    "bytes": ("bytes", "Size of the journal's files"),
+    "bytes_max": ("bytes_max", "The setting journal_size"),
+    "bytes_allowed": ("bytes_allowed", "The part of journal_size for which the disk has space"),
+}
 # Told from the start, because Prometheus sees no increase in a series that begins with the first rejections.
 _NO_REJECTIONS: Final = dict.fromkeys(map(str, Rejection), 0)
 
@@ -99,6 +108,7 @@ class StatusCollector(Collector):
             queues.add_metric([name], size)
         yield queues
         yield from self._waits()
+        yield from self._journal()
         yield _expiries({each["name"]: each["not_after"] for each in status["certificates"]})
         phases = GaugeMetricFamily(
             "bft_phase_seconds", "Median time of sampled batches from one phase to the next", labels=["phase"]
@@ -133,6 +143,18 @@ class StatusCollector(Collector):
         yield CounterMetricFamily("bft_wal_syncs", "Group commits of the WAL", value=status["wal"]["syncs"])
         yield CounterMetricFamily("bft_wal_sync_seconds", "Time spent in WAL syncs", value=status["wal"]["sync_s"])
         yield CounterMetricFamily("bft_wal_bytes", "Bytes written to the WAL", value=status["wal"]["bytes"])
+
+    def _journal(self) -> Iterator[Metric]:
+        journal = self._status["journal"]
+        for name, (part, text) in _OF_JOURNAL.items():
+            yield GaugeMetricFamily(f"bft_journal_{name}", text, value=journal[part])
+        yield CounterMetricFamily(
+            "bft_journal_damaged_segments", "Segments that were found damaged", value=journal["damaged_segments"]
+        )
+        cut = GaugeMetricFamily("bft_journal_cut_short", "1 if the replica keeps less than it should", labels=["cause"])
+        cut.add_metric(["disk space"], int(journal["is_full"] and journal["bytes_allowed"] < journal["bytes_max"]))
+        cut.add_metric(["write error"], int(bool(journal["failure"])))
+        yield cut
 
     def _waits(self) -> Iterator[Metric]:
         """A tenant has a series only while overdue, so that a healthy cluster has no series for any tenant."""

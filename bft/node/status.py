@@ -184,15 +184,17 @@ class StatusReport:
         since_ns = 0
         with suppress(NotKept):
             since_ns = kept.segments.head_from(1).entries[0].time_ns
+        missing = kept.certified.size - firsts[0] + 1 - interval * len(firsts) if firsts else 0
         return {
             "first": firsts[0] if firsts else 0,
             "since": since_ns // SECOND,
             "last": kept.certified.size,
-            "missing": kept.certified.size - firsts[0] + 1 - interval * len(firsts) if firsts else 0,
+            "missing": missing,
             "signed": journal.signatures.size,
             "bytes": kept.bytes,
             "bytes_max": kept.bytes_max,
             "bytes_allowed": kept.limit,
+            "is_full": journal.fetch.lacks_room or (not missing and 10 * kept.bytes >= 9 * kept.limit),
             "fetched_segments": journal.fetch.fetched,
             "damaged_segments": kept.damaged,
             "failure": self.data.journal.failure,

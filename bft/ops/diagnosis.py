@@ -18,6 +18,7 @@ from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.divergence import explain_divergence
 from bft.ops.expiry import expiring
 from bft.ops.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge, stuck
+from bft.ops.journal_reach import journal_notes
 from bft.ops.observation import Observation, administrator_of, check_certificate, observe
 from bft.ops.stopped_replicas import HANGS, explain_silence
 from bft.ops.upgrade import NotYet, next_versions
@@ -57,7 +58,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *silences,
     ]
     notes = [*_newer_version(observations, quorums), *(_slow_python() if cluster.local else ())]
-    notes += _raised_timeouts(observations)
+    notes += [*_raised_timeouts(observations), *journal_notes(observations)]
     return replace(verdict, findings=tuple(findings)), notes
 
 

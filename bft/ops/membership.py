@@ -24,8 +24,11 @@ from bft.ops.directory import (
     NEXT_ADMINISTRATOR_KEY,
     NEXT_CA_DIRECTORY,
     OLD_CA_DIRECTORY,
+    ClusterDirectory,
 )
 from bft.ops.founding import SHARE_BYTES, default_rights, require_distinct_addresses, risks
+from bft.ops.journal_reach import endangered
+from bft.ops.observation import observe
 from bft.ops.policy_file import change_from_file
 from bft.proofs.changes import Change
 from bft_crypto import ca, files
@@ -65,6 +68,17 @@ def planned(
     if not anyway and (dangers := [risk for risk in risks(after) if risk not in risks(cluster)]):
         raise ConfigurationError(f"afterwards {'; '.join(dangers)}. To propose it nevertheless, give --anyway")
     return change
+
+
+async def warn_of_journal(own: Administrator, change: Change) -> None:
+    """Report if the change removes replicas with a part of the journal that too few others keep."""
+    cluster = own.cluster
+    with suppress(InvalidMessage):  # the epoch has just ended
+        keys = [entry.public_key for entry in change.replicas_after(cluster)]
+        if leaving := [entry.id for entry in cluster.replicas if entry.public_key not in keys]:
+            observations = await asyncio.to_thread(observe, ClusterDirectory(own.directory, cluster))
+            if warning := endangered(observations, leaving, n=len(keys)):
+                own.report(f"warning: {warning}")
 
 
 async def policy_beside(own: Administrator, change: Change, file: Path | None) -> bytes:

@@ -87,6 +87,7 @@ class Observation:
             "runtime": self.get("runtime"),
             "service_failures": self.get("service_failures"),
             "store": self.get("store"),
+            "journal": self.get("journal"),
             "recovery_state": self.get("recovery_state"),
             "disk_hangs": self.disk_hangs,
             "executed_operations": self.get("executed_operations"),

@@ -34,6 +34,7 @@ from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, local_epochs, repl
 from bft.ops.escaping import plain
 from bft.ops.founding import own_card, settle
 from bft.ops.health import describe
+from bft.ops.journal_reach import endangered, fetching
 from bft.ops.lifecycle import check_running
 from bft.ops.membership import enact_card, next_card, own_replicas, planned
 from bft.ops.observation import Observation, observe
@@ -51,6 +52,7 @@ from bft_crypto import files
 
 _POLL_S: Final = 0.1
 _REPORT_EVERY_S: Final = 10.0
+_FETCH_STALLED_S: Final = 90.0  # a replica asks for the missing parts of its journal at least once a minute
 _LEFT: Final = "left"  # the files of replicas that were replaced or removed
 _JOINING: Final = "joining.toml"  # the replica that this member is adding, whose directory may have gone to its machine
 
@@ -110,7 +112,7 @@ class OwnReplicas:
     def __init__(
         self, own: Administrator, *, identity: str = "admin", anyway: bool = False, progress: TransferProgress = ignore
     ) -> None:
-        """`anyway`: even if the member then runs more replicas than the cluster tolerates faulty ones."""
+        """`anyway`: even if the member then runs more than f replicas, and without waiting for the journal."""
         self._own = own
         self._directory = own.directory
         self._report = own.report
@@ -144,6 +146,7 @@ class OwnReplicas:
             raise InvalidArgument(f"{n} replicas would tolerate no fault: use --replace {replica}, or give --anyway")
         card = next_card(self._own, replicas=self._without(key))
         planned(self._own, card=card, anyway=self._anyway)
+        await self._wait_for_journal(without=key, needed=n)
         await self._wait_for_others(without=[key], needed=n)
         await enact_card(self._own, card, anyway=self._anyway)
         await self._set_aside(key)
@@ -207,6 +210,7 @@ class OwnReplicas:
             await self.cancel()
             joining = None
         n = len(cluster.replicas) + (not replaces)
+        await self._wait_for_journal(without=replaces, needed=n)
         observations = await self._wait_for_others(without=[replaces], needed=n, joining=1)
         if joining is None:
             peer = self._place(site, without=replaces)
@@ -364,6 +368,20 @@ class OwnReplicas:
                 return observations
             status = f"bft cluster status {quote(str(self._directory))}"
             await waiting.say(f"waiting until {quorum - joining} other replicas are at work; `{status}` says more")
+
+    async def _wait_for_journal(self, *, without: bytes, needed: int) -> None:
+        """Before the replica with that key leaves, wait while others fetch its journal; warn if they do not."""
+        if (leaving := self._own.cluster.number_of(without)) is None:
+            return
+        waiting, before, deadline = _Waiting(self._report), None, 0.0
+        while warning := endangered(observations := (await self._observe())[0], [leaving], n=needed):
+            if (fetched := fetching(observations, [leaving])) != before:
+                before, deadline = fetched, time.monotonic() + _FETCH_STALLED_S
+            if self._anyway or not fetched or time.monotonic() > deadline:
+                self._report(f"warning: {warning}")
+                return
+            who = ", ".join([f"replica {replica}" for replica in fetched])
+            await waiting.say(f"waiting for {who} to fetch the journal of replica {leaving}; --anyway does not wait")
 
     async def _wait_until_working(self, key: bytes, path: Path | None, launch: launcher.Launch | None) -> None:
         waiting = _Waiting(self._report)

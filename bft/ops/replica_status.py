@@ -173,6 +173,13 @@ _PROPOSAL: Final[dict[str, Reader]] = {
     "approvals": _list(_text, at_most=MEMBERS_MAX),
     "until": _natural,
 }
+_JOURNAL: Final[dict[str, Reader]] = {
+    **dict.fromkeys(("first", "last", "missing", "signed", "bytes", "bytes_max", "bytes_allowed"), _natural),
+    **dict.fromkeys(("fetched_segments", "damaged_segments"), _natural),
+    "since": _seconds,
+    "is_full": _flag,
+    "failure": _text,
+}
 _SAMPLE: Final = (_natural, _seconds, _natural, _natural, _natural, _optional(_natural), _replicas, _replicas)
 _NEEDED: Final = ("view", "primary", "active", "last_executed", "stable_checkpoint", "state_root")
 _STATUS: Final[dict[str, Reader]] = {
@@ -212,6 +219,7 @@ _STATUS: Final[dict[str, Reader]] = {
         "timeout_min_ms": _natural,
         "disk": _counters,
         "defragmentation": _object({"is_running": _flag, "failure": _text}),
+        "journal": _object(_JOURNAL),
         "snapshot_seq": _natural,
         "phase_us": _counters,
         "history": _list(_sample, at_most=SAMPLES_MAX),

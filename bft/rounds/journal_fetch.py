@@ -56,6 +56,7 @@ class JournalFetch:
         self._slowest_ns: dict[ReplicaId, int] = {}  # of the answers in each peer's last attempt
         self.due_ns = 0
         self.fetched = 0  # segments
+        self.lacks_room = False  # for the latest segment that a peer offered
 
     def look_again(self) -> None:
         """There is a new gap."""
@@ -117,7 +118,8 @@ class JournalFetch:
         self._slowest_ns[sender] = max(self._slowest_ns[sender], took_ns)
         attempt.asked_ns, self.due_ns = None, now_ns + max(_PAUSE_NS, took_ns, _PAUSE_NS_A_BYTE * len(data))
         head, check = attempt.received
-        if not (self._kept.is_worth_fetching(head) if received is None else self._kept.append(head.first, data)):
+        self.lacks_room = received is None and not self._kept.is_worth_fetching(head)
+        if self.lacks_room or (received is not None and not self._kept.append(head.first, data)):
             self._end_pass(now_ns)
         elif not check.left:
             self._kept.seal(head)

@@ -58,6 +58,7 @@ class JournalWriter(JournalDirectory):
             super().__init__(data)
             for leftover in self.path.glob(f"*{_OPEN}"):
                 leftover.unlink()
+            self._remove_lone_checkpoint()
         except OSError as error:
             self._note(error)
 
@@ -98,8 +99,13 @@ class JournalWriter(JournalDirectory):
         del self.sizes[first], self.firsts[bisect_left(self.firsts, first)]
         try:
             self._path(first).unlink(missing_ok=True)
+            self._remove_lone_checkpoint()
         except OSError as error:
             self._note(error)
+
+    def _remove_lone_checkpoint(self) -> None:
+        if not self.sizes:
+            (self.path / CHECKPOINT).unlink(missing_ok=True)
 
     def save_checkpoint(self, note: bytes) -> None:
         if self.sizes:

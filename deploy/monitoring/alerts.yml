@@ -99,3 +99,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day."
+      - alert: BftJournalCutShort
+        expr: bft_journal_cut_short == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps less of the journal than journal_size allows ({{ $labels.cause }}); `bft doctor` says more."

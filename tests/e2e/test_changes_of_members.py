@@ -132,3 +132,15 @@ def test_the_runbook_for_a_member_that_is_gone_leaves_no_right_to_its_name(page)
     assert (
         "west/*" not in typed(page, "north$ bft policy show --cluster north").partition("[grants]")[2].split("\n\n")[0]
     )
+
+
+@pytest.mark.slow
+def test_proposer_and_approvers_are_warned_if_a_member_leaves_with_the_only_journal(page, monkeypatch):
+    monkeypatch.setenv("BFT_JOURNAL_SIZE", "0B")
+    for member in MEMBERS[:3]:
+        typed(page, f"{member}$ bft cluster down {member}\n{member}$ bft cluster up {member}")
+    typed(page, "north$ bft kv put north/price 1 --cluster north")
+    warning = "replica 3 says that it keeps the journal from batch 1"
+    wait_until(lambda: warning in typed(page, "north$ bft doctor north"))
+    assert warning in typed(page, "north$ bft member remove west --threshold 2 --anyway --cluster north")
+    assert warning in typed(page, _APPROVE.format("south"))

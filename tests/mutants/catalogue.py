@@ -1121,6 +1121,18 @@ MUTANTS = (
         "return self.policy.store_bytes_max",
         "return Policy().store_bytes_max",
     ),
+    Mutant(
+        "access control: an administrator reads the journal whatever the policy says",
+        _STATE,
+        "if self.policy.enabled else is_administrator",
+        "or is_administrator",
+    ),
+    Mutant(
+        "access control: without it every client reads the journal",
+        _STATE,
+        "if self.policy.enabled else is_administrator",
+        "if self.policy.enabled else True",
+    ),
     Mutant("the store's limit may be any number", _POLICY, " and 0 < size <= STORE_LIMIT_MAX", ""),
     Mutant(
         "the policy is not in the state", _STATE, "        self.records.put(SystemRecord.POLICY, policy.record)\n", ""

@@ -1,6 +1,7 @@
 // Shows the replicas' reports, once a second.  A report reaches the page as text only, because any replica may lie.
 
 const MINUTE = 60; // seconds
+const DAY = 24 * 60 * MINUTE;
 const EVENTS = 50;
 const LABEL_WIDTH = 19; // percent of the chart
 const PHASES = ["prepared", "committed", "executed", "replied"];
@@ -163,6 +164,14 @@ function roleOf(replica, now) {
   return [viewOf(now) % now.n === replica.id ? "primary" : "backup", ""]; // not the replica's own claim
 }
 
+/** How far back a replica's journal reaches: a time of the last day, or else a date. */
+function reachOf(journal) {
+  if (!journal?.first) return journal ? (journal.bytes_max ? "empty" : "off") : "–";
+  const since = new Date(1000 * journal.since);
+  const text = Date.now() - since < 1000 * DAY ? clock(since) : since.toLocaleDateString("en-GB", { dateStyle: "medium" });
+  return journal.missing ? `${text}, gaps` : text;
+}
+
 function cardOf(replica, now) {
   const [role, badness] = roleOf(replica, now);
   const name = `Replica ${replica.id}${replica.member === "owner" ? "" : ` of ${replica.member}`}`;
@@ -177,6 +186,7 @@ function cardOf(replica, now) {
     ["Stable checkpoint", number(replica.stable_checkpoint)],
     ["Requests waiting", number(replica.pending)],
     ["Longest wait", `${(Math.max(0, ...Object.values(replica.waits_ms ?? {})) / 1000).toFixed(1)} s`],
+    ["Journal since", reachOf(replica.journal)],
   ];
   card.append(made("dl", {}, ...facts.flatMap(([name, value]) => [made("dt", {}, name), made("dd", {}, value)])));
   const times = PHASES.map((phase) => replica.phase_us?.[phase] ?? 0);

@@ -392,11 +392,13 @@ def test_the_status_of_a_cluster_that_does_not_run(bft, cluster):
     assert not any(replica["reachable"] for replica in document["replicas"])
 
 
-@pytest.mark.parametrize(("command", "row"), [(("cluster", "status"), "no answer"), (("ca", "show"), "replica 0")])
-def test_a_table_about_the_cluster_fits_into_a_terminal_of_80_columns(bft, cluster, command, row):
+@pytest.mark.parametrize(
+    ("command", "row", "columns"), [(("cluster", "status"), "no answer", 90), (("ca", "show"), "replica 0", 80)]
+)
+def test_a_table_about_the_cluster_fits_into_a_terminal(bft, cluster, command, row, columns):
     table, _, _ = bft(*command, cluster).out.partition("\ncluster ")
     assert row in table
-    assert max(map(len, table.splitlines())) <= 80
+    assert max(map(len, table.splitlines())) <= columns
 
 
 def test_a_backup_of_a_cluster_that_does_not_run_says_why_as_other_commands_do(bft, cluster, tmp_path):

@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry
 from bft.node import metrics
 
 MONITORING = Path(__file__).parents[3] / "deploy" / "monitoring"
+JOURNAL = {part: 0 for part, _ in metrics._OF_JOURNAL.values()} | {"damaged_segments": 0, "is_full": 0, "failure": ""}
 
 
 def exported(**changes: Any) -> CollectorRegistry:
@@ -23,6 +24,7 @@ def exported(**changes: Any) -> CollectorRegistry:
     status |= {"waits_ms": {}, "request_timeout_ms": 2000}
     status |= {"certificates": [{"name": "alice", "not_after": 1}]}
     status |= {"service_failures": [{"occasion": "timer", "count": 0}]}
+    status |= {"journal": JOURNAL}
     registry = CollectorRegistry()
     registry.register(metrics.StatusCollector(status | changes))
     return registry
@@ -39,6 +41,22 @@ def test_only_a_tenant_that_waits_longer_than_the_request_timeout_has_a_series()
     assert registry.get_sample_value("bft_longest_wait_seconds") == 2.5
     assert registry.get_sample_value("bft_overdue_wait_seconds", {"tenant": "alice"}) == 2.5
     assert registry.get_sample_value("bft_overdue_wait_seconds", {"tenant": "bob"}) is None
+
+
+@pytest.mark.parametrize(
+    ("journal", "causes"),
+    [
+        ({"is_full": True}, []),
+        ({"bytes_max": 9, "bytes_allowed": 9, "is_full": True}, []),
+        ({"bytes_max": 9, "bytes_allowed": 5}, []),
+        ({"bytes_max": 9, "bytes_allowed": 5, "is_full": True}, ["disk space"]),
+        ({"failure": "Permission denied"}, ["write error"]),
+    ],
+    ids=["none by choice", "at its size", "a small disk with room", "a small disk", "an error"],
+)
+def test_a_journal_is_cut_short_only_if_it_loses_batches_that_the_operator_wanted(journal, causes):
+    value = exported(journal=JOURNAL | journal).get_sample_value
+    assert [each for each in ("disk space", "write error") if value("bft_journal_cut_short", {"cause": each})] == causes
 
 
 def all_names() -> set[str]:

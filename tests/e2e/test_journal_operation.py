@@ -1,0 +1,91 @@
+"""An operator sees how far back the journal reaches, keeps none, and replaces replicas without losing it."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bft.ops import reconfiguration
+from tests.e2e.harness import Cluster, make, set_protocol, stop, wait_until
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    """Each replica has more segments than it removes at once."""
+    cluster = make(tmp_path / "c")
+    set_protocol(cluster, checkpoint_interval=4, window=8, request_timeout_ms=20_000)
+    try:
+        cluster.up()
+        for number in range(80):
+            cluster.bft("kv", "put", "key", str(number), "--cluster", cluster.directory)
+        yield cluster
+    finally:
+        stop(cluster)
+
+
+def journals(cluster: Cluster) -> list[dict[str, Any]]:
+    return [row["journal"] or {} for row in cluster.status()["replicas"]]
+
+
+def notes(cluster: Cluster) -> list[str]:
+    found = json.loads(cluster.bft("doctor", cluster.directory, "--json"))["notes"]
+    return [note for note in found if "journal" in note]
+
+
+def limit(cluster: Cluster, replica: int, size: str) -> None:
+    path = cluster.replica(replica) / "replica.toml"
+    path.write_text(f'{path.read_text()}\njournal_size = "{size}"\n')
+    cluster.bft("cluster", "restart", cluster.directory, "--replica", str(replica), "--together")
+
+
+def test_an_operator_who_keeps_no_journal_is_left_with_no_file_and_gets_no_alarm(cluster):
+    limit(cluster, 3, "0 B")
+    wait_until(lambda: not any((cluster.replica(3) / "data" / "journal").iterdir()))
+    signed = journals(cluster)[0]["signed"]
+    for _ in range(4):
+        cluster.bft("kv", "put", "key", "later", "--cluster", cluster.directory)
+    wait_until(lambda: journals(cluster)[3]["signed"] > signed)
+    assert not any((cluster.replica(3) / "data" / "journal").iterdir())
+    assert " off " in cluster.bft("cluster", "status", cluster.directory)
+    (note,) = notes(cluster)
+    assert note.startswith("the journal reaches back to batch 1,")
+
+
+def test_the_journal_outlives_the_replacement_of_all_replicas_one_after_the_other(cluster):
+    for replica in range(4):
+        assert "warning" not in cluster.bft("cluster", "reconfigure", cluster.directory, "--replace", str(replica))
+    wait_until(lambda: all(each.get("first") == 1 and not each["missing"] for each in journals(cluster)))
+
+
+def test_a_replica_whose_journal_the_others_have_no_room_for_leaves_with_a_warning_and_without_a_wait(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr(reconfiguration, "_FETCH_STALLED_S", 1000)
+    for replica in (1, 2):
+        limit(cluster, replica, "40 KiB")
+    said = cluster.bft("cluster", "reconfigure", cluster.directory, "--replace", "0")
+    assert "warning: replica 0 says that it keeps the journal from batch 1" in said
+
+
+def test_a_replica_that_cannot_write_its_journal_is_named_and_fetches_it_once_it_can(cluster):
+    path = cluster.replica(3) / "data" / "journal"
+    cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
+    path.rename(path.with_name("elsewhere"))
+    path.touch()
+    cluster.up()
+    assert any(note.startswith("replica 3 cannot write its journal") for note in notes(cluster))
+    path.unlink()
+    wait_until(lambda: len(notes(cluster)) == 1)
+    assert journals(cluster)[3]["first"] == 1
+
+
+def test_a_repaired_replica_fetches_its_journal_again(cluster):
+    cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
+    cluster.bft("replica", "repair", cluster.replica(3), "--force")
+    assert any((cluster.replica(3) / "data" / "discarded-1" / "journal").iterdir())
+    cluster.up()
+    wait_until(lambda: journals(cluster)[3].get("first") == 1)

@@ -1,0 +1,144 @@
+"""The doctor says how far back the journal reaches, and no replica leaves unnoticed with a rare part of it."""
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from bft.ops import reconfiguration
+from bft.ops.journal_reach import endangered, fetching, journal_notes
+from bft.ops.observation import Observation
+from bft.ops.replica_status import read_status
+from tests.unit.ops.test_health import down, up
+
+GIB = 1 << 30
+WHOLE = {
+    "first": 1, "since": 86_400, "last": 1280, "missing": 0, "signed": 1280, "bytes": 1000, "bytes_max": GIB,
+    "bytes_allowed": GIB, "is_full": False, "fetched_segments": 0, "damaged_segments": 0, "failure": "",
+}  # fmt: skip
+EMPTY = {"first": 0, "since": 0, "bytes": 0}
+OFF = EMPTY | {"bytes_max": 0, "bytes_allowed": 0, "is_full": True}
+NEW = {"first": 641, "since": 2 * 86_400, "fetched_segments": 5}
+SMALL = NEW | {"bytes_max": 1 << 20, "bytes_allowed": 1 << 20, "is_full": True}
+REACH = "the journal reaches back to batch 1, of 1970-01-02 00:00:00 UTC"
+
+
+def cluster(*journals: dict[str, Any] | None) -> list[Observation]:
+    """Replicas whose journals differ so from a whole one; None does not answer."""
+    return [down(i) if each is None else up(i, journal=WHOLE | each) for i, each in enumerate(journals)]
+
+
+@pytest.mark.parametrize(
+    "last",
+    [{}, OFF, SMALL, {"bytes_allowed": GIB // 2}, None],
+    ids=["whole", "none by choice", "little by choice", "a small disk with room", "down"],
+)
+def test_only_the_reach_is_noted_while_each_replica_keeps_what_its_operator_chose(last):
+    assert journal_notes(cluster({}, {}, {}, last)) == [REACH]
+
+
+@pytest.mark.parametrize(
+    ("journal", "note"),
+    [
+        (EMPTY | {"last": 0}, "the journal begins with the first checkpoint"),
+        (OFF, "the replicas that answer keep no journal"),
+        (EMPTY, "none of the replicas that answer has a part"),
+    ],
+)
+def test_a_cluster_without_a_journal_has_one_note_with_the_reason(journal, note):
+    (found,) = journal_notes(cluster(*[journal] * 4))
+    assert found.startswith(note)
+
+
+def test_full_journals_of_one_size_that_end_a_few_segments_apart_raise_no_alarm():
+    journals = [{"first": first, "is_full": True} for first in (129, 257, 385, 385)]
+    assert len(journal_notes(cluster(*journals))) == 1
+    assert not endangered(cluster(*journals), [0], n=4)
+
+
+@pytest.mark.parametrize(
+    ("journal", "note"),
+    [
+        (EMPTY, "has yet to fetch the journal from its peers"),
+        (NEW, "has yet to fetch the journal before batch 641"),
+        ({"missing": 128}, "lacks 128 batches"),
+        (SMALL | {"bytes_max": GIB}, "has disk space for only 1 MiB of its journal_size of 1024 MiB"),
+        ({"failure": "Permission denied"}, "cannot write its journal ('Permission denied')"),
+    ],
+)
+def test_a_replica_that_keeps_less_than_it_should_is_named_with_the_reason(journal, note):
+    reach, found = journal_notes(cluster({}, {}, {}, journal))
+    assert reach == REACH
+    assert found.startswith(f"replica 3 {note}")
+
+
+def test_one_replica_cannot_lengthen_the_reach_and_its_claim_is_shown_as_its_own():
+    reach, rare = journal_notes(cluster(NEW, NEW, {}, NEW))
+    assert reach.startswith("the journal reaches back to batch 641, of 1970-01-03")
+    assert rare.startswith("replica 2 says that it keeps the journal from batch 1, and fewer than 2 ")
+
+
+def test_nothing_is_said_about_the_journal_on_the_word_of_one_replica():
+    assert journal_notes(cluster({}, None, None, None)) == []
+
+
+@pytest.mark.parametrize(
+    ("others", "is_endangered", "awaited"),
+    [
+        (({}, {}, NEW), False, {3: 5}),
+        (({}, NEW, EMPTY), True, {2: 5, 3: 0}),
+        (({}, {"missing": 128}, None), True, {2: 0}),
+        (({}, SMALL, OFF), True, {}),
+    ],
+    ids=["two have it", "two fetch", "a gap", "no room"],
+)
+def test_a_replica_leaves_freely_once_two_others_have_its_journal(others, is_endangered, awaited):
+    observations = cluster({}, *others)
+    assert bool(endangered(observations, [0], n=4)) == is_endangered
+    assert fetching(observations, [0]) == awaited
+
+
+@pytest.mark.parametrize("leaving", [OFF, None])
+def test_a_replica_without_a_journal_or_an_answer_takes_nothing_along(leaving):
+    assert not endangered(cluster(leaving, OFF, OFF, OFF), [0], n=4)
+
+
+def test_replicas_that_leave_together_do_not_count_for_each_other():
+    assert endangered(cluster({}, {}, {}, NEW, NEW, NEW), [0, 1], n=4)
+
+
+@pytest.mark.parametrize(
+    ("anyway", "fetched", "looks", "is_warned"),
+    [(False, [5, 6, 7], 4, False), (False, [5, 5, 5], 2, True), (True, [5, 6, 7], 1, True)],
+    ids=["until it is fetched", "until the fetch stalls", "not with --anyway"],
+)
+async def test_a_replacement_waits_for_the_journal(monkeypatch, anyway, fetched, looks, is_warned):
+    monkeypatch.setattr(reconfiguration, "_FETCH_STALLED_S", 0.05)
+    monkeypatch.setattr(reconfiguration, "time", clock := SimpleNamespace(monotonic=lambda: 0))
+    states = [*[cluster({}, {}, NEW | {"fetched_segments": count}, OFF) for count in fetched], cluster({}, {}, {}, OFF)]
+    seen: list[object] = []
+    said: list[str] = []
+
+    async def observe() -> tuple[list[Observation]]:
+        seen.append(state := states[len(seen)])
+        clock.monotonic = lambda: len(seen) / 10
+        return (state,)
+
+    administrator = SimpleNamespace(cluster=SimpleNamespace(number_of=lambda key: 0))
+    own = SimpleNamespace(_own=administrator, _report=said.append, _anyway=anyway, _observe=observe)
+    await reconfiguration.OwnReplicas._wait_for_journal(cast("Any", own), without=b"key", needed=4)
+    assert (len(seen), any(line.startswith("warning: ") for line in said)) == (looks, is_warned)
+
+
+@pytest.mark.parametrize("part", sorted(WHOLE))
+@pytest.mark.parametrize("value", [None, -1, 1 << 64, float("nan"), [], {}])
+def test_a_status_with_nonsense_about_the_journal_is_refused(part, value):
+    status = up(0, journal=WHOLE).status or {}
+    assert read_status(status, n=4)["journal"] == WHOLE
+    with pytest.raises(ValueError, match="its journal makes no sense"):
+        read_status(status | {"journal": WHOLE | {part: value}}, n=4)
+
+
+def test_a_replicas_text_about_its_journal_steers_no_terminal():
+    status = read_status(up(0, journal=WHOLE | {"failure": "\x1b[2J\n"}).status, n=4)
+    assert status["journal"]["failure"].isprintable()

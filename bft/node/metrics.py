@@ -13,7 +13,6 @@ _GAUGES: Final = {
     "view": "Current view",
     "primary": "Primary of the current view",
     "last_executed": "Last executed sequence number",
-    "uptime_s": "Seconds since the start",
     "clients": "Open client connections",
 }
 _COUNTERS: Final = {
@@ -84,6 +83,7 @@ class StatusCollector(Collector):
         status = self._status | {"rejections": _NO_REJECTIONS | self._status["rejections"]}
         for name, text in _GAUGES.items():
             yield GaugeMetricFamily(f"bft_{name}", text, value=status[name])
+        yield GaugeMetricFamily("bft_uptime_seconds", "Time since the start", value=status["uptime_s"])
         active = status["active"] and not status["recovery_state"]
         yield GaugeMetricFamily(
             "bft_active", "1 if the replica votes, 0 in a view change and while it is recovering", value=int(active)

@@ -139,7 +139,8 @@ def test_proposer_and_approvers_are_warned_if_a_member_leaves_with_the_only_jour
     monkeypatch.setenv("BFT_JOURNAL_SIZE", "0B")
     for member in MEMBERS[:3]:
         typed(page, f"{member}$ bft cluster down {member}\n{member}$ bft cluster up {member}")
-    typed(page, "north$ bft kv put north/price 1 --cluster north")
+    for _ in range(Parameters(n=4).checkpoint_interval // 2):  # a registration and a request each
+        proposals(page)
     warning = "replica 3 says that it keeps the journal from batch 1"
     wait_until(lambda: warning in typed(page, "north$ bft doctor north"))
     assert warning in typed(page, "north$ bft member remove west --threshold 2 --anyway --cluster north")

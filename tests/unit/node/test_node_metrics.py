@@ -24,7 +24,7 @@ def exported(**changes: Any) -> CollectorRegistry:
     status |= {"waits_ms": {}, "request_timeout_ms": 2000}
     status |= {"certificates": [{"name": "alice", "not_after": 1}]}
     status |= {"service_failures": [{"occasion": "timer", "count": 0}]}
-    status |= {"journal": JOURNAL}
+    status |= {"journal": JOURNAL, "uptime_s": 0}
     registry = CollectorRegistry()
     registry.register(metrics.StatusCollector(status | changes))
     return registry

@@ -159,6 +159,8 @@ class SyncClient:
     call = _blocking(Client.call)
     query = _blocking(Client.query)
     next_offset = _blocking(Client.next_offset)
+    receipts = _blocking(Client.receipts)
+    event_receipt = _blocking(Client.event_receipt)
     prove_stored = _blocking(Client.prove_stored)
     prove = _blocking(Client.prove)
     put = _blocking(Client.put)
@@ -184,10 +186,15 @@ class SyncClient:
         def subscribe(name: str, key: str | None = None, *, offset: int | None = None) -> Iterator[object]:
             return self._iterate(remote[name].subscribe(key, offset=offset))
 
+        def receipt(name: str, offset: int, key: str | None = None, *, fresh: bool = False) -> object:
+            return self._run(remote[name].receipt(offset, key, fresh=fresh))
+
         typed: type[S] = stand_in(
             service,
             lambda operation: _BlockingOperation(remote[operation.name], self._run),
-            lambda topic: SimpleNamespace(subscribe=partial(subscribe, topic.name)),
+            lambda topic: SimpleNamespace(
+                subscribe=partial(subscribe, topic.name), receipt=partial(receipt, topic.name)
+            ),
         )
         return typed
 

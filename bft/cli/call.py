@@ -49,7 +49,8 @@ def call(**options: Any) -> None:
 
     A typed service takes an operation's name and its arguments; a list or a record is written as JSON, and so is the
     result. Without OPERATION the command lists the operations. Any other service takes OPERATION as bytes, and its
-    result is printed unchanged, with a line feed if stdout is a terminal.
+    result is printed unchanged, with a line feed if stdout is a terminal. With --json the output has the call's
+    sequence number, for `bft receipt get --seq`.
     """
     _execute(is_query=False, **options)
 

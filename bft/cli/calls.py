@@ -51,6 +51,11 @@ _CLUSTER = click.option(
 )
 
 
+def cluster_option(command: F) -> F:
+    """Add `--cluster` to a command that has a `--timeout` of its own."""
+    return _CLUSTER(command)
+
+
 def as_client(command: F) -> F:
     """Add `--as` to a command that any client may run."""
     return _identity_option("default")(command)
@@ -135,7 +140,7 @@ def operation_result(
     is_read: bool = False,
     prepare: "Callable[[Client], Awaitable[None]] | None" = None,
 ) -> Iterator[T]:
-    """Connect, `prepare`, run the operation and close; yields the result.
+    """Connect, `prepare`, run the operation and close; yields the result, and notes its `seq` in `where`.
 
     A read opens no session unless it has to be ordered, as for a receipt.
     A receipt that cannot be obtained or saved is an error, but only after the caller has printed the result.
@@ -177,6 +182,8 @@ def _run_operation(
             except ProvenRefusal as refusal:
                 _save_refusal(refusal, receipt)
                 raise
+            finally:
+                where["seq"] = client.status().last_seq
         try:
             proof.save(receipt)
         except OSError as error:

@@ -95,7 +95,7 @@ def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: 
     data = sys.stdin.buffer.read() if value == "-" else as_bytes(value)
     with operation_result(where, lambda client: client.put(as_bytes(key), data, ttl=ttl, lease=lease or 0)) as revision:
         if as_json:
-            print_json({**field("key", as_bytes(key)), "revision": revision})
+            print_json({**field("key", as_bytes(key)), "revision": revision, "seq": where["seq"]})
         else:
             click.echo(f"revision {revision}")
 
@@ -186,7 +186,8 @@ def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
         return _delete_all(as_bytes(key), where, as_json=as_json)
     with operation_result(where, lambda client: client.delete(as_bytes(key))) as result:
         if as_json:
-            print_json({**field("key", as_bytes(key)), "deleted": result.deleted, "revision": result.revision})
+            facts = {"deleted": result.deleted, "revision": result.revision, "seq": where["seq"]}
+            print_json(field("key", as_bytes(key)) | facts)
         elif result.deleted:
             click.echo(f"deleted, revision {result.revision}")
         else:
@@ -320,6 +321,7 @@ def cas(
                     "swapped": result.swapped,
                     "revision": result.revision,
                     "previous": before,
+                    "seq": where["seq"],
                 }
             )
         elif result.swapped:
@@ -379,7 +381,7 @@ def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
 
     with operation_result(where, ask) as deleted:
         if as_json:
-            print_json({**field("prefix", prefix), "deleted": deleted})
+            print_json({**field("prefix", prefix), "deleted": deleted, "seq": where["seq"]})
         else:
             click.echo(f"deleted keys: {deleted}")
         return ExitCode.OK if deleted else ExitCode.FAILED
@@ -640,7 +642,7 @@ def txn(
     with operation_result(where, lambda client: client.txn(asked.compare, asked.then, asked.otherwise)) as result:
         texts = then if result.succeeded else otherwise
         if as_json:
-            print_json(_document(result))
+            print_json(_document(result) | {"seq": where["seq"]})
         else:
             rows = [(text, _shown(part)) for text, part in zip(texts, result.results, strict=True)]
             if sys.stdout.isatty():

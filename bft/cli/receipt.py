@@ -1,4 +1,4 @@
-"""`bft receipt`: checks receipts that `bft kv ... --receipt FILE` or the SDK's `client.with_receipt` gave."""
+"""`bft receipt`: gets receipts afterwards, and checks receipts of any origin."""
 
 import base64
 import json
@@ -9,18 +9,23 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_text
-from bft.cli.options import PATH, offline
+from bft.cli.calls import as_bytes, as_client, as_text, cluster_option
+from bft.cli.options import PATH, Real, check_output_path, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.errors import OtherFormat, VerificationFailed
-from bft.service.canonical import readable_call
+from bft.ops.escaping import field
+from bft.service.canonical import loads, readable_call
 from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
-    from bft.proofs.receipt import Verified
+    from bft.client import Client
+    from bft.proofs.epochs import Epochs
+    from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
+    from bft.proofs.receipt import Receipt, Verified
     from bft.proofs.state_proof import ProvenState
 
 _SHOWN_MAX: Final = 400
+_POSITION: Final = click.IntRange(1, (1 << 64) - 1)
 _DEPTH_MAX: Final = 8  # of arrays within arrays
 
 
@@ -28,61 +33,116 @@ _DEPTH_MAX: Final = 8  # of arrays within arrays
     cls=Group,
     epilog=examples(
         "bft kv put greeting hello --receipt put.receipt --cluster mycluster",
+        "bft receipt get --offset 6 --fresh --out event.receipt --cluster mycluster",
         "bft receipt verify put.receipt --cluster mycluster/cluster.toml",
     ),
 )
 def receipt() -> None:
-    """Verify proofs of results."""
+    """Get and verify proofs of results and events."""
+
+
+@receipt.command(
+    epilog=examples(
+        "bft receipt get --seq 17 --out put.receipt --cluster mycluster",
+        "bft receipt get --offset 6 --fresh --out event.receipt --cluster mycluster",
+    )
+)
+@click.option("--seq", type=_POSITION, metavar="NUMBER", help="The sequence number that a call of yours had.")
+@click.option("--choose", type=click.IntRange(1), metavar="NUMBER", help="Which one, if you had several calls there.")
+@click.option("--offset", type=_POSITION, metavar="OFFSET", help="The offset of an event.")
+@click.option("--prefix", default="", help="The prefix that you subscribe to, if the service insists on it.")
+@click.option("--fresh", is_flag=True, help="Bring the cluster to its next checkpoint instead of waiting for it.")
+@click.option("--out", type=PATH, required=True, help="The file to write.")
+@cluster_option
+@as_client
+@click.option("--timeout", type=Real(0.01), default=90.0, show_default=True, help="Seconds to wait for the cluster.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def get(
+    *,
+    seq: int | None,
+    choose: int | None,
+    offset: int | None,
+    prefix: str,
+    fresh: bool,
+    out: Path,
+    as_json: bool,
+    **where: Any,
+) -> None:
+    """Save a receipt afterwards: of a call under your name, or of an event that you may subscribe to.
+
+    `bft call --json` and the writes of `bft kv --json` print the sequence number, and `bft subscribe` prints the
+    offset. The replicas sign at their next checkpoint, which an idle cluster takes within a minute. Exits with 1 if
+    there is nothing that you may see, or the replicas no longer keep it, and with 7 if it is not signed in time.
+    """
+    import asyncio
+
+    from bft.client import connect
+    from bft.proofs.epochs import load_epochs
+    from bft.proofs.event_receipt import EventReceipt
+
+    if (seq is None) == (offset is None) or (prefix and seq) or (choose and offset):
+        raise click.UsageError(
+            "give --seq for a call, perhaps with --choose, or --offset for an event, perhaps with --prefix"
+        )
+    check_output_path(out)
+    epochs = load_epochs(where["cluster"])
+
+    async def ask(client: "Client") -> "Receipt | EventReceipt":
+        async with client:
+            if seq is not None:
+                return _chosen(await client.receipts(seq, fresh=fresh), choose, epochs)
+            try:
+                return await client.event_receipt(offset or 0, as_bytes(prefix), fresh=fresh)
+            except ValueError as error:  # the SDK refuses the prefix
+                raise click.UsageError(str(error)) from error
+
+    found = asyncio.run(
+        ask(connect(where["cluster"], identity=where["identity"], timeout=where["timeout"], session=False))
+    )
+    found.save(out)
+    if isinstance(found, EventReceipt):
+        _show_event(found.verify(epochs), as_json=as_json)
+        return
+    _show_call(found.verify(epochs), epochs.current.service, as_json=as_json)
+    if len(found.results) > 1:
+        click.echo(f"warning: {out} shows all {len(found.results)} operations that went out in one request", err=True)
+
+
+def _chosen(receipts: "list[Receipt]", choose: int | None, epochs: "Epochs") -> "Receipt":
+    """Lists the operations if the choice is open."""
+    if 0 < (number := choose or len(receipts) == 1) <= len(receipts):
+        return receipts[number - 1]
+    for place, each in enumerate(receipts, 1):
+        click.echo(f"{place}\t{_exchange(each.verify(epochs), epochs.current.service)[0]}", err=True)
+    raise click.UsageError(f"choose one of your operations in that batch, with --choose 1 to {len(receipts)}")
 
 
 @receipt.command(epilog=examples("bft receipt verify put.receipt --cluster mycluster/cluster.toml"))
 @offline
 def verify(file: Path, cluster: Path, as_json: bool) -> None:
-    """Check a receipt, or a proof of a stored value, without asking any replica.
+    """Check the receipt of a call or an event, or a proof of a stored value, without asking any replica.
 
     Needs only cluster.toml. With cluster.epochs beside that file, also warns of signers that were retired later. Exits
     with 8 when FILE proves nothing.
     """
-    from bft.cli.output import print_json
-    from bft.config import short_id
     from bft.proofs.epochs import load_epochs
+    from bft.proofs.event_receipt import EventReceipt, is_event_receipt
     from bft.proofs.receipt import Receipt
     from bft.proofs.state_proof import StateProof, is_state_proof
-    from bft.service.results import Ok
 
     epochs = load_epochs(cluster)
     config = epochs.current
     try:
         if is_state_proof(file):
             _show_stored(StateProof.load(file).verify(epochs), config.service, as_json=as_json)
-            return
-        verified = Receipt.load(file).verify(epochs)
+        elif is_event_receipt(file):
+            _show_event(EventReceipt.load(file).verify(epochs), as_json=as_json)
+        else:
+            _show_call(Receipt.load(file).verify(epochs), config.service, as_json=as_json)
     except OtherFormat:
         raise
     except VerificationFailed as error:
         raise VerificationFailed(f"{file} proves nothing: {error}") from error
-    warn_of_retired(verified.retired)
-    if as_json:
-        print_json({"valid": True} | document(verified))
-        return
-    result = verified.result
-    said = _shown(result.value) if isinstance(result, Ok) else f"error {result.code}: {_plain(result.message)}"
-    signers = ", ".join(map(str, verified.signers))
-    asked = _operation_text(verified.operation) if config.service == KEY_VALUE else _shown(verified.operation)
-    if (call := readable_call(verified.operation)) is not None:
-        asked, said = _cut(call), _cut(_ascii_json(result.value)) if isinstance(result, Ok) else said
-    click.echo(
-        f"valid: replicas {signers} of {short_id(verified.cluster)} signed this, at least one of them a correct one"
-    )
-    click.echo(f"  client           {_plain(verified.name)}, with key {verified.client.hex()}")
-    click.echo(f"  asked            {asked}")
-    if verified.is_query:
-        click.echo("  as               a query, which changed nothing")
-    click.echo(f"  and was told     {said}")
-    click.echo(f"  at               {_moment(verified.time_ns)} by the cluster's clock")
-    click.echo(f"  sequence number  {verified.seq}")
-    click.echo(f"  vouched for by   {', '.join(dict.fromkeys(verified.members))}")
-    click.echo(f"  fingerprint      {verified.fingerprint}")
 
 
 @receipt.command(epilog=examples("bft receipt page --out verify.html"))
@@ -98,6 +158,65 @@ def page(out: Path) -> None:
 
     save_whole(out, (files("bft.proofs") / "verify.html").read_bytes())
     click.echo(f"{out}: open the file in a browser, and drop a proof and cluster.toml on the page")
+
+
+def _show_call(verified: "Verified", service: str, *, as_json: bool) -> None:
+    from bft.cli.output import print_json
+
+    warn_of_retired(verified.retired)
+    if as_json:
+        print_json({"valid": True} | document(verified))
+        return
+    asked, said = _exchange(verified, service)
+    rows = {"client": f"{_plain(verified.name)}, with key {verified.client.hex()}", "asked": asked}
+    query = {"as": "a query, which changed nothing"} if verified.is_query else {}
+    _show_rows(verified, rows | query | {"and was told": said})
+
+
+def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
+    """The operation and the result in words."""
+    from bft.service.results import Ok
+
+    result = verified.result
+    said = _shown(result.value) if isinstance(result, Ok) else f"error {result.code}: {_plain(result.message)}"
+    if (call := readable_call(verified.operation)) is not None:
+        return _cut(call), _cut(_ascii_json(result.value)) if isinstance(result, Ok) else said
+    return _operation_text(verified.operation) if service == KEY_VALUE else _shown(verified.operation), said
+
+
+def _show_event(verified: "VerifiedEvent", *, as_json: bool) -> None:
+    from bft.cli.output import print_json
+
+    warn_of_retired(verified.retired)
+    offset, topic, data = verified.event
+    if as_json:
+        event = {"offset": offset, **field("topic", topic), **field("data", data)}
+        print_json({"valid": True} | _vouching(verified) | event | {"seq": verified.seq, "time_ns": verified.time_ns})
+        return
+    try:
+        loads(data)
+    except ValueError:
+        said = _ascii_text(data)
+    else:
+        said = _ascii_json(data)
+    _show_rows(verified, {"event": _cut(said), "topic": _cut(_ascii_text(topic)), "offset": str(offset)})
+
+
+def _show_rows(verified: "Verified | VerifiedEvent", rows: dict[str, str]) -> None:
+    from bft.config import short_id
+
+    signers = ", ".join(map(str, verified.signers))
+    click.echo(
+        f"valid: replicas {signers} of {short_id(verified.cluster)} signed this, at least one of them a correct one"
+    )
+    common = {
+        "at": f"{_moment(verified.time_ns)} by the cluster's clock",
+        "sequence number": str(verified.seq),
+        "vouched for by": ", ".join(dict.fromkeys(verified.members)),
+        "fingerprint": verified.fingerprint,
+    }
+    for label, text in (rows | common).items():
+        click.echo(f"  {label:17}{text}")
 
 
 def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
@@ -129,7 +248,7 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
     click.echo(f"  fingerprint     {proven.fingerprint}")
 
 
-def _vouching(proven: "Verified | ProvenState") -> dict[str, Any]:
+def _vouching(proven: "Verified | VerifiedEvent | ProvenState") -> dict[str, Any]:
     """The cluster and the signers, as JSON."""
     return {
         "cluster": proven.cluster,
@@ -176,6 +295,14 @@ def _operation_text(operation: bytes) -> str:
 def _ascii_json(value: bytes) -> str:
     """The same JSON value in printable ASCII, for the reason that `readable_call` gives."""
     return re.sub("[^ -~]", lambda found: json.dumps(found[0])[1:-1], as_text(value))
+
+
+def _ascii_text(data: bytes) -> str:
+    """Any bytes as a literal in printable ASCII, for the same reason."""
+    try:
+        return ascii(data.decode())
+    except UnicodeDecodeError:
+        return repr(data)
 
 
 def _shown(data: bytes) -> str:

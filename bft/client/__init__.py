@@ -12,7 +12,9 @@ from bft.client._errors import (
     NoProof,
     NoReceipt,
     NotAuthorised,
+    NotSignedYet,
     ProvenRefusal,
+    ReceiptGone,
     ResultLost,
     UpgradeRefused,
 )
@@ -59,6 +61,7 @@ from bft.kv import (
     TxnResult,
 )
 from bft.proofs.envelope import Provenance
+from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
 from bft.service.events import EventsGone, Offset, ServiceEvent
@@ -86,6 +89,7 @@ __all__ = [
     "EnvironmentFailure",
     "Event",
     "EventKind",
+    "EventReceipt",
     "EventsGone",
     "Get",
     "KeyValueClient",
@@ -98,6 +102,7 @@ __all__ = [
     "NoReceipt",
     "NotAuthorised",
     "NotOk",
+    "NotSignedYet",
     "Offset",
     "Ok",
     "Overloaded",
@@ -113,6 +118,7 @@ __all__ = [
     "Read",
     "Receipt",
     "ReceiptClient",
+    "ReceiptGone",
     "ReplicaStatus",
     "Result",
     "ResultLost",
@@ -129,6 +135,7 @@ __all__ = [
     "UpgradeRefused",
     "VerificationFailed",
     "Verified",
+    "VerifiedEvent",
     "WithReceipt",
     "connect",
 ]

@@ -13,6 +13,7 @@ from bft.client._cluster_connection import ClusterConnection
 from bft.client._errors import NoProof
 from bft.client._feeds import Change, Feed, KeyFeed, Progress, TopicFeed
 from bft.client._inflight_limit import InflightLimit
+from bft.client._journal_receipts import Patience
 from bft.client._kv import KeyValueClient, within_prefix
 from bft.client._lease import Lease, held_lease
 from bft.client._lock import Lock, held_lock, holder
@@ -29,6 +30,8 @@ from bft.config import ClusterConfig
 from bft.errors import ApplicationError
 from bft.kv import Entry, as_bytes, as_seconds
 from bft.proofs.epochs import Epochs, load_epochs, store_beside
+from bft.proofs.event_receipt import EventReceipt
+from bft.proofs.receipt import Receipt
 from bft.protocol.messages import RequestKind
 from bft.service.events import TOPIC_BYTES_MAX, Offset, ServiceEvent
 from bft.service.results import Ok, decode_result
@@ -151,6 +154,61 @@ class Client(KeyValueClient):
         """
         return ReceiptClient(self._order)
 
+    async def receipts(
+        self, seq: int, *, fresh: bool = False, timeout: float | timedelta | None = None
+    ) -> list[Receipt]:
+        """Receipts afterwards: one for each operation that the batch ``seq`` executed for this client's name.
+
+        ``seq`` is that of a call's `Result`, or ``status().last_seq`` right after a call.  A receipt shows the whole
+        request, with all calls that went out together.
+
+        Replicas sign their journal at checkpoints, so this waits for the next one if need be.  With ``fresh`` the
+        client sends requests without effect until the checkpoint is due.
+
+        >>> from bft import kv
+        >>> result = await client.call(kv.encode_put(b"greeting", b"hello"))
+        >>> [receipt] = await client.receipts(result.seq, fresh=True)
+        >>> receipt.verify(client.cluster).seq == result.seq
+        True
+
+        Raises NotSignedYet, ReceiptGone, NoQuorum, or ApplicationError: `permission_denied` if the batch has no such
+        operation, `not_happened` if there is no such batch yet.  With ``fresh`` also raises the errors of `call`.
+        """
+        patience = self._patience(timeout, fresh=fresh)
+        return await self._connection.receipts.of_calls(_natural(seq), self._identity.subject.name, patience)
+
+    async def event_receipt(
+        self,
+        offset: int,
+        topic_prefix: bytes | str = b"",
+        *,
+        fresh: bool = False,
+        timeout: float | timedelta | None = None,
+    ) -> EventReceipt:
+        """The receipt of the event at ``offset``, also long after subscriptions have lost the event.
+
+        The service has to let this client subscribe now: to the event's whole topic, or to ``topic_prefix``, with which
+        the topic has to begin.
+
+        >>> async def prove(event: bft.ServiceEvent) -> None:
+        ...     (await client.event_receipt(event.offset, fresh=True)).save("event.receipt")
+
+        Waits and raises as `receipts` does.  The code is `permission_denied` also if no event has that offset.
+        """
+        patience, name = self._patience(timeout, fresh=fresh), self._identity.subject.name
+        return await self._connection.receipts.of_event(_natural(offset), _topic(topic_prefix), name, patience)
+
+    def _patience(self, timeout: float | timedelta | None, *, fresh: bool) -> Patience:
+        return Patience(self._checked(b"", timeout)[1], self._advance_to_checkpoint if fresh else None)
+
+    async def _advance_to_checkpoint(self, deadline: float) -> None:
+        """Have requests without effect ordered, one after the other, until a checkpoint is due."""
+        order = partial(self._call, self._own_loop(), b"", deadline, RequestKind.OFFSET)
+        seq = (await order()).seq
+        due = seq + -seq % self._cluster.parameters.checkpoint_interval
+        while seq < due:
+            seq = (await order()).seq
+
     async def _order(
         self, kind: RequestKind, operation: bytes, timeout: float | timedelta | None, vouchers: Vouchers | None = None
     ) -> Result:
@@ -190,11 +248,12 @@ class Client(KeyValueClient):
             ledger = client.service(Ledger)
             payment = await ledger.pay(to="south", amount=30, reference="invoice-17")
             payment, receipt = await ledger.pay.with_receipt(to="south", amount=5, reference="invoice-18")
+            receipt = await ledger.entries.receipt(event.offset)  # as `event_receipt`
 
         ``timeout`` is for each call.  An operation raises the errors of `call`; ApplicationError has the code
         ``bad_argument`` for an argument that does not have its declared type.
         """
-        typed: S = stand_in(service, partial(RemoteOperation, self, timeout), partial(RemoteTopic, self))
+        typed: S = stand_in(service, partial(RemoteOperation, self, timeout), partial(RemoteTopic, self, timeout))
         return typed
 
     @property
@@ -358,11 +417,7 @@ class Client(KeyValueClient):
         errors of `call`.
         """
         self._own_loop()
-        topic_prefix = as_bytes(topic_prefix)
-        if type(topic_prefix) is not bytes:
-            raise TypeError(f"a topic is bytes or a string, not {type(topic_prefix).__name__}")
-        if len(topic_prefix) > TOPIC_BYTES_MAX:
-            raise ValueError(f"a topic has at most {TOPIC_BYTES_MAX} bytes, not {len(topic_prefix)}")
+        topic_prefix = _topic(topic_prefix)
         since = _position(await self.next_offset() if offset is None else offset)
         feed: Feed[ServiceEvent | Progress] = TopicFeed(topic_prefix, since)
         async with aclosing(self._connection.watches.follow(feed, since, progress=progress)) as events:
@@ -445,6 +500,7 @@ class Client(KeyValueClient):
             cluster=self._cluster.cluster,
             client=self._identity.subject.name,
             session=dispatcher.session,
+            last_seq=dispatcher.last_seq,
             view=dispatcher.view,
             primary=dispatcher.primary,
             queued=dispatcher.queued,
@@ -479,6 +535,21 @@ def _answered(result: bytes) -> bytes | None:
     if isinstance(decoded, Ok):
         return decoded.value
     raise ApplicationError(decoded.code, decoded.message)
+
+
+def _topic(topic_prefix: bytes | str) -> bytes:
+    topic_prefix = as_bytes(topic_prefix)
+    if type(topic_prefix) is not bytes:
+        raise TypeError(f"a topic is bytes or a string, not {type(topic_prefix).__name__}")
+    if len(topic_prefix) > TOPIC_BYTES_MAX:
+        raise ValueError(f"a topic has at most {TOPIC_BYTES_MAX} bytes, not {len(topic_prefix)}")
+    return topic_prefix
+
+
+def _natural(number: int) -> int:
+    if not 0 < number <= _POSITION_MAX:
+        raise ValueError(f"a sequence number or offset is above 0 and has at most 64 bits, unlike {number}")
+    return int(number)
 
 
 def _position(since: int) -> int:

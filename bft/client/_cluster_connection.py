@@ -3,15 +3,17 @@
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed, by_reason
 from bft.client._fast_reads import FastReader
+from bft.client._journal_receipts import JournalReceipts
 from bft.client._renewal import POLL_S, Renewal
 from bft.client._replica_connection import ReplicaConnection
 from bft.client._result import NOTHING, Result
@@ -71,6 +73,14 @@ class ClusterConnection:
         self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
         self.fast_reads: Final = FastReader(quorums, self)
         self.stale_reads: Final = StaleReader(epochs, self, self.watches.nonces)
+        self.receipts: Final = JournalReceipts(self, self.watches.nonces)
+        self._readers: Final[dict[int, Callable[[int, Any], None]]] = {
+            MessageType.PROOF: self.stale_reads.on_proof,
+            MessageType.RECEIPT: self.receipts.on_answer,
+            MessageType.QUERY_ANSWER: self.fast_reads.on_answer,
+            MessageType.WATCH_ANSWER: self.watches.on_answer,
+            MessageType.WATCH_PROGRESS: self.watches.on_progress,
+        }
         self._connections: tuple[ReplicaConnection, ...] = ()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._running: asyncio.Task[None] | None = None
@@ -317,14 +327,8 @@ class ClusterConnection:
                         self.dispatcher.on_refusal(replica, refusal, now)
                 elif frame_type == MessageType.EPOCH_PROOFS:
                     self.follow(decode_body(frame_type, body, self._limits).unverified.proofs)
-                elif frame_type == MessageType.PROOF:
-                    self.stale_reads.on_proof(replica, decode_body(frame_type, body, self._limits).unverified)
-                elif frame_type == MessageType.QUERY_ANSWER:
-                    self.fast_reads.on_answer(replica, decode_body(frame_type, body, self._limits).unverified)
-                elif frame_type == MessageType.WATCH_ANSWER:
-                    self.watches.on_answer(replica, decode_body(frame_type, body, self._limits).unverified)
-                elif frame_type == MessageType.WATCH_PROGRESS:
-                    self.watches.on_progress(replica, decode_body(frame_type, body, self._limits).unverified)
+                elif on_answer := self._readers.get(frame_type):
+                    on_answer(replica, decode_body(frame_type, body, self._limits).unverified)
         finally:
             self._after_event()
 

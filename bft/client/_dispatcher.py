@@ -91,6 +91,7 @@ class Dispatcher:
         )
         self._views = ViewTracker(self._quorums, parameters.begins.view)
         self._round_trip = RoundTrip()
+        self.last_seq = 0  # of the latest result
         self._probe = PrimaryProbe(chance)
         self._window: SessionWindow | None = None
         self._session_fresh_until = 0.0  # until then the replicas will not have evicted the session as idle
@@ -403,6 +404,7 @@ class Dispatcher:
             if (vouchers := exchange.vouchers) is not None:
                 vouchers.begin(self._epochs, exchange.collector.signed[outcome.request_digest], accepted)
                 self._vouchers[outcome.session, outcome.number] = vouchers
+            self.last_seq = outcome.seq
             _answer(exchange.calls, outcome)
             executed = len(outcome.results)
             # The remaining operations were too much work for one request, and go out again.

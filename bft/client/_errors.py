@@ -64,6 +64,16 @@ class NoProof(VerificationFailed):
     """No replica proves the stored value, or every proof is older than the caller allows. Use a linearizable read."""
 
 
+class NotSignedYet(BftError):
+    """There is no receipt afterwards before the next checkpoint, which did not come in time.  Ask again."""
+
+    exit_code = ExitCode.UNAVAILABLE
+
+
+class ReceiptGone(BftError):
+    """There is no receipt afterwards, because the replicas no longer keep that part of the journal."""
+
+
 class ClientClosed(BftError):
     """The client was closed. With `ambiguous` the operation was sent, and may have executed or still execute."""
 

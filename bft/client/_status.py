@@ -20,6 +20,7 @@ class ClientStatus:
     cluster: str
     client: str  #: name in the client's certificate
     session: int | None  #: None: no session is open
+    last_seq: int  #: of the ordered operation that was answered last, for `Client.receipts`; 0: none was
     view: int  #: the highest that f+1 replicas report
     primary: int
     queued: int  #: calls that wait to be sent

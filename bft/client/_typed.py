@@ -7,6 +7,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from bft.client._receipts import ReceiptClient
 from bft.client._result import Read, Result
+from bft.proofs.event_receipt import EventReceipt
 from bft.proofs.receipt import Receipt
 from bft.service.events import ServiceEvent
 from bft.service.topics import Topic, TopicEvent
@@ -26,6 +27,10 @@ class _Client(Protocol):
     async def query(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Read: ...
 
     def subscribe(self, topic_prefix: bytes, *, offset: int | None = None) -> AsyncGenerator[ServiceEvent, None]: ...
+
+    async def event_receipt(
+        self, offset: int, topic_prefix: bytes, *, fresh: bool = False, timeout: float | timedelta | None = None
+    ) -> EventReceipt: ...
 
 
 class RemoteOperation(Generic[T]):
@@ -52,8 +57,9 @@ class RemoteOperation(Generic[T]):
 class RemoteTopic(Generic[T]):
     """See `bft.service.Topic`."""
 
-    def __init__(self, client: _Client, topic: Topic[T]) -> None:
+    def __init__(self, client: _Client, timeout: float | timedelta | None, topic: Topic[T]) -> None:
         self._client = client
+        self._timeout = timeout
         self._topic = topic
 
     async def subscribe(
@@ -62,3 +68,6 @@ class RemoteTopic(Generic[T]):
         async with aclosing(self._client.subscribe(self._topic.prefix(key), offset=offset)) as events:
             async for event in events:
                 yield self._topic.decode(event)
+
+    async def receipt(self, offset: int, key: str | None = None, *, fresh: bool = False) -> EventReceipt:
+        return await self._client.event_receipt(offset, self._topic.prefix(key), fresh=fresh, timeout=self._timeout)

@@ -6,8 +6,10 @@ from bft.codec.limits import Limits
 from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
 from bft.codec.transport_messages import (
+    AskEventReceipt,
     AskJournal,
     AskReady,
+    AskReceipt,
     Defragment,
     Entries,
     EpochProofs,
@@ -24,9 +26,11 @@ from bft.codec.transport_messages import (
     Prove,
     Query,
     QueryAnswer,
+    ReceiptAnswer,
     Records,
     Replies,
     Resume,
+    Unproven,
     Watch,
     WatchAnswer,
     WatchProgress,
@@ -35,8 +39,10 @@ from bft.codec.wire import MessageType
 
 __all__ = [
     "PROTOCOL_VERSION",
+    "AskEventReceipt",
     "AskJournal",
     "AskReady",
+    "AskReceipt",
     "Claim",
     "Decoded",
     "Defragment",
@@ -59,9 +65,11 @@ __all__ = [
     "Prove",
     "Query",
     "QueryAnswer",
+    "ReceiptAnswer",
     "Records",
     "Replies",
     "Resume",
+    "Unproven",
     "Watch",
     "WatchAnswer",
     "WatchProgress",

@@ -70,6 +70,9 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is n
         MessageType.PROOF,
         MessageType.ASK_JOURNAL,
         MessageType.JOURNAL_NOTE,
+        MessageType.ASK_RECEIPT,
+        MessageType.ASK_EVENT_RECEIPT,
+        MessageType.RECEIPT,
     }
 )
 

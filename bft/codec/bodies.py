@@ -24,8 +24,10 @@ from bft.codec.limits import (
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
 from bft.codec.transport_messages import (
+    AskEventReceipt,
     AskJournal,
     AskReady,
+    AskReceipt,
     Defragment,
     Entries,
     EpochProofs,
@@ -42,6 +44,7 @@ from bft.codec.transport_messages import (
     Prove,
     Query,
     QueryAnswer,
+    ReceiptAnswer,
     Records,
     Replies,
     Resume,
@@ -93,6 +96,7 @@ from bft.protocol.messages import (
     Statement,
     Status,
 )
+from bft.service.events import TOPIC_BYTES_MAX
 from bft_crypto.certificates import Role
 from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.keys import SIGNATURE_SIZE
@@ -425,6 +429,11 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.ENTRIES: _flat(Entries, seq=natural, head=_bytes(REPLY), proof=_bytes(CONSISTENCY_PROOF)),
     MessageType.FETCH_RECORDS: _flat(FetchRecords, first=natural, offset=natural),
     MessageType.RECORDS: _flat(Records, first=natural, offset=natural, data=_bytes(CHUNK_BYTES)),
+    MessageType.ASK_RECEIPT: _flat(AskReceipt, nonce=natural, seq=natural, known=_bytes(REPLY)),
+    MessageType.ASK_EVENT_RECEIPT: _flat(
+        AskEventReceipt, nonce=natural, offset=natural, topic_prefix=_bytes(TOPIC_BYTES_MAX)
+    ),
+    MessageType.RECEIPT: _flat(ReceiptAnswer, nonce=natural, refusal=natural, receipt=_bytes(2 * REPLY)),
 }
 _BARE: Final = frozenset(  # frames that are one statement of a replica
     {

@@ -6,8 +6,10 @@ from typing import Any, Final, TypeAlias
 
 from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.transport_messages import (
+    AskEventReceipt,
     AskJournal,
     AskReady,
+    AskReceipt,
     Defragment,
     Entries,
     EpochProofs,
@@ -24,6 +26,7 @@ from bft.codec.transport_messages import (
     Prove,
     Query,
     QueryAnswer,
+    ReceiptAnswer,
     Records,
     Replies,
     Resume,
@@ -85,6 +88,9 @@ FrameMessage: TypeAlias = (
     | Entries
     | FetchRecords
     | Records
+    | AskReceipt
+    | AskEventReceipt
+    | ReceiptAnswer
 )
 
 
@@ -194,4 +200,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Entries: (MessageType.ENTRIES, lambda m: (m.seq, m.head, m.proof)),
     FetchRecords: (MessageType.FETCH_RECORDS, lambda m: (m.first, m.offset)),
     Records: (MessageType.RECORDS, lambda m: (m.first, m.offset, m.data)),
+    AskReceipt: (MessageType.ASK_RECEIPT, lambda m: (m.nonce, m.seq, m.known)),
+    AskEventReceipt: (MessageType.ASK_EVENT_RECEIPT, lambda m: (m.nonce, m.offset, m.topic_prefix)),
+    ReceiptAnswer: (MessageType.RECEIPT, lambda m: (m.nonce, m.refusal, m.receipt)),
 }

@@ -20,6 +20,7 @@ from bft.protocol.messages import (
     FIRST_VALUES_MAX,
 )
 from bft.protocol.parameters import Parameters
+from bft.service.events import TOPIC_BYTES_MAX
 from bft.state.keyspace import VALUE_BYTES_MAX
 
 INTEGER: Final = 9  # the longest unsigned integer
@@ -168,6 +169,8 @@ class Limits:
                     MessageType.DEFRAGMENT: 1 + INTEGER + 2,
                     MessageType.EXAMINE: 1 + 2 * INTEGER + HEAD + PROVE_KEY + 3,
                     MessageType.RESUME: 1 + INTEGER + HEAD + DIGEST + 2,
+                    MessageType.ASK_RECEIPT: 1 + 2 * INTEGER + HEAD + DIGEST * p.batch_requests_max + 2,
+                    MessageType.ASK_EVENT_RECEIPT: 1 + 2 * INTEGER + HEAD + TOPIC_BYTES_MAX + 2,
                     MessageType.ASK_JOURNAL: 1 + INTEGER + 2,
                     MessageType.FETCH_ENTRIES: framed[MessageType.FETCH_ENTRIES],
                     MessageType.FETCH_RECORDS: framed[MessageType.FETCH_RECORDS],
@@ -186,6 +189,7 @@ class Limits:
                     MessageType.INSPECTION: REPLY,
                     MessageType.STABLE_CHECKPOINT: framed[MessageType.STABLE_CHECKPOINT],
                     MessageType.STATE_CHUNK: framed[MessageType.STATE_CHUNK],
+                    MessageType.RECEIPT: REPLY + p.request_bytes_max + NOTE_BYTES_MAX,
                     MessageType.JOURNAL_NOTE: 1 + INTEGER + HEAD + NOTE_BYTES_MAX + 2,
                     MessageType.ENTRIES: framed[MessageType.ENTRIES],
                     MessageType.RECORDS: framed[MessageType.RECORDS],

@@ -1,5 +1,7 @@
 """Messages that the core never sees: HELLO, REPLIES, and questions to one replica."""
 
+from enum import IntEnum
+
 from msgspec import Struct
 
 from bft.protocol.messages import FirstValues, Reply
@@ -190,3 +192,40 @@ class Records(Struct, frozen=True):
     first: int
     offset: int
     data: bytes
+
+
+# --- receipts afterwards
+
+
+class AskReceipt(Struct, frozen=True):
+    """ASK_RECEIPT: a client asks for the receipt of a request of its own name in batch `seq`; not signed."""
+
+    nonce: int
+    seq: int
+    known: bytes  # the joined digests of the requests whose receipts the client has already
+
+
+class AskEventReceipt(Struct, frozen=True):
+    """ASK_EVENT_RECEIPT: a client asks for the receipt of the event at `offset`; not signed."""
+
+    nonce: int
+    offset: int
+    topic_prefix: bytes  # with which the event's topic begins
+
+
+class Unproven(IntEnum):
+    """Why a replica gives no receipt."""
+
+    NOT_SIGNED = 1  # no journal checkpoint covers it yet
+    NOT_KEPT = 2
+    DENIED = 3  # there is nothing, or nothing that the client may see
+    NOT_HAPPENED = 4  # it lies beyond all that the replica has prepared
+    RECOVERING = 5
+
+
+class ReceiptAnswer(Struct, frozen=True):
+    """RECEIPT: answers both questions by a receipt's bytes, without the cluster's name and the epoch-change proofs."""
+
+    nonce: int
+    refusal: int  # an `Unproven`, or 0
+    receipt: bytes

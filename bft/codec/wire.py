@@ -71,6 +71,9 @@ class MessageType(IntEnum):
     ENTRIES = 68
     FETCH_RECORDS = 69
     RECORDS = 70
+    ASK_RECEIPT = 71
+    ASK_EVENT_RECEIPT = 72
+    RECEIPT = 73
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

@@ -346,6 +346,17 @@ class ReplicatedState:
         """Every later operation and event has at least this offset, and every earlier one a lower offset."""
         return self._operations + 1
 
+    def next_offset_at(self, seq: int) -> int:
+        """As `next_offset`, at the checkpoint `seq`; as at the beginning if that is not held."""
+        snapshot = self.snapshot_at(seq)
+        record = None if snapshot is None else snapshot.get(SystemRecord.POSITION.tree_key())
+        return _read_position(record)[0].operations + 1
+
+    @property
+    def lost_offsets(self) -> range:
+        """See `ReadContext.lost_offsets`."""
+        return self._lost_offsets
+
     def _context(self, client: bytes, client_name: str, grants: Grants | None) -> Context:
         """The context of the next operation."""
         return Context(
@@ -501,6 +512,14 @@ class ReplicatedState:
         """As `poll`, for a subscriber of the service's events."""
         ask = partial(self._events.poll, question=question, since=since, next_offset=self.next_offset)
         return self._poll(ask, client, client_name, question)
+
+    def may_subscribe(self, topic_prefix: bytes, *, client: bytes, client_name: str) -> bool:
+        """Whether the service would let the client subscribe now; False if the service fails."""
+
+        def ask(context: ReadContext) -> Poll:
+            return Poll(bytes([self._service.may_subscribe(context, topic_prefix) is True]))
+
+        return self._poll(ask, client, client_name, topic_prefix) == Poll(encode_ok(b"\1"))
 
     def _poll(self, ask: Callable[[ReadContext], Poll], client: bytes, client_name: str, question: bytes) -> Poll:
         context = self._read_context(client, client_name)

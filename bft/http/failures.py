@@ -9,7 +9,7 @@ from typing import Final
 
 from aiohttp import web
 
-from bft.client import ClientClosed, EventsGone, NoReceipt, NotAuthorised, ResultLost
+from bft.client import ClientClosed, EventsGone, NoReceipt, NotAuthorised, NotSignedYet, ReceiptGone, ResultLost
 from bft.errors import ApplicationError, BftError, NoQuorum, Overloaded, Timeout
 from bft.service.grants import DENIED
 
@@ -44,6 +44,20 @@ def unavailable(message: str) -> Failure:
 def unknown_outcome(message: str) -> Failure:
     """The operation may have executed, or may execute later."""
     return Failure(HTTPStatus.GATEWAY_TIMEOUT, "unknown_outcome", message)
+
+
+def failure_of_receipt(error: BftError) -> Failure:
+    """As `failure_of`, for a receipt afterwards, which executes nothing."""
+    match error:
+        case NotSignedYet():
+            text = "the replicas sign at their next checkpoint: ask again, or with fresh=true"
+            return Failure(HTTPStatus.SERVICE_UNAVAILABLE, "not_signed_yet", text, retry_after=1)
+        case ReceiptGone():
+            return Failure(HTTPStatus.GONE, "receipt_gone", str(error))
+        case ApplicationError() | Overloaded():
+            return failure_of(error)
+        case _:
+            return unavailable(str(error))
 
 
 def failure_of(error: BftError) -> Failure:

@@ -12,17 +12,20 @@ from urllib.parse import parse_qsl
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from bft.client import Client, Progress
+from bft.client import Client, Progress, Receipt
+from bft.codec import Limits
 from bft.errors import ApplicationError, BftError, Overloaded
 from bft.gateways.admission import Admission
 from bft.gateways.http1 import write_in_slices
 from bft.gateways.limits import Exhausted, Kind, current
 from bft.gateways.process import GRACE_S, POSITIONS_S
-from bft.http.failures import Failure, bad_request, failure_of, unavailable, unknown_outcome
+from bft.http.failures import Failure, bad_request, failure_of, failure_of_receipt, unavailable, unknown_outcome
 from bft.http.openapi import document_of
+from bft.http.tickets import Tickets, no_such_call
 from bft.ops.escaping import field
 from bft.ops.interface import Interface, interface_of, parse_json
 from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
+from bft.service.grants import DENIED
 from bft.service.loader import KEY_VALUE
 
 # A call counts from the headers until the caller has taken the response.  The cluster's limits bound its bytes.
@@ -41,6 +44,7 @@ _NO_IDEMPOTENCY: Final = (
     "the gateway cannot honour Idempotency-Key, so a repeated request would execute again: drop the header, put the "
     "key into the operation, and let the service refuse a key that it has seen"
 )
+_GET_ONLY: Final = ("subscribe", "receipt")  # unless the service has such an operation
 _JSON: Final = "application/json"
 _BYTES: Final = "application/octet-stream"
 
@@ -50,7 +54,8 @@ _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 class HttpInterface:
     """Serves the paths of docs/coding/http.md. A handler is cancelled when the handler's caller disconnects."""
 
-    def __init__(self, client: Client, admission: Admission) -> None:
+    def __init__(self, client: Client, admission: Admission, tickets: Tickets) -> None:
+        self._tickets = tickets
         self._client = client
         self._admission = admission
         self._interface: Interface | None = None  # of a typed service, as last seen
@@ -67,6 +72,7 @@ class HttpInterface:
         made.router.add_post("/call", self._call)
         made.router.add_post("/query", self._query)
         made.router.add_get("/subscribe", self._subscribe, allow_head=False)
+        made.router.add_get("/receipt", self._receipt, allow_head=False)
         for path, probe in (("/livez", self._livez), ("/readyz", self._readyz)):
             made.router.add_get(path, probe)
             made.router.add_options(path, probe)  # as HAProxy checks by default
@@ -154,7 +160,7 @@ class HttpInterface:
         name, known = request.match_info["operation"], self._interface
         interface = known if known is not None and name in known.operations else await self._fetch_interface()
         if interface is None or name not in interface.operations:
-            raise web.HTTPMethodNotAllowed(request.method, ["GET"]) if name == "subscribe" else web.HTTPNotFound
+            raise web.HTTPMethodNotAllowed(request.method, ["GET"]) if name in _GET_ONLY else web.HTTPNotFound
         if request.method != "POST":
             raise web.HTTPMethodNotAllowed(request.method, ["POST"])
         form, body = await self._received(request)
@@ -203,6 +209,8 @@ class HttpInterface:
             except ValueError as error:
                 raise Failure(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", str(error)) from error
         headers = {"Bft-Seq": str(result.seq)}
+        if not is_query:
+            headers["Bft-Receipt"] = self._tickets.path(result.seq, operation, result.value)
         if proof is None:
             return web.Response(body=result.value, content_type=content_type, headers=headers)
         receipt = proof.encode()
@@ -214,6 +222,34 @@ class HttpInterface:
         )
         document = {**value, "receipt_base64": b64encode(receipt).decode(), "seq": result.seq}
         return web.json_response(document, headers=headers)
+
+    # --- receipts afterwards
+
+    async def _receipt(self, request: web.Request) -> web.Response:
+        """Every caller may subscribe as the gateway does, so the receipt of an event takes no ticket."""
+        asked = _parameters(request, "seq", "ticket", "offset", "prefix", "fresh")
+        if (fresh := asked.pop("fresh", "false")) not in {"true", "false"}:
+            raise bad_request("write fresh=true or fresh=false")
+        if asked.keys() not in ({"seq", "ticket"}, {"offset"}, {"offset", "prefix"}):
+            raise bad_request("use the path in a call's header Bft-Receipt, or give the offset of an event")
+        try:
+            async with self._until_stopped(0, unavailable(_STOPS)):
+                if "offset" in asked:
+                    offset = _number("offset", asked["offset"], 1, _OFFSET_MAX)
+                    body = (await self._client.event_receipt(offset, _prefix(asked), fresh=fresh == "true")).encode()
+                else:
+                    seq = _number("seq", asked["seq"], 1, _OFFSET_MAX)
+                    body = (await self._receipt_of_call(seq, asked["ticket"], fresh=fresh == "true")).encode()
+        except BftError as error:
+            raise failure_of_receipt(error) from error
+        return web.Response(body=body, content_type=_BYTES, headers={"Cache-Control": "no-store"})
+
+    async def _receipt_of_call(self, seq: int, ticket: str, *, fresh: bool) -> Receipt:
+        try:
+            receipts = await self._client.receipts(seq, fresh=fresh)
+        except ApplicationError as error:
+            raise (no_such_call() if error.code == DENIED else failure_of(error)) from error
+        return self._tickets.choose(receipts, ticket, Limits.of(self._client.cluster.parameters))
 
     # --- events
 
@@ -257,7 +293,9 @@ async def _response(request: web.Request, handler: _Handler) -> web.StreamRespon
     except BftError as error:
         return failure_of(error).response()
     except web.HTTPNotFound:
-        paths = "use a path of GET /openapi.json, or POST /call, POST /query, GET /subscribe, GET /livez or GET /readyz"
+        paths = (
+            "use a path of GET /openapi.json, or POST /call or /query, or GET /subscribe, /receipt, /livez or /readyz"
+        )
         return Failure(HTTPStatus.NOT_FOUND, "not_found", paths).response()
     except web.HTTPMethodNotAllowed as error:
         allowed = error.headers["Allow"]
@@ -293,12 +331,17 @@ async def _body(request: web.Request) -> bytes:
 def _subscription(request: web.Request) -> tuple[bytes, int | None]:
     """The prefix and the first offset. A client that reconnects repeats the URL, so Last-Event-ID comes first."""
     parameters = _parameters(request, "prefix", "offset")
-    prefix = parameters.get("prefix", "").encode(errors="surrogateescape")
-    if len(prefix) > TOPIC_BYTES_MAX:
-        raise bad_request(f"a prefix has at most {TOPIC_BYTES_MAX} bytes")
+    prefix = _prefix(parameters)
     if last := request.headers.get("Last-Event-ID"):
         return prefix, _number("Last-Event-ID", last, 0, _OFFSET_MAX - 1) + 1
     return prefix, _number("offset", parameters["offset"], 1, _OFFSET_MAX) if "offset" in parameters else None
+
+
+def _prefix(parameters: dict[str, str]) -> bytes:
+    prefix = parameters.get("prefix", "").encode(errors="surrogateescape")
+    if len(prefix) > TOPIC_BYTES_MAX:
+        raise bad_request(f"a prefix has at most {TOPIC_BYTES_MAX} bytes")
+    return prefix
 
 
 def _number(name: str, text: str, least: int, most: int) -> int:

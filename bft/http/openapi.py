@@ -26,6 +26,22 @@ _FAILURES: Final = {
     "503": "The operation was not sent to the cluster. Try again later.",
     "504": "The operation may have been executed, or may be executed later.",
 }
+_RECEIPT_PARAMETERS: Final[dict[str, tuple[Schema, str]]] = {
+    "seq": ({"type": "integer", "format": "int64"}, "Of a call, as in its header Bft-Receipt."),
+    "ticket": ({"type": "string"}, "Of that call, as in the same header."),
+    "offset": ({"type": "integer", "format": "int64"}, "Of an event, in place of seq and ticket."),
+    "prefix": ({"type": "string"}, "With which the event's topic begins, if the service insists on it."),
+    "fresh": ({"type": "boolean"}, "Bring the cluster to its next checkpoint instead of waiting for it."),
+}
+_RECEIPT_FAILURES: Final = {
+    "400": "The request is malformed.",
+    "403": "There is no such call or event, or none that the caller may see.",
+    "409": "The receipt would show calls of other callers.",
+    "410": "The replicas no longer keep that part of the journal.",
+    "422": "The cluster has not come so far.",
+    "503": "The replicas have not signed it yet, or do not answer. Try again later.",
+}
+_TICKET: Final = {"Bft-Receipt": {"description": "The path of the call's receipt.", "schema": {"type": "string"}}}
 
 
 def document_of(interface: Interface) -> dict[str, Any]:
@@ -39,6 +55,7 @@ def document_of(interface: Interface) -> dict[str, Any]:
         f"/{name}": {"post": _operation(name, each, bodies[name], components.extracted(each.result))}
         for name, each in interface.operations.items()
     }
+    paths.setdefault("/receipt", {})["get"] = _receipt()
     for schema in interface.topics.values():
         components.extracted(schema)
     return {
@@ -93,14 +110,28 @@ def _success(result: Schema) -> dict[str, Any]:
 
 
 def _operation(name: str, signature: Signature, arguments: Schema, result: Schema) -> dict[str, Any]:
-    failure = {_JSON: {"schema": {"$ref": "#/components/schemas/Failure"}}}
     notes = ["Only reads."] * signature.query + [f"Takes the role {signature.role}."] * (signature.role is not None)
     return {
         "operationId": name,
         "description": "\n\n".join(filter(None, [signature.description, *notes])),
         "requestBody": {"required": bool(signature.arguments["required"]), "content": {_JSON: {"schema": arguments}}},
-        "responses": {
-            "200": _success(result),
-            **{status: {"description": text, "content": failure} for status, text in _FAILURES.items()},
-        },
+        "responses": {"200": _success(result) | ({} if signature.query else {"headers": _TICKET})} | _failed(_FAILURES),
     }
+
+
+def _receipt() -> dict[str, Any]:
+    file = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
+    return {
+        "operationId": "get-receipt-afterwards",  # no operation's name has a hyphen
+        "description": "The receipt of an earlier call or of an event, for `bft receipt verify`.",
+        "parameters": [
+            {"name": name, "in": "query", "schema": schema, "description": text}
+            for name, (schema, text) in _RECEIPT_PARAMETERS.items()
+        ],
+        "responses": {"200": {"description": "The receipt's file.", "content": file}} | _failed(_RECEIPT_FAILURES),
+    }
+
+
+def _failed(failures: dict[str, str]) -> dict[str, Any]:
+    failure = {_JSON: {"schema": {"$ref": "#/components/schemas/Failure"}}}
+    return {status: {"description": text, "content": failure} for status, text in failures.items()}

@@ -1,6 +1,7 @@
 """Runs a gateway until a signal arrives."""
 
 import logging
+import secrets
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -10,11 +11,13 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from bft.client import Client, ClientSettings, connect
+from bft.client.identity import identity_directory, load_identity
 from bft.gateways.admission import Admission
 from bft.gateways.credentials import Credentials
 from bft.gateways.http1 import SERVER_OPTIONS
 from bft.gateways.process import GRACE_S, begin
 from bft.http.interface import LIMITS, HttpInterface
+from bft.http.tickets import Tickets
 
 SERVING: Final = ClientSettings(watches_max=128)  # so that subscriptions leave room for other requests
 
@@ -38,15 +41,19 @@ async def run(
     """
     async with connect(directory, identity=identity, timeout=timeout, settings=SERVING) as client:
         stop = begin(client, credentials)
-        async with listening(client, Admission(address, credentials)):
+        key = load_identity(identity_directory(directory, identity)).key
+        async with listening(client, Admission(address, credentials), secret=key.to_pem()):
             ready()
             await stop.wait()
 
 
 @asynccontextmanager
-async def listening(client: Client, admission: Admission) -> AsyncIterator[None]:
-    """Serve HTTP until the block ends.  Raises as `Admission.listen` does."""
-    interface = HttpInterface(client, admission)
+async def listening(client: Client, admission: Admission, *, secret: bytes | None = None) -> AsyncIterator[None]:
+    """Serve HTTP until the block ends.  Raises as `Admission.listen` does.
+
+    `secret` is for the tickets of receipts; without it they hold only as long as the block lasts.
+    """
+    interface = HttpInterface(client, admission, Tickets(secret or secrets.token_bytes()))
     runner = web.AppRunner(interface.application(), logger=_log, shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
     await runner.setup()
     try:

@@ -45,6 +45,14 @@ class JournalEvent(NamedTuple):
         """Under the entry's root of events."""
         return _EVENT.pack(*self[:4], len(self.topic)) + self.topic + self.data
 
+    @classmethod
+    def of_leaf(cls, leaf: bytes) -> "JournalEvent":
+        """Read any bytes.  Raises ValueError."""
+        head, rest = leaf[: _EVENT.size], leaf[_EVENT.size :]
+        if len(head) < _EVENT.size or (length := _EVENT.unpack(head)[-1]) > len(rest):
+            raise ValueError("no leaf of an event")
+        return cls._make((*_EVENT.unpack(head)[:-1], rest[:length], rest[length:]))
+
 
 class NewOutcome(NamedTuple):
     """An outcome that came about in this batch; the request and the entry have its other fields."""

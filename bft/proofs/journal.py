@@ -87,7 +87,7 @@ class JournalBatch:
         return [each if isinstance(each, bytes) else each.leaf for each in self.outcomes if each is not None]
 
 
-def read_batch(entry: Entry, record: bytes, limits: Limits) -> JournalBatch:
+def read_batch(entry: Entry, record: bytes, limits: Limits, *, with_evidence: bool = True) -> JournalBatch:
     """Parse a record that has the entry's hash; `limits` are those of its epoch.  Raises VerificationFailed."""
 
     def statement(kind: int, signed: bytes) -> Authenticated[object]:
@@ -97,7 +97,7 @@ def read_batch(entry: Entry, record: bytes, limits: Limits) -> JournalBatch:
     try:
         fields = decode_record(record)
         requests = cast("list[Authenticated[Request]]", [statement(MessageType.REQUEST, s) for s in fields.requests])
-        pairs = [(statement(*proof[:2]), statement(*proof[2:])) for proof in fields.evidence]
+        pairs = [(statement(*proof[:2]), statement(*proof[2:])) for proof in fields.evidence if with_evidence]
         outcomes = [_outcome(entry, *each) for each in zip(requests, fields.outcomes, strict=True)]
     except (ValueError, InvalidMessage) as error:
         raise VerificationFailed(f"the record of batch {entry.seq} is none that a replica writes: {error}") from error

@@ -2,13 +2,14 @@
 
 A receipt has the client's signed request and the signed batch results of f+1 replicas, each with the Merkle path from
 the request's outcome to the signed root, and the epoch-change proofs that lead to those replicas.
+A receipt *afterwards* has a path to a journal checkpoint in place of the batch results.
 docs/reference/files.md has the file format.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Self, TypeAlias
+from typing import Final, Self, TypeAlias, cast
 
 from bft.codec import Limits, MessageType
 from bft.codec.limits import PATH_BYTES_MAX
@@ -28,6 +29,8 @@ from bft.proofs.envelope import (
     statement_in,
 )
 from bft.proofs.epochs import Epochs, keys_of
+from bft.proofs.journal import JournalBatch
+from bft.proofs.journal_path import FIELDS, JournalPath, SignedEntry, sides_of
 from bft.protocol.messages import (
     SERVICE_KINDS,
     Authenticated,
@@ -50,6 +53,7 @@ from bft_crypto.signatures import verify
 
 _RESULTS_MAX: Final = 1 << 16
 _VOUCHERS_MAX: Final = 1 << 12
+_CLAIM_FIELDS: Final = 10  # before the vouchers, or the journal's path
 _KIND: Final = Kind("a receipt", "bft-receipt", b"bft-receipt-v1")
 
 # The part of a reply beside the outcome: the signed root, and the outcome's index, count and path under the root.
@@ -69,7 +73,7 @@ class Voucher:
     def of(cls, signed: SignedPath) -> Self:
         """Make the voucher from a reply."""
         result, index, count, path = signed
-        return cls(result.payload, result.signature, _sides(index, count), path)
+        return cls(result.payload, result.signature, sides_of(index, count), path)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +119,7 @@ class Receipt(ProofFile):
     time_ns: int
     results: tuple[bytes, ...]  #: of the request's operations, as reported by the replicas
     vouchers: tuple[Voucher, ...]  #: ascending by replica
+    journal: JournalPath | None = None  #: in a receipt afterwards, in place of vouchers
 
     # --- from and to bytes
 
@@ -124,10 +129,14 @@ class Receipt(ProofFile):
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:
-        fields = flat_items(content, "content", at_least=11, at_most=11)
-        *provenance, request, signature, position, name, seq, time_ns, results, vouchers = fields
+        fields = flat_items(content, "content", at_least=_CLAIM_FIELDS + 1, at_most=_CLAIM_FIELDS + FIELDS)
+        *provenance, request, signature, position, name, seq, time_ns, results = fields[:_CLAIM_FIELDS]
+        proof = fields[_CLAIM_FIELDS:]
+        if len(proof) not in (1, FIELDS):
+            raise InvalidMessage(f"content has {len(fields)} items")
+        journal = JournalPath.decode(proof) if len(proof) == FIELDS else None
         held = blobs(results, "results", at_least=1, at_most=_RESULTS_MAX)
-        vouched = blobs(vouchers, "vouchers", at_least=1, at_most=_VOUCHERS_MAX)
+        vouched = () if journal else blobs(proof[0], "vouchers", at_least=1, at_most=_VOUCHERS_MAX)
         return cls(
             Provenance.decode(*provenance),
             blob(request, "request", FILE_BYTES_MAX),
@@ -138,12 +147,13 @@ class Receipt(ProofFile):
             natural(time_ns, "time"),
             held,
             tuple([_decode_voucher(raw) for raw in vouched]),
+            journal,
         )
 
     def _fields(self) -> tuple[object, ...]:
         vouchers = tuple([pack((v.payload, v.signature, v.sides, v.path)) for v in self.vouchers])
         claim = self.request, self.signature, self.position, self.name, self.seq, self.time_ns, pack(self.results)
-        return *self.provenance.fields(), *claim, pack(vouchers)
+        return *self.provenance.fields(), *claim, *(self.journal or (pack(vouchers),))
 
     # --- proof
 
@@ -157,7 +167,10 @@ class Receipt(ProofFile):
         limits = Limits.of(config.parameters)
         request = self._verify_request(config, limits, kind)
         outcome = self._outcome(request)
-        signers = self._verify_vouchers(outcome.leaf, config, limits)
+        if self.journal is None:
+            signers = self._verify_vouchers(outcome.leaf, config, limits)
+        else:
+            signers = _verify_journal(self.journal, outcome, config, epochs)
         epochs.validate_seq(config, self.seq, is_checkpoint=False)
         try:
             result = decode_result(self.results[self.position])
@@ -273,6 +286,33 @@ def make_receipt(
     return None
 
 
+def calls_of(batch: JournalBatch, name: str) -> Iterator[int]:
+    """The places of the calls and ordered queries that the batch executed for the client with this name."""
+    for place, (request, outcome) in enumerate(zip(batch.batch.requests, batch.outcomes, strict=True)):
+        is_executed = isinstance(outcome, Outcome) and outcome.status is ReplyStatus.EXECUTED and outcome.name == name
+        if is_executed and request.message.kind in SERVICE_KINDS:
+            yield place
+
+
+def receipt_of_call(provenance: Provenance, signed: SignedEntry, batch: JournalBatch, place: int) -> Receipt:
+    """The receipt afterwards of the first operation of a request that `calls_of` names."""
+    request, outcome = batch.batch.requests[place], cast("Outcome", batch.outcomes[place])
+    leaves = batch.outcome_leaves
+    claim = request.payload, request.signature, 0, outcome.name, outcome.seq, outcome.time_ns, outcome.results
+    return Receipt(provenance, *claim, (), JournalPath.of(signed, leaves, leaves.index(outcome.leaf)))
+
+
+def _verify_journal(
+    journal: JournalPath, outcome: Outcome, config: ClusterConfig, epochs: Epochs
+) -> tuple[ReplicaId, ...]:
+    """The replicas that signed a journal in which the outcome came about.  Raises VerificationFailed."""
+    entry, signers = journal.verify_entry(config, epochs)
+    is_of_entry = (outcome.seq, outcome.time_ns) == (entry.seq, entry.time_ns)
+    if not (is_of_entry and journal.leads(outcome.leaf, entry.outcomes)):
+        raise VerificationFailed("the journal has no batch with this request, result, name, time and sequence number")
+    return signers
+
+
 def _verify_voucher(voucher: Voucher, leaf: bytes, config: ClusterConfig, limits: Limits) -> ReplicaId:
     """The replica that signed the root to which the path leads.  Raises VerificationFailed."""
     result = statement_in(MessageType.BATCH_RESULT, voucher.payload, limits, BatchResult)
@@ -287,19 +327,6 @@ def _verify_voucher(voucher: Voucher, leaf: bytes, config: ClusterConfig, limits
             f"replica {signer} signed no batch with this request, result, name, time and sequence number"
         )
     return signer
-
-
-def _sides(index: int, count: int) -> int:
-    """A bit for each sibling on the way up from leaf ``index`` of ``count``: set if the sibling is on the left."""
-    sides = height = 0
-    last = count - 1
-    while last > 0:
-        if index & 1 or index < last:
-            sides |= (index & 1) << height
-            height += 1
-        index >>= 1
-        last >>= 1
-    return sides
 
 
 def _decode_voucher(raw: bytes) -> Voucher:

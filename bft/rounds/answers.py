@@ -10,7 +10,9 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.codec import (
+    AskEventReceipt,
     AskJournal,
+    AskReceipt,
     Defragment,
     Examine,
     FetchEntries,
@@ -18,6 +20,7 @@ from bft.codec import (
     Inspect,
     Inspection,
     JournalNote,
+    Limits,
     ProofAnswer,
     Prove,
     Query,
@@ -36,6 +39,7 @@ from bft.rounds.gate import Question
 from bft.rounds.journal import JournalKeeper
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Process
+from bft.rounds.receipts import Receipts
 from bft.rounds.watches import Watches
 from bft.service.results import abridge
 from bft_crypto.certificates import Role
@@ -65,6 +69,7 @@ class Answers:
         self._accounts = accounts
         self._outgoing = outgoing
         self._journal = journal
+        self._receipts = Receipts(core, state, journal, Limits.of(parameters))
         self._process = process
         self._post = post
         self.waiting: Final[dict[Connection, deque[tuple[Seq, Query]]]] = {}  # each with the batch that it waits for
@@ -83,6 +88,8 @@ class Answers:
                 self.watches.on_watch(connection, question, now.monotonic_ns)
             case Prove(nonce, key):
                 self._outgoing.answer(connection, ProofAnswer(nonce, self._proof(connection, key)))
+            case AskReceipt() | AskEventReceipt():
+                self._outgoing.answer_at_once(connection, self._receipts.answer(connection.remote, question))
             case Inspect(nonce):
                 self._inspect(connection, nonce)
             case Examine(nonce):

@@ -5,7 +5,9 @@ from typing import Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from bft.codec import (
+    AskEventReceipt,
     AskJournal,
+    AskReceipt,
     Defragment,
     Examine,
     FetchEntries,
@@ -56,6 +58,7 @@ _JOURNAL_READS: Final = (MessageType.FETCH_ENTRIES, MessageType.FETCH_RECORDS)
 _JOURNAL: Final = frozenset({MessageType.JOURNAL_SIGNATURE, MessageType.ENTRIES, MessageType.RECORDS, *_JOURNAL_READS})
 _QUESTIONS: Final = frozenset(
     {MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, MessageType.ASK_JOURNAL, *_JOURNAL_READS, *_ADMIN_ONLY}
+    | {MessageType.ASK_RECEIPT, MessageType.ASK_EVENT_RECEIPT}
 )
 _LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
 _NAMES: Final = {int(kind): kind.name for kind in MessageType}
@@ -80,6 +83,8 @@ Question: TypeAlias = (
     | AskJournal
     | FetchEntries
     | FetchRecords
+    | AskReceipt
+    | AskEventReceipt
 )
 
 

@@ -8,6 +8,9 @@ from bft.service.state_machine import Context
 from bft.service.tables import escaped, unescaped
 from bft.service.values import Codec
 
+if TYPE_CHECKING:
+    from bft.proofs.event_receipt import EventReceipt
+
 T = TypeVar("T")
 
 
@@ -23,6 +26,8 @@ class BlockingTopic(Protocol[T]):
     """A topic as `bft.sync` and the harness have it."""
 
     def subscribe(self, key: str | None = None, *, offset: int | None = None) -> Iterator[TopicEvent[T]]: ...
+
+    def receipt(self, offset: int, key: str | None = None, *, fresh: bool = False) -> "EventReceipt": ...
 
 
 class Topic(Generic[T]):
@@ -57,6 +62,8 @@ class Topic(Generic[T]):
     if TYPE_CHECKING:  # the types of `client.service(...)`: see `bft.service.typed.Operation`
 
         def subscribe(self, key: str | None = None, *, offset: int | None = None) -> AsyncIterator[TopicEvent[T]]: ...
+
+        async def receipt(self, offset: int, key: str | None = None, *, fresh: bool = False) -> "EventReceipt": ...
 
         @overload
         def __get__(self, instance: None, owner: type) -> BlockingTopic[T]: ...

@@ -64,7 +64,7 @@ class ServiceHarness:
         typed: type[S] = stand_in(
             service,
             lambda each: _Operation(each, partial(self.query if each.is_query else self.call, client=client)),
-            lambda topic: SimpleNamespace(subscribe=partial(subscribe, topic)),
+            lambda topic: SimpleNamespace(subscribe=partial(subscribe, topic), receipt=_no_receipt),
         )
         return typed
 
@@ -141,7 +141,11 @@ class _Operation:
         return self._operation.decode(self._send(self.encode(*arguments, **named)))
 
     def with_receipt(self, /, *_: Any, **__: Any) -> NoReturn:
-        raise TypeError("a receipt takes a cluster: the harness has no replicas that could sign it")
+        _no_receipt()
+
+
+def _no_receipt(*_: Any, **__: Any) -> NoReturn:
+    raise TypeError("a receipt takes a cluster: the harness has no replicas that could sign it")
 
 
 def _refusal(code: str, message: str) -> ApplicationError:

@@ -30,6 +30,7 @@ def test_each_operation_has_a_path_and_a_timer_has_none():
         "/register",
         "/remove",
         "/shapes",
+        "/receipt",
     ]
 
 

@@ -1,0 +1,101 @@
+"""Receipts afterwards: a replica cuts one request or one event out of its journal, with the whole proof.
+
+A question reads one record at most, and nothing of it stays in memory.  That happens in the asker's turn, so the
+asker's tenant pays.  The answer has one request with its results, or one event.
+"""
+
+from bisect import bisect_right
+from typing import Final
+
+from bft.codec import AskEventReceipt, AskReceipt, Limits, ReceiptAnswer, Unproven
+from bft.core.replica import Replica
+from bft.execution.replicated_state import ReplicatedState
+from bft.journal.segments import NotKept
+from bft.proofs.envelope import Provenance
+from bft.proofs.event_receipt import EventReceipt, receipt_of_event
+from bft.proofs.journal import JournalBatch, read_batch
+from bft.proofs.journal_path import SignedEntry
+from bft.proofs.receipt import Receipt, calls_of, receipt_of_call
+from bft.protocol.messages import Seq
+from bft.rounds.journal import JournalKeeper
+from bft.rounds.ports import Remote
+from bft_crypto.digests import DIGEST_SIZE
+
+_UNNAMED: Final = Provenance("", 0)  # the client knows the cluster and has the epoch-change proofs
+
+
+class Receipts:
+    """Answers ASK_RECEIPT and ASK_EVENT_RECEIPT."""
+
+    def __init__(self, core: Replica, state: ReplicatedState, journal: JournalKeeper, limits: Limits) -> None:
+        self._core = core
+        self._state = state
+        self._segments = journal.kept.segments
+        self._files = journal.kept.files
+        self._signatures = journal.signatures
+        self._limits = limits
+
+    def answer(self, remote: Remote, question: AskReceipt | AskEventReceipt) -> ReceiptAnswer:
+        found: Receipt | EventReceipt | Unproven
+        try:
+            if not self._core.readable:
+                found = Unproven.RECOVERING
+            elif isinstance(question, AskReceipt):
+                found = self._of_call(remote, question)
+            else:
+                found = self._of_event(remote, question)
+        except NotKept:
+            found = Unproven.NOT_KEPT
+        if isinstance(found, Unproven):
+            return ReceiptAnswer(question.nonce, found, b"")
+        return ReceiptAnswer(question.nonce, 0, found.encode())
+
+    def _of_call(self, remote: Remote, question: AskReceipt) -> Receipt | Unproven:
+        if not 0 < question.seq <= max(self._core.last_prepared, self._core.last_executed):
+            return Unproven.NOT_HAPPENED
+        if question.seq > self._signatures.size:
+            return Unproven.NOT_SIGNED
+        signed, batch = self._read(question.seq)
+        known = {question.known[at : at + DIGEST_SIZE] for at in range(0, len(question.known), DIGEST_SIZE)}
+        for place in calls_of(batch, remote.subject.name):
+            if batch.batch.requests[place].digest not in known:
+                return receipt_of_call(_UNNAMED, signed, batch, place)
+        return Unproven.DENIED
+
+    def _of_event(self, remote: Remote, question: AskEventReceipt) -> EventReceipt | Unproven:
+        """The refusal is the same for an offset without an event as for an event that the client may not see."""
+        core, state, offset = self._core, self._state, question.offset
+        if offset >= state.next_offset and core.last_prepared <= core.last_executed:
+            return Unproven.NOT_HAPPENED
+        if offset < state.lost_offsets.stop:  # before a restore, so in another cluster's journal
+            return Unproven.NOT_KEPT
+        if offset >= state.next_offset_at(core.stable.seq) or (seq := self._batch_of(offset)) > self._signatures.size:
+            return Unproven.NOT_SIGNED
+        signed, batch = self._read(seq)
+        for place, event in enumerate(batch.events):
+            if event.offset == offset and self._may_see(remote, event.topic, question.topic_prefix):
+                return receipt_of_event(_UNNAMED, signed, batch, place)
+        is_after_gap = seq > 1 and self._segments.first_of(seq - 1) not in self._files.sizes
+        return Unproven.NOT_KEPT if is_after_gap else Unproven.DENIED
+
+    def _may_see(self, remote: Remote, topic: bytes, prefix: bytes) -> bool:
+        """Whether a subscription to `prefix`, or to the whole topic, would bring the event now."""
+        return topic.startswith(prefix) and any(
+            self._state.may_subscribe(each, client=remote.key, client_name=remote.subject.name)
+            for each in (prefix, topic)
+        )
+
+    def _batch_of(self, offset: int) -> Seq:
+        """The first kept batch that ends after the offset.  Raises NotKept."""
+        firsts, head = self._files.firsts, self._segments.head
+        place = bisect_right(firsts, offset, key=lambda first: head(first).entries[-1].next_offset)
+        if place == len(firsts):
+            raise NotKept
+        return firsts[place] + bisect_right(head(firsts[place]).entries, offset, key=lambda entry: entry.next_offset)
+
+    def _read(self, seq: Seq) -> tuple[SignedEntry, JournalBatch]:
+        """Evidence is left out, because it may name replicas of another epoch.  Raises NotKept."""
+        inclusion = self._segments.inclusion_proof(seq, self._signatures.size)
+        entry, record = self._segments.record(seq)
+        batch = read_batch(entry, record, self._limits, with_evidence=False)
+        return SignedEntry(self._signatures.note, entry.encode(), inclusion), batch

@@ -215,7 +215,7 @@ class JournalReceipts:
 
 def _refused(refusal: Unproven, what: str, denial: str) -> BftError:
     if refusal is Unproven.NOT_KEPT:
-        return ReceiptGone(f"the replicas no longer keep {what}: only an archive of the journal can have it")
+        return ReceiptGone(f"the replicas no longer keep {what} in their journals")
     if refusal is Unproven.NOT_HAPPENED:
         return ApplicationError(NOT_HAPPENED, f"the cluster has not come to {what}")
     return ApplicationError(DENIED, denial)

@@ -9,6 +9,7 @@ from typing import Final
 
 from bft.codec import AskEventReceipt, AskReceipt, Limits, ReceiptAnswer, Unproven
 from bft.core.replica import Replica
+from bft.errors import VerificationFailed
 from bft.execution.replicated_state import ReplicatedState
 from bft.journal.segments import NotKept
 from bft.proofs.envelope import Provenance
@@ -44,7 +45,7 @@ class Receipts:
                 found = self._of_call(remote, question)
             else:
                 found = self._of_event(remote, question)
-        except NotKept:
+        except (NotKept, VerificationFailed):  # no record in the journal may stop the replica
             found = Unproven.NOT_KEPT
         if isinstance(found, Unproven):
             return ReceiptAnswer(question.nonce, found, b"")

@@ -28,13 +28,15 @@ from bft.governance.settings import decode_settings
 from bft.governance.versions import FIRST, UpgradeCommand, Versions
 from bft.journal.entries import Entry, JournalEnd
 from bft.journal.notes import JournalCheckpoint, key_id, origin_of, read_note
-from bft.journal.records import decode_record
+from bft.journal.records import JournalEvent, decode_record
 from bft.journal.segments import Segments
 from bft.messagepack import pack_strict, unpack
 from bft.proofs import audit
 from bft.proofs.changes import Change
 from bft.proofs.epochs import Epochs, make_epoch_proof
+from bft.proofs.event_receipt import EventReceipt
 from bft.proofs.evidence import EvidenceFile
+from bft.proofs.journal_path import JournalPath, SignedEntry
 from bft.proofs.receipt import Receipt, make_receipt
 from bft.proofs.state_proof import StateProof
 from bft.protocol import messages as m
@@ -194,6 +196,9 @@ def _wire(h: History) -> Named:
         codec.Entries(1, b"head", bytes(range(32))),
         codec.FetchRecords(1, 70),
         codec.Records(1, 70, b"records"),
+        codec.AskReceipt(9, 70, bytes(range(32))),
+        codec.AskEventReceipt(9, 70, b"topic"),
+        codec.ReceiptAnswer(9, 0, b"receipt"),
         codec.Inspect(9),
         codec.Defragment(9),
         codec.AskReady(b"record", "1.2"),
@@ -434,6 +439,17 @@ def _epochs(h: History) -> Epochs:
     return Epochs((h.config,)).extended([make_epoch_proof(h.certificate, h.snapshot)])
 
 
+def _journal_paths(h: History, outcome: m.Outcome, event: JournalEvent) -> list[JournalPath]:
+    """From an outcome and from an event of one batch to a checkpoint that replicas 0 and 2 have signed."""
+    trees = [[b"other", outcome.leaf], [b"other", event.leaf]]
+    outcomes, emitted = map(merkle.root, trees)
+    entry = Entry(0, outcome.seq, outcome.time_ns, 1, 8, 1, bytes(32), bytes(32), outcomes, emitted).encode()
+    root, proofs = merkle.all_proofs([entry if seq == outcome.seq else b"other" for seq in range(1, 65)])
+    claim, keys = JournalCheckpoint(origin_of(h.config.cluster), 64, root), [key_of(f"replica {i}") for i in (0, 2)]
+    note = claim.note([(key.public.raw, key.sign(claim.text)) for key in keys])
+    return [JournalPath.of(SignedEntry(note, entry, proofs[outcome.seq - 1]), leaves, 1) for leaves in trees]
+
+
 def _proofs(h: History) -> Named:
     """Each file is verified with the keys of epoch 0 alone."""
     epochs = _epochs(h)
@@ -453,9 +469,22 @@ def _proofs(h: History) -> Named:
         entry = kv.decode_get(found.result.value)
         return found.epoch, found.name, found.operation, entry and entry.value, found.seq, found.time_ns, found.members
 
+    facts = "north/ada", b"\x92\x02\xc4\x08greeting", b"hello", 32, START_NS + 32_000, ("north", "south")
     for name, known in (("receipt", Epochs((h.config,))), ("receipt-of-epoch-1", epochs)):
-        facts = "north/ada", b"\x92\x02\xc4\x08greeting", b"hello", 32, START_NS + 32_000, ("north", "south")
         yield name, Example(receipt_of(m.RequestKind.APPLICATION, known), read_receipt, (known.current.epoch, *facts))
+
+    outcome, event = h.last[m.RequestKind.APPLICATION][1], JournalEvent(b"s" * 16, 7, 0, 0, b"topic", b"data")
+    of_call, of_event = _journal_paths(h, outcome, event)
+    at_once = Receipt.decode(receipt_of(m.RequestKind.APPLICATION, Epochs((h.config,))))
+    yield (
+        "receipt-afterwards",
+        Example(replace(at_once, vouchers=(), journal=of_call).encode(), read_receipt, (0, *facts)),
+    )
+    written = EventReceipt(at_once.provenance, event.leaf, of_event).encode()
+    yield (
+        "event-receipt",
+        Example(written, lambda path: EventReceipt.load(path).verify(h.config).event, (7, b"topic", b"data")),
+    )
 
     def read_state_proof(path: Path) -> object:
         found = StateProof.load(path).verify(h.config)

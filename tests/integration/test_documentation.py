@@ -33,7 +33,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("start")
     made = directory / "mycluster"
     made.mkdir()
-    make_cluster(made, durability="memory", checkpoint_interval=4, window=8, **PATIENT)  # checkpoints to prove
+    make_cluster(made, checkpoint_interval=4, window=8, **PATIENT)  # checkpoints to prove
     add_client(made, "default")
     with cluster_on_a_thread(made):
         asyncio.run(write(made))

@@ -9,7 +9,7 @@ import pytest
 import bft
 from bft.client._admin_connection import connected
 from bft.client.admin import Admin, BadResponse, inspect
-from bft.codec import Inspect, Prove, Query, Watch
+from bft.codec import AskEventReceipt, AskReceipt, Inspect, Prove, Query, Watch
 from bft.codec.auth import KeySigner
 from bft.core.effects import Rejection
 from bft.core.events import StateDamaged
@@ -45,6 +45,8 @@ async def assert_serves_only_the_status(directory, node: Node) -> None:
     for question in (
         FetchState(node.status()["snapshot_seq"], (b"",)),
         Prove(1, stored_key(b"secret")),
+        AskReceipt(1, 1, b""),
+        AskEventReceipt(1, 1, b""),
         Query(1, (encode_get(b"secret"),)),
         Watch(0, 1, encode_get(b"secret")),
         KeySigner(key, cluster.domain).sign(register),

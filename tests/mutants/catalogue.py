@@ -1331,6 +1331,49 @@ MUTANTS = (
         "return later.number == earlier.number + 1 and later.before == sha256(earlier.record)",
         "return later.number == earlier.number + 1",
     ),
+    Mutant("afterwards: any client's call", "bft/proofs/receipt.py", " and outcome.name == name", ""),
+    Mutant(
+        "afterwards: any outcome holds", "bft/proofs/receipt.py", " and journal.leads(outcome.leaf, entry.outcomes)", ""
+    ),
+    Mutant(
+        "afterwards: any event holds",
+        "bft/proofs/event_receipt.py",
+        "not self.journal.leads(self.leaf, entry.events)",
+        "False",
+    ),
+    Mutant(
+        "afterwards: a line counts in any epoch",
+        "bft/proofs/journal_path.py",
+        "epochs.validate_seq(config, checkpoint.size, is_checkpoint=True)",
+        "pass",
+    ),
+    Mutant(
+        "afterwards: any entry holds",
+        "bft/proofs/journal_path.py",
+        "if not merkle.verify_inclusion(checkpoint.root",
+        "if False and merkle.verify_inclusion(checkpoint.root",
+    ),
+    Mutant(
+        "afterwards: one's own prefix opens any topic",
+        "bft/rounds/receipts.py",
+        "topic.startswith(prefix) and any(",
+        "any(",
+    ),
+    Mutant(
+        "afterwards: one replica's denial counts",
+        "bft/client/_journal_receipts.py",
+        "denials >= quorums.weak",
+        "denials",
+    ),
+    Mutant(
+        "afterwards: a receipt of any offset is taken",
+        "bft/client/_journal_receipts.py",
+        "event.offset != offset or ",
+        "",
+    ),
+    Mutant(
+        "afterwards: the gateway shows a shared request", "bft/http/tickets.py", "if len(operations) == 1:", "if True:"
+    ),
     Mutant(
         "audit: a receipt in the middle may be missing",
         "bft/proofs/audit.py",

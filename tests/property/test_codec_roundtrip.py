@@ -8,8 +8,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bft.codec import (
+    AskEventReceipt,
     AskJournal,
     AskReady,
+    AskReceipt,
     Defragment,
     Entries,
     EpochProofs,
@@ -29,6 +31,7 @@ from bft.codec import (
     Prove,
     Query,
     QueryAnswer,
+    ReceiptAnswer,
     Records,
     Replies,
     Resume,
@@ -211,6 +214,9 @@ FRAMES = {
     "query": st.builds(Query, numbers, blobs, st.booleans()),
     "watch": st.builds(Watch, numbers, numbers, st.binary(max_size=300), st.booleans()),
     "prove": st.builds(Prove, numbers, st.binary(max_size=300)),
+    "ask receipt": st.builds(AskReceipt, numbers, numbers, st.binary(max_size=64)),
+    "ask event receipt": st.builds(AskEventReceipt, numbers, numbers, st.binary(max_size=256)),
+    "receipt": st.builds(ReceiptAnswer, numbers, numbers, st.binary(max_size=300)),
     "proof": st.builds(ProofAnswer, numbers, st.binary(max_size=300)),
     "inspect": st.builds(Inspect, numbers),
     "defragment": st.builds(Defragment, numbers),

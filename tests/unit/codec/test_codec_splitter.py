@@ -65,6 +65,8 @@ def test_clients_get_through_only_what_clients_and_administrators_send():
         MessageType.QUERY,
         MessageType.WATCH,
         MessageType.PROVE,
+        MessageType.ASK_RECEIPT,
+        MessageType.ASK_EVENT_RECEIPT,
         MessageType.FETCH_STATE,
         MessageType.INSPECT,
         MessageType.DEFRAGMENT,

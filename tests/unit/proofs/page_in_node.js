@@ -23,7 +23,7 @@ async function verdictOn([proof, cluster, epochs]) {
     ...notes,
   ].join("\n");
   if (verdict.refused) return { text, facts: null };
-  const { epoch, signers, retired, name, time } = verdict;
+  const { epoch, signers, retired, name, time, offset } = verdict;
   const members = signers.map((signer) => epoch.replicas[signer].member);
   return {
     text,
@@ -35,6 +35,7 @@ async function verdictOn([proof, cluster, epochs]) {
       retired,
       name: name ?? null,
       time_ns: String(time ?? ""),
+      offset: String(offset ?? ""),
     },
   };
 }

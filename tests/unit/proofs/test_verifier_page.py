@@ -24,7 +24,7 @@ from bft.service.loader import KEY_VALUE
 from bft.service.results import encode_ok
 from bft_crypto.digests import sha256
 from tests.unit.proofs.chromium import Tab, chromium
-from tests.unit.proofs.vectors import Consortium, Vector, make_vectors, mended
+from tests.unit.proofs.vectors import PAID, Consortium, Vector, make_vectors, mended
 
 PAGE = Path(bft.proofs.__file__).with_name("verify.html")
 needs_node = pytest.mark.skipif(shutil.which("node") is None, reason="node is not installed")
@@ -62,7 +62,7 @@ def by_bft(vector: Vector, directory: Path) -> Verdict:
     if "accused" in found:
         found |= {"signers": [found["accused"]], "members": [found["member"]]}
     facts = {name: found.get(name) for name in ("fingerprint", "signers", "members", "retired", "name")}
-    return Verdict(text, facts | {name: str(found.get(name, "")) for name in ("epoch", "time_ns")})
+    return Verdict(text, facts | {name: str(found.get(name, "")) for name in ("epoch", "time_ns", "offset")})
 
 
 def in_node(vectors: Iterable[Vector]) -> dict[str, Any]:
@@ -167,6 +167,19 @@ def test_a_typed_call_and_its_result_read_alike_in_the_terminal_and_in_the_page(
 
 
 @needs_node
+@pytest.mark.parametrize(
+    ("data", "shown"),
+    [('{"to":"s\u043euth\u202e"}', r'{"to":"s\u043euth\u202e"}'), ("s\u043euth\x1b[2J\n", r"'s\u043euth\x1b[2J\n'")],
+)
+def test_an_event_reads_alike_in_the_terminal_and_in_the_page_and_only_in_ascii(tmp_path, data, shown):
+    world = Consortium(tmp_path)
+    vector = world.true(world.event(PAID._replace(topic="s\u043euth/".encode(), data=data.encode()).leaf))
+    for text in (verify(vector, tmp_path / "files")[1], by_page([vector])[0].text):
+        assert f" {shown}\n" in text
+        assert r" 's\u043euth/'" in text
+
+
+@needs_node
 def test_a_bad_file_of_the_cluster_gives_no_verdict(vectors):
     true = vectors["after three known changes"]
     hidden = true.cluster + b'[service_options]\nnote = """\n[[replica]]\n"""\n'  # a text that looks like a table
@@ -187,7 +200,9 @@ def test_the_page_has_the_protocols_defaults():
 
 @needs_node
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["after a member joined", "a long value", "a hidden commit"])
+@pytest.mark.parametrize(
+    "name", ["after a member joined", "a long value", "a hidden commit", "a put afterwards", "an event"]
+)
 def test_neither_verifier_accepts_a_file_in_which_a_forger_changed_a_byte(vectors, tmp_path, name):
     true = vectors[name]
     content = msgpack.unpackb(true.proof)[2]

@@ -4,7 +4,7 @@ North, south, east and west found the cluster with one replica each.  Centre joi
 centre's replica takes number 1.  North replaces its replica's and its administrator's key at 384.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from hashlib import sha512
 from itertools import count
@@ -24,12 +24,17 @@ from bft.config.members import Member
 from bft.config.policy import read_policy
 from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.journal.entries import Entry, JournalEnd
+from bft.journal.notes import JournalCheckpoint, origin_of
+from bft.journal.records import JournalEvent
 from bft.kv.records import next_entry
 from bft.messagepack import pack
 from bft.proofs.changes import Change
 from bft.proofs.envelope import Provenance
 from bft.proofs.epochs import Epochs, make_epoch_proof
+from bft.proofs.event_receipt import EventReceipt
 from bft.proofs.evidence import EvidenceFile
+from bft.proofs.journal_path import JournalPath, SignedEntry
 from bft.proofs.receipt import Receipt, Voucher
 from bft.proofs.state_proof import StateProof
 from bft.protocol import messages as m
@@ -51,6 +56,7 @@ TIME_NS = 1_800_000_000 * SECOND + 1  # more digits than a JavaScript number has
 PUT = kv.encode_put(b"orders/1042", b"40 t of wheat at 231 EUR")
 STORED = encode_ok(pack(17))
 HOSTILE = '<img src=x onerror="document.title=1">\u202e\n'
+PAID = JournalEvent(b"s" * 16, 6, 0, 0, b"entries/south/", b'{"amount":30,"reason":"from north for invoice-17"}')
 _CLIENT_SEED = b"c" * 32
 _CLIENT = PrivateKey(_CLIENT_SEED)
 _NOWHERE = (Address("127.0.0.1", 1),) * 3
@@ -162,6 +168,42 @@ class Consortium:
             m.Request(_CLIENT.public.raw, 7, 1, 0, kind, operations)
         )
 
+    def note(self, epoch: int, claim: JournalCheckpoint, signers: Sequence[int]) -> bytes:
+        keys = [self.configs[epoch].replica_keys[signer] for signer in signers]
+        return claim.note([(key, self._keys[key].sign(claim.text)) for key in keys])
+
+    def journal(
+        self,
+        leaf: bytes,
+        *,
+        epoch: int = 0,
+        size: int = 104,
+        at: int = 100,
+        signers: Sequence[int] = (0, 1),
+        encode: Callable[[Entry], bytes] = Entry.encode,
+        **fields: Any,
+    ) -> JournalPath:
+        """The leaf is among both the outcomes and the events of entry `at`, unless `fields` say otherwise."""
+        leaves = [_A, _B, leaf, _A, _B]
+        root = merkle.root(leaves)
+        entry = encode(Entry(epoch, at, TIME_NS, 1, 9, 1, _A, _A, root, root)._replace(**fields))
+        tree, proofs = merkle.all_proofs([entry if seq == at else b"%d" % seq for seq in range(1, size + 1)])
+        note = self.note(epoch, JournalCheckpoint(origin_of(self.configs[0].cluster), size, tree), signers)
+        return JournalPath.of(SignedEntry(note, entry, proofs[at - 1]), leaves, 2)
+
+    def afterwards(self, receipt: Receipt | None = None, **journal: Any) -> Receipt:
+        """The same claim, with a path to a journal checkpoint."""
+        r = receipt or self.receipt()
+        request = sha256(r.request + r.signature)
+        outcome = m.Outcome(
+            _CLIENT.public.raw, 7, 1, request, r.seq, m.ReplyStatus.EXECUTED, r.results, r.name, TIME_NS
+        )
+        provenance = self.epochs.provenance(journal.get("epoch", 0))
+        return replace(r, provenance=provenance, vouchers=(), journal=self.journal(outcome.leaf, **journal))
+
+    def event(self, leaf: bytes = PAID.leaf, **journal: Any) -> EventReceipt:
+        return EventReceipt(self.epochs.provenance(journal.get("epoch", 0)), leaf, self.journal(leaf, **journal))
+
     def state_proof(
         self, key: bytes, *, epoch: int = 0, seq: int = 128, signers: Sequence[int] | None = None
     ) -> StateProof:
@@ -207,7 +249,7 @@ def make_vectors(directory: Path) -> dict[str, Vector]:
     """All vectors, by what they are."""
     world = Consortium(directory)
     parts = (_receipts, _forged_receipts, _signatures, _epochs, _forged_changes, _state_proofs, _evidence, _files)
-    return {name: vector for part in parts for name, vector in part(world)}
+    return {name: vector for part in (*parts, _afterwards, _events, _journals) for name, vector in part(world)}
 
 
 def mended(file: bytes, content: bytes) -> bytes:
@@ -282,6 +324,116 @@ def _forged_receipts(w: Consortium) -> Named:
     yield "a registration", w.forged(w.receipt(0, w.request(PUT, kind=m.RequestKind.REGISTER)), "of kind")
     yield "a no-op", w.forged(w.receipt(0, w.request(PUT, kind=m.RequestKind.NO_OP)), "of kind")
     yield "a request from a later epoch", w.forged(w.receipt(0, w.request(PUT, epoch=1)), "not signed by client")
+
+
+def _afterwards(w: Consortium) -> Named:
+    true, absent = w.afterwards(), "has no batch with this request"
+    yield "a put afterwards", w.true(true, "north/alice", "revision 17", "at sequence number 100")
+    yield "a put afterwards, after three changes", w.true(w.afterwards(epoch=3, size=400), "centre (replica 1)")
+    other = w.request(kv.encode_put(b"orders/1042", b"nothing"))
+    changes: dict[str, tuple[dict[str, Any], str]] = {
+        "name": ({"name": "south/alice"}, absent),
+        "time": ({"time_ns": TIME_NS + 1}, absent),
+        "sequence number": ({"seq": 101}, absent),
+        "result": ({"results": (encode_ok(pack(18)),)}, absent),
+        "operation": ({"request": other.payload}, "not signed by client"),
+        "signed operation": ({"request": other.payload, "signature": other.signature}, absent),
+    }
+    for name, (fields, refusal) in changes.items():
+        yield f"afterwards another {name}", w.forged(replace(true, **fields), refusal)
+    yield "an outcome in a later batch", w.forged(w.afterwards(at=101), absent)
+    yield "an outcome in a batch of another time", w.forged(w.afterwards(time_ns=1), absent)
+    yield "an outcome among the events", w.forged(w.afterwards(outcomes=_A), absent)
+    yield (
+        "a no-op afterwards",
+        w.forged(w.afterwards(w.receipt(0, w.request(PUT, kind=m.RequestKind.NO_OP))), "of kind"),
+    )
+    fields = msgpack.unpackb(msgpack.unpackb(true.encode())[2])
+    yield "half a path to the journal", w.forged(mended(true.encode(), pack(fields[:13])), "13 items|malformed")
+
+
+def _events(w: Consortium) -> Named:
+    def event(**fields: Any) -> EventReceipt:
+        return w.event(PAID._replace(**fields).leaf)
+
+    true, absent = w.event(), "has no such event"
+    yield "an event", w.true(true, PAID.data.decode(), "'entries/south/', at offset 6", "2027-01-15 08:00:00 UTC")
+    yield "an event after three changes", w.true(w.event(epoch=3, size=400), "centre (replica 1)")
+    yield "an event of a timer", w.true(event(request=-1))
+    yield "an empty event", w.true(event(topic=b"", data=b""), "The event: ''")
+    yield "an event that is no text", w.true(event(topic=b"\xff", data=b"\xfe\0"), "0xff", "0xfe00")
+    yield "a hostile event", w.true(event(topic=HOSTILE.encode(), data=HOSTILE.encode()), "\\u202e\\n'")
+    yield "an event with the largest numbers", w.true(event(offset=2**64 - 1, operation=2**32 - 1), str(2**64 - 1))
+    yield "an event of many brackets", w.true(event(data=b"[" * 30_000 + b"]" * 30_000), "cut here")
+    for name, value in {"salt": bytes(16), "offset": 7, "request": 1, "topic": b"entries/east/", "data": b"{}"}.items():
+        changed: dict[str, Any] = {name: value}
+        yield f"an event with another {name}", w.forged(replace(true, leaf=PAID._replace(**changed).leaf), absent)
+    yield "an event among the outcomes", w.forged(w.event(events=_A), absent)
+    for name, leaf in {"nothing": b"", "half a head": PAID.leaf[:33], "half a topic": PAID.leaf[:40]}.items():
+        yield f"a signed event with {name}", w.forged(w.event(leaf), "no service emits")
+
+
+def _journals(w: Consortium) -> Named:
+    """The path from a leaf to the checkpoint, which both kinds of receipt share."""
+    true = w.event()
+    path, too_few, absent = true.journal, "1 replicas of epoch 0 signed", "has no such entry"
+    text, lines = path.note.split(b"\n\n")
+    first, second = lines.splitlines(keepends=True)
+    forged = second[:-20] + first[-20:]
+    stranger = w.event(epoch=1, signers=(4,)).journal.note.split(b"\n\n")[1]
+    spare_bits = second[:-3] + bytes([second[-3] + 1]) + b"=\n"
+    notes = {
+        "one line": (first, too_few),
+        "a line twice": (first * 2, too_few),
+        "a line of a later replica": (first + stranger, too_few),
+        "a forged line": (first + forged, "replica 1 did not sign"),
+        "a forged line beside good ones": (lines + forged, "replica 1 did not sign"),
+        "a short line": (first + second[:-5] + b"\n", "did not sign|other lines"),
+        "lines out of order": (second + first, "other lines"),
+        "a line again": (lines + second, "other lines"),
+        "a stranger's line too": (lines + stranger, "other lines"),
+        "a witness's line too": (lines + "\u2014 witness AAAAAAAA\n".encode(), "other lines"),
+        "spare bits in a line": (first + spare_bits, "other lines"),
+        "no last line feed": (lines[:-1], "not a signed note"),
+        "no line": (b"", "not a signed note|other lines"),
+    }
+    changes: dict[str, tuple[dict[str, Any], str]] = {
+        **{name: ({"note": text + b"\n\n" + some}, refusal) for name, (some, refusal) in notes.items()},
+        "another size": ({"note": path.note.replace(b"\n104\n", b"\n103\n")}, "did not sign"),
+        "a size with a zero": ({"note": path.note.replace(b"\n104\n", b"\n0104\n")}, "not a signed note"),
+        "a byte order mark": ({"note": b"\xef\xbb\xbf" + path.note}, "not a signed note"),
+        "another cluster's note": ({"note": w.note(0, JournalCheckpoint("bft/x", 104, _A), (0, 1))}, "of bft/x, not"),
+        "another time": ({"entry": Entry.decode(path.entry)._replace(time_ns=1).encode()}, absent),
+        "a short inclusion proof": ({"inclusion": path.inclusion[:-32]}, absent),
+        "a long inclusion proof": ({"inclusion": path.inclusion + _A}, absent),
+        "other sides": ({"sides": path.sides ^ 1}, "no such event"),
+        "sides beyond the path": ({"sides": path.sides + 8}, "no such event|path"),
+        "a byte after the path": ({"path": path.path + b"x"}, "no such event|path"),
+    }
+    for name, (fields, refusal) in changes.items():
+        yield f"a journal with {name}", w.forged(replace(true, journal=path._replace(**fields)), refusal)
+    odd: dict[str, tuple[dict[str, Any], str | None]] = {  # all properly signed
+        "all lines": ({"signers": range(4)}, None),
+        "one entry": ({"size": 1, "at": 1}, None),
+        "the entry at its end": ({"size": 97, "at": 97}, None),
+        "a state's root": ({"state": _A}, None),
+        "a journal before it": ({"state": _A, "follows": JournalEnd(5, _B)}, None),
+        "the last time of all": ({"time_ns": 2**64 - 1}, None),
+        "an entry out of its place": ({"seq": 99}, absent),
+        "an entry 0": ({"size": 1, "at": 1, "seq": 0}, absent),
+        "an entry beyond its end": ({"size": 1, "at": 1, "seq": 2**64 - 1}, absent),
+        "a longer entry": ({"encode": lambda entry: entry.encode() + b"x"}, "174 bytes"),
+        "an entry of a later format": ({"encode": lambda entry: b"\2" + entry.encode()[1:]}, "has format 2"),
+        "lines before their epoch": ({"epoch": 2, "size": 255}, "that epoch began at 256"),
+        "lines at their epoch's beginning": ({"epoch": 2, "size": 256}, None),
+    }
+    for name, (journal, reason) in odd.items():
+        file = w.event(**journal)
+        yield f"a signed journal with {name}", w.true(file) if reason is None else w.forged(file, reason)
+    yield "retired lines within their epoch", w.true(w.event(size=128), "Retired keys signed this", knows=True)
+    yield "retired lines beyond their epoch", w.forged(w.event(size=129), "that epoch ended at 128", knows=True)
+    old = replace(w.event(size=400), provenance=w.epochs.provenance(3))
+    yield "old lines in a later epoch", w.forged(old, "0 replicas of epoch 3 signed")
 
 
 def _signatures(w: Consortium) -> Named:

@@ -1,0 +1,241 @@
+"""A replica cuts a client's own request, or an event that the client may see, out of its journal, and nothing else."""
+
+from hashlib import sha256
+from typing import Any
+
+import pytest
+
+from bft.codec import AskEventReceipt, AskReceipt, JournalSignature, ReceiptAnswer, Unproven, encode_payload
+from bft.journal.entries import Entry
+from bft.journal.notes import JournalCheckpoint
+from bft.journal.records import JournalEvent, decode_record
+from bft.proofs.event_receipt import EventReceipt
+from bft.proofs.receipt import Receipt
+from bft.protocol.messages import Authenticated, Checkpoint, Request
+from bft.service import ReadContext
+from bft.sim.journal import MemoryJournal, journal_ports
+from bft.sim.symbolic import symbolic_certificate
+from tests.emitter import Emitter
+from tests.unit.rounds.machine import Machine
+
+INTERVAL = 4
+
+
+class Private(Emitter):
+    """A client may subscribe to exactly `NAME/`, until it is banned; the rule fails for `broken`."""
+
+    def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
+        if ctx.client_name == "broken":
+            raise KeyError(topic_prefix)
+        return topic_prefix == f"{ctx.client_name}/".encode() and ctx.store.get(b"timer") is None
+
+
+class Scene:
+    """Ada and bob have sessions from batches 1 and 2."""
+
+    def __init__(self, *, first_number: int = 1) -> None:
+        service: Any = Private()
+        self.machine = machine = Machine(service=service, checkpoint_interval=INTERVAL, window=16)
+        self._pipes = {name: machine.client(name) for name in ("ada", "bob")}
+        self._sessions = {}
+        for name, pipe in self._pipes.items():
+            key, kind = pipe.remote.key, machine.request(pipe).message.kind
+            number = first_number if name == "bob" else 1
+            machine.order(machine.registry.mint(Request(key, 0, number, 0, kind, (symbolic_certificate(key),))))
+            self._sessions[name] = int.from_bytes(pipe.sent[-1].replies[0].outcome.results[0])
+
+    def request(self, name: str, *operations: bytes) -> Authenticated[Request]:
+        return self.machine.request(self._pipes[name], *operations, session=self._sessions[name])
+
+    def sign(self) -> None:
+        """Go on to the next checkpoint, which the peers certify and sign."""
+        machine = self.machine
+        while machine.core.last_executed % INTERVAL:
+            machine.order(self.request("bob", b"emit"))
+        seq, root = machine.core.last_executed, machine.executor.journal.edge.root
+        for peer, pipe in machine.inbound.items():
+            ports = journal_ports(MemoryJournal(), peer, 4)
+            pipe.say(machine.registry.mint(Checkpoint(seq, machine.core.state_root, peer)))
+            pipe.say(JournalSignature(seq, root, ports.sign(JournalCheckpoint(ports.origin, seq, root).text)))
+        machine.run()
+        machine.rounds.saves.on_committed()
+
+    def ask(self, name: str, question: AskReceipt | AskEventReceipt, *, key: str = "") -> bytes | Unproven:
+        (pipe := self.machine.client(name, key=key)).say(question)
+        self.machine.run()
+        [answer] = pipe.heard(ReceiptAnswer)
+        assert bool(answer.refusal) != bool(answer.receipt)
+        return bytes(answer.receipt) or Unproven(answer.refusal)
+
+    def call(self, name: str, seq: int, *known: Authenticated[Request], key: str = "") -> Any:
+        return self.ask(name, AskReceipt(1, seq, b"".join([each.digest for each in known])), key=key)
+
+    def event(self, name: str, offset: int, prefix: bytes = b"") -> Any:
+        return self.ask(name, AskEventReceipt(1, offset, prefix))
+
+
+@pytest.fixture(autouse=True)
+def _lifelike(monkeypatch) -> None:
+    """A session has the name of its connection, and a request has the bytes that a record's reader expects."""
+    monkeypatch.setattr("bft.sim.symbolic._request_payload", encode_payload)
+    monkeypatch.setattr("bft.proofs.journal.SIGNATURE_BYTES", 8)
+    monkeypatch.setattr("bft.proofs.receipt.SIGNATURE_BYTES", 8)
+    names = {sha256(name.encode()).digest(): name for name in ("ada", "bob")}
+    monkeypatch.setattr("bft.sim.symbolic.symbolic_name", lambda key, _member: names[key])
+
+
+@pytest.fixture
+def scene() -> Scene:
+    return Scene()
+
+
+@pytest.fixture
+def paid(scene: Scene) -> Scene:
+    """Batch 3 has ada's event at offset 1, and bob's at offset 2."""
+    scene.machine.order(
+        scene.request("ada", b"emit ada/=minus-30 bob/=plus-30"), scene.request("bob", b"emit x=secret")
+    )
+    scene.sign()
+    return scene
+
+
+# --- calls
+
+
+def test_the_receipt_of_a_call_has_nothing_of_another_clients_request(paid):
+    file = paid.call("ada", 3)
+    assert b"minus-30" in Receipt.decode(file).request
+    assert [part for part in (b"secret", paid.machine.client("bob").remote.key) if part in file] == []
+
+
+def test_a_call_belongs_to_the_name_and_not_to_the_key(paid):
+    assert paid.call("ada", 3, key="a new key") == paid.call("ada", 3)
+    assert paid.call("eve", 3, key="ada") is Unproven.DENIED
+
+
+def test_a_registration_has_no_receipt(paid):
+    assert paid.call("ada", 1) is Unproven.DENIED
+
+
+def test_a_client_gets_each_request_that_it_does_not_have_yet(scene):
+    scene.machine.order(first := scene.request("ada", b"emit"), second := scene.request("ada", b"emit"))
+    scene.sign()
+    assert Receipt.decode(scene.call("ada", 3, first)).request == second.payload
+    assert scene.call("ada", 3, second, first) is Unproven.DENIED
+
+
+def test_a_request_that_was_ordered_again_has_its_receipt_only_where_it_executed(scene):
+    request = scene.request("ada", b"emit")
+    scene.machine.order(request)
+    scene.machine.order(request)
+    scene.sign()
+    assert (Receipt.decode(scene.call("ada", 3)).seq, scene.call("ada", 4)) == (3, Unproven.DENIED)
+
+
+# --- events
+
+
+def test_the_receipt_of_an_event_has_nothing_of_other_events_or_of_any_request(paid):
+    file = paid.event("bob", 2)
+    assert JournalEvent.of_leaf(EventReceipt.decode(file).leaf)[-2:] == (b"bob/", b"plus-30")
+    events = decode_record(paid.machine.rounds.journal.kept.segments.record(3)[1]).events
+    others = (b"ada", b"minus", b"secret", b"emit", events[0].salt, events[2].salt)
+    assert [part for part in others if part in file] == []
+
+
+def test_another_clients_event_is_refused_just_as_an_offset_without_an_event(paid):
+    assert [paid.event("bob", offset) for offset in (1, 3, 4)] == [Unproven.DENIED] * 3
+
+
+def test_a_prefix_counts_only_if_the_topic_begins_with_it(paid):
+    assert paid.event("bob", 1, b"bob/") is Unproven.DENIED
+
+
+def test_a_service_that_compares_the_prefix_is_asked_for_the_clients_prefix(scene):
+    scene.machine.order(scene.request("ada", b"emit bob/orders/7=paid"))
+    scene.sign()
+    assert scene.event("bob", 1) is Unproven.DENIED
+    assert b"paid" in scene.event("bob", 1, b"bob/")
+
+
+def test_the_present_right_counts_and_not_the_right_at_the_time(paid):
+    paid.machine.order(paid.request("ada", b"remind 1000"))
+    assert paid.event("bob", 2) is Unproven.DENIED
+
+
+def test_a_rule_that_fails_denies_and_tells_nothing(paid):
+    assert paid.event("broken", 2) is Unproven.DENIED
+
+
+def test_every_event_is_found_by_its_offset_across_segments(scene):
+    for number in range(10):
+        scene.machine.order(scene.request("ada", b"emit" + b" ada/=x" * (number % 3 + 1)))
+        if not scene.machine.core.last_executed % INTERVAL:
+            scene.sign()
+    offsets = range(1, scene.machine.state.next_offset)
+    assert [JournalEvent.of_leaf(EventReceipt.decode(scene.event("ada", at)).leaf).offset for at in offsets] == [
+        *offsets
+    ]
+
+
+# --- the salt
+
+
+def confirms(receipt: EventReceipt, salt: bytes) -> bool:
+    """Whether the right guess of ada's event, with this salt, is the sibling in bob's receipt."""
+    return sha256(b"\0" + JournalEvent(salt, 1, 0, 0, b"ada/", b"minus-30").leaf).digest() == receipt.journal.path[:32]
+
+
+def test_nothing_in_a_receipt_gives_the_salt_that_would_confirm_a_guess_of_the_sibling(paid):
+    receipt = EventReceipt.decode(file := paid.event("bob", 2))
+    assert confirms(receipt, JournalEvent.of_leaf(EventReceipt.decode(paid.event("ada", 1)).leaf).salt)
+    pieces = [bytes(32), *[file[at : at + size] for at in range(len(file)) for size in (16, 32)]]
+    derived = [sha256(b"bft-salt-v1\0" + piece + (1).to_bytes(8)).digest() for piece in pieces]
+    assert not any(confirms(receipt, salt[:16]) for salt in (*pieces, *derived))
+
+
+def test_the_salt_depends_on_an_earlier_request_of_another_client():
+    """So even the client that caused both events, and knows the whole batch, cannot compute it."""
+    receipts = []
+    for scene in (Scene(first_number=7), Scene(first_number=8)):
+        scene.machine.order(scene.request("ada", b"emit ada/=minus-30 bob/=plus-30"))
+        scene.sign()
+        receipts.append(EventReceipt.decode(scene.event("ada", 1)))
+    assert len({Entry.decode(each.journal.entry).batch for each in receipts}) == 1
+    assert len({each.journal.path for each in receipts}) == 2
+
+
+# --- when there is no receipt
+
+
+def test_what_no_checkpoint_covers_is_not_signed_yet_for_any_client(paid):
+    paid.machine.order(paid.request("ada", b"emit ada/=new"))
+    answers = [(paid.call(name, 5), paid.event(name, 5)) for name in ("ada", "eve")]
+    assert answers == [(Unproven.NOT_SIGNED, Unproven.NOT_SIGNED)] * 2
+
+
+def test_what_lies_ahead_has_not_happened_unless_a_batch_is_prepared(paid):
+    assert (paid.call("ada", 5), paid.event("ada", 5)) == (Unproven.NOT_HAPPENED, Unproven.NOT_HAPPENED)
+    paid.machine.prepare(paid.machine.propose(paid.request("ada", b"emit ada/=new")))
+    paid.machine.run()
+    assert (paid.call("ada", 5), paid.event("ada", 5)) == (Unproven.NOT_SIGNED, Unproven.NOT_SIGNED)
+
+
+def test_a_segment_that_is_gone_is_not_kept_and_the_next_one_still_is(paid):
+    paid.machine.order(paid.request("ada", b"emit ada/=new"))
+    paid.sign()
+    paid.machine.journal.remove(1)
+    assert (paid.call("ada", 3), paid.event("ada", 1)) == (Unproven.NOT_KEPT, Unproven.NOT_KEPT)
+    assert b"new" in paid.event("ada", 5)
+    assert paid.event("bob", 5) is Unproven.NOT_KEPT  # a denial would tell that the event is there
+
+
+def test_a_replica_without_a_journal_tells_old_from_new(paid):
+    paid.machine.order(paid.request("ada", b"emit ada/=new"))
+    paid.machine.journal.remove(1)
+    assert (paid.event("ada", 1), paid.event("ada", 5)) == (Unproven.NOT_KEPT, Unproven.NOT_SIGNED)
+
+
+def test_a_record_that_cannot_be_read_does_not_stop_the_replica(paid, monkeypatch):
+    monkeypatch.setattr("bft.proofs.journal.SIGNATURE_BYTES", 9)
+    assert paid.call("ada", 3) is Unproven.NOT_KEPT

@@ -104,7 +104,8 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         dashboard = stack.enter_context(served(root / "monitor"))
         present.up()
         for number, change in enumerate((("--replicas", "5"), ("--replace", "2"), ("--remove", "0"))):
-            present.bft("kv", "put", "changes", str(number), "--cluster", present.directory)
+            put = present.bft("kv", "put", "changes", str(number), "--json", "--cluster", present.directory)
+            (root / f"put-{number}.json").write_text(put)
             present.bft("cluster", "reconfigure", present.directory, *change)
             present.bft("backup", present.directory, "--out", root / f"backup-{number}")
         machine.up()
@@ -127,6 +128,16 @@ def test_every_command_finds_the_present_replicas(
         assert expected in scene.present.bft(*shlex.split(line), code=code), line
     with gateway(Cluster(scene.old_copy(tmp_path / "old"))):
         pass
+
+
+def test_a_call_before_the_changes_gets_a_receipt_that_the_first_cluster_file_verifies(
+    scene: Scene, tmp_path: Path
+) -> None:
+    seq, file = json.loads(scene.oldest.with_name("put-0.json").read_text())["seq"], tmp_path / "receipt"
+    scene.present.bft("receipt", "get", "--seq", seq, "--out", file, "--cluster", scene.old_copy(tmp_path / "old"))
+    first = shutil.copy(scene.oldest / "cluster.toml", tmp_path)
+    assert json.loads(scene.present.bft("receipt", "verify", file, "--json", "--cluster", first))["epoch"] == EPOCH
+    assert "put 'changes' '0'" in scene.present.bft("receipt", "verify", file, "--cluster", first)
 
 
 def test_a_dashboard_that_ran_all_the_time_shows_the_present_replicas(scene: Scene) -> None:

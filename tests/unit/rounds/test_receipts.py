@@ -239,3 +239,14 @@ def test_a_replica_without_a_journal_tells_old_from_new(paid):
 def test_a_record_that_cannot_be_read_does_not_stop_the_replica(paid, monkeypatch):
     monkeypatch.setattr("bft.proofs.journal.SIGNATURE_BYTES", 9)
     assert paid.call("ada", 3) is Unproven.NOT_KEPT
+
+
+def test_an_offset_from_before_a_restore_is_not_kept(paid, monkeypatch):
+    monkeypatch.setattr(paid.machine.state, "_lost_offsets", range(1, 2))
+    assert paid.event("ada", 1) is Unproven.NOT_KEPT
+    assert b"plus-30" in paid.event("bob", 2)
+
+
+def test_a_replica_that_recovers_does_not_judge_by_its_old_rights(paid, monkeypatch):
+    monkeypatch.setattr(type(paid.machine.core), "readable", False)
+    assert paid.event("bob", 2) is Unproven.RECOVERING

@@ -250,7 +250,8 @@ def test_a_browser_gives_the_verdict_of_bft_on_every_file_that_is_dropped(vector
         tab.drop("header", *write(vector, tmp_path / str(at)))
         tone, text = shown(tab)
         facts = of_bft[name].facts
-        assert tone == ("invalid" if facts is None else "valid"), (name, text)
+        refused = "unusable" if "has format version" in of_bft[name].text else "invalid"
+        assert tone == (refused if facts is None else "valid"), (name, text)
         assert is_expected(vector, Verdict(text, facts)), (name, text)
         proven = () if facts is None else (facts["fingerprint"], *[f"{member} (" for member in facts["members"]])
         assert [part for part in (*vector.says, *proven) if part not in text] == [], (name, text)

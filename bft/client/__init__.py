@@ -62,6 +62,7 @@ from bft.kv import (
 )
 from bft.proofs.envelope import Provenance
 from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
+from bft.proofs.journal_path import JournalPath
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
 from bft.service.events import EventsGone, Offset, ServiceEvent
@@ -92,6 +93,7 @@ __all__ = [
     "EventReceipt",
     "EventsGone",
     "Get",
+    "JournalPath",
     "KeyValueClient",
     "Lease",
     "LeaseLost",

@@ -27,7 +27,7 @@ class SignedEntry(NamedTuple):
 
 
 class JournalPath(NamedTuple):
-    """A `SignedEntry`, and the path from a leaf to one of the entry's roots."""
+    """A journal checkpoint, an entry under it, and the path from a leaf to one of the entry's roots."""
 
     note: bytes
     entry: bytes

@@ -38,6 +38,7 @@ _COMMANDS: Final = {
     "reject": ("bft.cli.proposals", "reject", "Vote against a proposal."),
     "withdraw": ("bft.cli.proposals", "withdraw", "Withdraw your member's proposal."),
     "audit": ("bft.cli.audit", "audit", "List all changes of policy, settings and members."),
+    "journal": ("bft.cli.journal", "journal", "Keep, verify and read an archive of all that happened."),
     "evidence": ("bft.cli.evidence", "evidence", "List, save, audit and verify proofs of misbehaviour."),
     "receipt": ("bft.cli.receipt", "receipt", "Verify proofs of results."),
     "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster, and suggest remedies."),

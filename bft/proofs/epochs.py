@@ -160,7 +160,11 @@ class Epochs:
 
     def save(self, store: Path) -> None:
         """Write the proofs to a file, whole and durable or not at all.  Raises OSError."""
-        save_whole(store, _KIND.wrap(pack(self.proofs)))
+        save_whole(store, self.encode())
+
+    def encode(self) -> bytes:
+        """The file that `load` reads."""
+        return _KIND.wrap(pack(self.proofs))
 
 
 def load_epochs(path: Path) -> Epochs:

@@ -1,6 +1,7 @@
 """Verifies journal checkpoints, and reads the records that they prove."""
 
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import NamedTuple, cast
 
 from bft.codec import Limits, MessageType, decode_payload
@@ -12,7 +13,8 @@ from bft.journal.notes import JournalCheckpoint, key_id, origin_of, read_note
 from bft.journal.records import JournalEvent, NewOutcome, decode_record
 from bft.proofs.envelope import SIGNATURE_BYTES
 from bft.proofs.epochs import Epochs
-from bft.protocol.messages import Authenticated, Batch, Digest, Evidence, Outcome, ReplicaId, Request, Statement
+from bft.protocol.messages import Authenticated, Batch, Digest, Evidence, Outcome, ReplicaId, Request, Seq, Statement
+from bft_crypto import merkle
 from bft_crypto.verifier import verify
 
 
@@ -104,6 +106,29 @@ def read_batch(entry: Entry, record: bytes, limits: Limits, *, with_evidence: bo
     evidence = [Evidence(*cast("tuple[Authenticated[Statement], Authenticated[Statement]]", pair)) for pair in pairs]
     batch = Batch(fields.time_ns, tuple(requests), tuple(evidence), fields.reading_ns)
     return JournalBatch(entry, batch, tuple(outcomes), fields.events)
+
+
+def validate_entry(entry: Entry, seq: Seq, epochs: Epochs) -> None:
+    """Raises VerificationFailed unless the entry belongs at the place of batch `seq`."""
+    if (entry.seq, entry.epoch) != (seq, epoch := epochs.config_at(seq).epoch):
+        raise VerificationFailed(
+            f"the entry of batch {seq} in epoch {epoch} says that it is batch {entry.seq} in epoch {entry.epoch}"
+        )
+
+
+def verify_batch(entry: Entry, record: bytes, epochs: Epochs) -> JournalBatch:
+    """The batch of a proven entry, if `record` has all the hashes that the entry names.  Raises VerificationFailed."""
+    if sha256(record).digest() != entry.record:
+        raise VerificationFailed(f"the record of batch {entry.seq} is not the one that its entry names")
+    read = read_batch(entry, record, Limits.of(epochs.config_at(entry.seq).parameters))
+    for what, found, named in (
+        ("batch", read.batch.digest, entry.batch),
+        ("outcomes", merkle.root(read.outcome_leaves), entry.outcomes),
+        ("events", merkle.root([event.leaf for event in read.events]), entry.events),
+    ):
+        if found != named:
+            raise VerificationFailed(f"the replicas signed an entry {entry.seq} that contradicts its record's {what}")
+    return read
 
 
 def _outcome(entry: Entry, request: Authenticated[Request], item: NewOutcome | bytes | None) -> Outcome | bytes | None:

@@ -18,12 +18,19 @@ Subtree: TypeAlias = Callable[[int, int], bytes]  # the hash of the tree's node 
 
 def root(leaves: Sequence[bytes]) -> bytes:
     """The tree's root hash; of no leaves SHA-256 of nothing."""
-    level = _leaf_hashes(leaves)
-    if not level:
-        return sha256().digest()
-    while len(level) > 1:
-        level = _parents(level)
-    return level[0]
+    return root_above(_leaf_hashes(leaves)) if leaves else sha256().digest()
+
+
+def leaf_hash(leaf: bytes) -> bytes:
+    """The hash of a leaf's node."""
+    return sha256(_LEAF + leaf).digest()
+
+
+def root_above(nodes: list[bytes]) -> bytes:
+    """The root above the hashes of one level's nodes, of which there is at least one."""
+    while len(nodes) > 1:
+        nodes = _parents(nodes)
+    return nodes[0]
 
 
 def all_proofs(leaves: Sequence[bytes]) -> tuple[bytes, list[bytes]]:

@@ -1,0 +1,107 @@
+"""Proves the journal's root at a size that nobody signed, and proves that replicas signed two histories.
+
+    root           [note, [[size, root, consistency proof], ...]]: each step leads to a smaller tree
+    two histories  [epoch-change proofs, root, root]: both roots are of one size, and differ
+
+A consistency proof binds the smaller tree once the larger tree's size and root are trusted.  The note vouches for the
+first size and root, and each step for the next.  So nobody can make such a proof from the notes of one history.
+"""
+
+from pathlib import Path
+from typing import Final, NamedTuple, Self
+
+from bft.errors import InvalidMessage, VerificationFailed
+from bft.journal.segments import Head
+from bft.messagepack import pack, typed_reader
+from bft.proofs.envelope import Kind, Provenance
+from bft.proofs.epochs import Epochs
+from bft.proofs.journal import ProvenCheckpoint, verify_checkpoint
+from bft.protocol.messages import Digest
+from bft_crypto import merkle
+
+_KIND: Final = Kind("a proof of two histories", "bft-two-histories", b"bft-two-histories-v1")
+_read_root: Final = typed_reader(tuple[bytes, tuple[tuple[int, bytes, bytes], ...]])
+_read_histories: Final = typed_reader(tuple[tuple[bytes, ...], bytes, bytes])
+
+
+class ProvenRoot(NamedTuple):
+    """The root of the journal's first `size` batches, with the way there from a signed checkpoint."""
+
+    checkpoint: ProvenCheckpoint
+    steps: tuple[tuple[int, Digest, bytes], ...] = ()
+
+    @property
+    def size(self) -> int:
+        return self.steps[-1][0] if self.steps else self.checkpoint.size
+
+    @property
+    def root(self) -> Digest:
+        return self.steps[-1][1] if self.steps else self.checkpoint.root
+
+    def back_to(self, size: int, root: Digest, proof: bytes) -> "ProvenRoot":
+        """An earlier root, from any arguments.  Raises VerificationFailed."""
+        if not merkle.verify_consistency(size, root, self.size, self.root, proof):
+            raise VerificationFailed(f"the journal of {self.size} batches does not begin with these {size}")
+        return self if size == self.size else ProvenRoot(self.checkpoint, (*self.steps, (size, root, proof)))
+
+    def within(self, head: Head, size: int) -> "ProvenRoot":
+        """The root at a size within the segment that ends at this root, or right before that segment."""
+
+        def subtree(start: int, end: int) -> Digest:
+            return head.edge_at(end - 1).subtree(start, head.leaves[end - head.first])
+
+        old = head.edge_at(size)
+        return self.back_to(size, old.root, merkle.consistency_proof(old, self.size, subtree))
+
+    def encode(self) -> bytes:
+        return pack((self.checkpoint.note, self.steps))
+
+    @classmethod
+    def verify(cls, encoded: bytes, epochs: Epochs) -> "ProvenRoot":
+        """Verify any bytes.  Raises VerificationFailed."""
+        try:
+            note, steps = _read_root(encoded)
+        except ValueError as error:
+            raise VerificationFailed(f"no proof of a journal's root: {error}") from error
+        proven = ProvenRoot(verify_checkpoint(note, epochs))
+        for step in steps:
+            proven = proven.back_to(*step)
+        return proven
+
+
+class TwoHistories(VerificationFailed):
+    """Two signed checkpoints give the journal of one size two roots: more replicas lied than the cluster tolerates."""
+
+    def __init__(self, one: ProvenRoot, other: ProvenRoot) -> None:
+        self.roots: Final = one, other
+        super().__init__(
+            f"two histories of the first {one.size} batches: {_signers(one.checkpoint)} signed one, and "
+            f"{_signers(other.checkpoint)} signed another"
+        )
+
+    def encode(self, epochs: Epochs) -> bytes:
+        """A file that the first cluster.toml verifies."""
+        return _KIND.wrap(pack((epochs.proofs, *[each.encode() for each in self.roots])))
+
+    @classmethod
+    def load(cls, path: Path, epochs: Epochs) -> Self:
+        """Verify any file.  Raises VerificationFailed if it proves nothing, or OSError."""
+        try:
+            proofs, *roots = _read_histories(_KIND.unwrap(_KIND.read(path), path))
+        except (InvalidMessage, ValueError) as error:
+            raise VerificationFailed(f"{path} is no proof of two histories: {error}") from error
+        epochs = with_proofs(epochs, proofs)
+        one, other = [ProvenRoot.verify(each, epochs) for each in roots]
+        if one.size != other.size or one.root == other.root:
+            raise VerificationFailed(f"{path} is no proof of two histories: its checkpoints do not contradict")
+        return cls(one, other)
+
+
+def with_proofs(epochs: Epochs, proofs: tuple[bytes, ...]) -> Epochs:
+    """`Epochs.including`, for all epoch-change proofs since the first cluster.toml.  Raises VerificationFailed."""
+    return epochs.including(Provenance(epochs.current.cluster, epochs.configs[0].epoch + len(proofs), proofs))
+
+
+def _signers(checkpoint: ProvenCheckpoint) -> str:
+    replicas = [f"{each} of {checkpoint.config.replicas[each].member}" for each in checkpoint.signers]
+    return f"replicas {', '.join(replicas)} (epoch {checkpoint.config.epoch})"

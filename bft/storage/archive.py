@@ -53,7 +53,8 @@ class Stretch(NamedTuple):
 
 def encode_stretches(stretches: Sequence[Stretch]) -> bytes:
     """The file `ranges`."""
-    return _RANGES.wrap(pack([(s.start, s.tiled.encode(), s.end.encode(), s.proof.encode()) for s in stretches]))
+    rows = [(each.start, each.tiled.encode(), each.end.encode(), each.proof.encode()) for each in stretches]
+    return _RANGES.wrap(pack(tuple(rows)))
 
 
 def load_stretches(path: Path, epochs: Epochs, content: bytes) -> list[Stretch]:

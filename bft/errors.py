@@ -30,6 +30,7 @@ class ExitCode(IntEnum):
     OUTDATED = 10  # a replica does not know the execution version that the cluster has agreed on: upgrade the replica
     REMOVED = 11  # a replica is no longer a member of the cluster
     SERVICE = 12  # the service's code stopped a replica, or gave other results in a replay
+    GAP = 13  # an archive holds, but lacks some batches of the journal
 
 
 class InvalidMessage(Exception):

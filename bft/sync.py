@@ -26,6 +26,7 @@ from bft.client import (
     ClientSettings,
     ClientStatus,
     Entry,
+    JournalBatch,
     Lease,
     Lock,
     Progress,
@@ -265,6 +266,10 @@ class SyncClient:
     ) -> Iterator[ServiceEvent | Progress]:
         """As `bft.Client.subscribe`; each step waits for the next event."""
         return self._iterate(self._client.subscribe(topic_prefix, offset=offset, progress=progress))
+
+    def journal(self, *, since: int | None = None, follow: bool = False) -> Iterator[JournalBatch]:
+        """As `bft.Client.journal`; a step may wait for the replicas."""
+        return self._iterate(self._client.journal(since=since, follow=follow))
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
         try:

@@ -104,6 +104,11 @@ def client_options(command: F) -> F:
     return _CLUSTER(as_client(_TIMEOUT(command)))
 
 
+def timeout_option(command: F) -> F:
+    """Add --timeout alone."""
+    return _TIMEOUT(command)
+
+
 def admin_options(command: F) -> F:
     """As `client_options`, for a command for administrators."""
     return _CLUSTER(as_administrator(_TIMEOUT(command)))

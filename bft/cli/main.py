@@ -63,6 +63,7 @@ Exit codes:
   130  interrupted                10  a replica is too old for the cluster
                                   11  a replica was replaced or removed
                                   12  the service stopped a replica
+                                  13  an archive has a gap
 """
 
 

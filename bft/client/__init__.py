@@ -7,6 +7,7 @@ or must catch.  A module with a leading underscore is private to this package.
 from bft.client._client import Client, connect
 from bft.client._errors import (
     ClientClosed,
+    JournalGap,
     LeaseLost,
     LockHeld,
     NoProof,
@@ -62,6 +63,7 @@ from bft.kv import (
 )
 from bft.proofs.envelope import Provenance
 from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
+from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_path import JournalPath
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
@@ -93,6 +95,8 @@ __all__ = [
     "EventReceipt",
     "EventsGone",
     "Get",
+    "JournalBatch",
+    "JournalGap",
     "JournalPath",
     "KeyValueClient",
     "Lease",

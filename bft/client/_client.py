@@ -13,7 +13,9 @@ from bft.client._cluster_connection import ClusterConnection
 from bft.client._errors import NoProof
 from bft.client._feeds import Change, Feed, KeyFeed, Progress, TopicFeed
 from bft.client._inflight_limit import InflightLimit
+from bft.client._journal import JournalReader, journal_batches
 from bft.client._journal_receipts import Patience
+from bft.client._journal_sources import PresentReplicas
 from bft.client._kv import KeyValueClient, within_prefix
 from bft.client._lease import Lease, held_lease
 from bft.client._lock import Lock, held_lock, holder
@@ -31,6 +33,7 @@ from bft.errors import ApplicationError
 from bft.kv import Entry, as_bytes, as_seconds
 from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.proofs.event_receipt import EventReceipt
+from bft.proofs.journal import JournalBatch
 from bft.proofs.receipt import Receipt
 from bft.protocol.messages import RequestKind
 from bft.service.events import TOPIC_BYTES_MAX, Offset, ServiceEvent
@@ -433,6 +436,30 @@ class Client(KeyValueClient):
         Raises the errors of `call`.
         """
         return Offset.from_bytes((await self._order(RequestKind.OFFSET, b"", timeout)).value)
+
+    async def journal(self, *, since: int | None = None, follow: bool = False) -> AsyncGenerator[JournalBatch, None]:
+        """Every executed batch in order, with its requests, results and events, up to the latest journal checkpoint.
+
+        The iteration begins with sequence number ``since``, or with the oldest batch that a replica keeps.  f + 1
+        replicas have signed a checkpoint that proves each batch.  With ``follow`` the iteration waits for later
+        checkpoints until you stop, also through outages and changes of the members.  It needs no session, but the
+        policy must name the client in ``read_journal``; while access control is off, an admin certificate will do.
+
+        >>> async def audit(handled: int) -> None:
+        ...     async for batch in client.journal(since=handled + 1, follow=True):
+        ...         print(batch.entry.seq, len(batch.batch.requests), batch.events)
+
+        Raises JournalGap when the replicas have dropped the next batch, NotAuthorised, VerificationFailed when they
+        signed two histories, ClientClosed; without ``follow`` also NoQuorum.
+        """
+        self._own_loop()
+        connection, first = self._connection, None if since is None else _position(since)
+        async with (
+            aclosing(JournalReader(connection.epochs, PresentReplicas(lambda: connection.identity))) as reader,
+            aclosing(journal_batches(reader, first, follow=follow, check=connection.check_open)) as batches,
+        ):
+            async for batch in batches:
+                yield batch
 
     def lease(self, ttl: float | timedelta = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.

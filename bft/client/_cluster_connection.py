@@ -184,6 +184,11 @@ class ClusterConnection:
     def epochs(self) -> Epochs:
         return self._epochs
 
+    @property
+    def identity(self) -> ClientIdentity:
+        """With the latest certificate."""
+        return self._renewal.identity
+
     def check_open(self) -> None:
         """Raise the reason if the connections have ended, because no answer would come."""
         if (failure := self.dispatcher.failure) is not None:

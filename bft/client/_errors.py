@@ -74,6 +74,21 @@ class ReceiptGone(BftError):
     """There is no receipt afterwards, because the replicas no longer keep that part of the journal."""
 
 
+class JournalGap(BftError):
+    """No replica that answers keeps the journal from batch `since` on; one keeps it from batch `resume` on.
+
+    An archive may have the batches between, and so may a replica that is down.
+    """
+
+    exit_code = ExitCode.GAP
+
+    def __init__(self, since: int, resume: int, failures: str = "") -> None:
+        gap = f"no replica gives the batches {since} to {resume - 1} of the journal"
+        super().__init__(f"{gap}: {failures}" if failures else gap)
+        self.since = since
+        self.resume = resume
+
+
 class ClientClosed(BftError):
     """The client was closed. With `ambiguous` the operation was sent, and may have executed or still execute."""
 

@@ -1,7 +1,7 @@
 """The admin calls behind the commands of `bft`. An application needs no admin call.
 
-The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `connected`, `discover` and `StateReader`
-ask single replicas instead.
+The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `connected`, `discover`, `StateReader`
+and `JournalReader` ask single replicas instead.
 """
 
 import asyncio
@@ -11,6 +11,8 @@ from typing import Final
 from bft.client._admin_connection import AccessDenied, BadResponse, ask_for_json, connected, inspect
 from bft.client._client import Client
 from bft.client._discovery import discover
+from bft.client._journal import POLL_S, JournalReader, NotServed
+from bft.client._journal_sources import JournalSources, PresentReplicas
 from bft.client._receipts import Prover, WithReceipt
 from bft.client._result import Result
 from bft.client._state_reader import NoRight, StateReader
@@ -25,10 +27,15 @@ from bft_crypto.key_files import SigningKey
 from bft_crypto.signatures import MemberStatement
 
 __all__ = [
+    "POLL_S",
     "AccessDenied",
     "Admin",
     "BadResponse",
+    "JournalReader",
+    "JournalSources",
     "NoRight",
+    "NotServed",
+    "PresentReplicas",
     "StateReader",
     "ask_for_json",
     "connected",
@@ -42,7 +49,7 @@ VALID_NS: Final = 7 * 86_400 * 10**9
 class Admin:
     """Sends requests about governance in the session of an open client.  Each call raises as `Client.call` does.
 
-    Everything but `revoke` and `policy` takes an admin certificate, and speaks for the certificate's member.
+    Everything but `revoke`, `policy` and `order_nothing` takes an admin certificate, and speaks for its member.
     """
 
     def __init__(self, client: Client) -> None:
@@ -66,6 +73,14 @@ class Admin:
         False
         """
         return Policy.decode((await self._request(RequestKind.POLICY, b"")).value)
+
+    async def order_nothing(self) -> int:
+        """Send a request without effect, and return the sequence number of its batch.
+
+        >>> await admin.order_nothing() > 0
+        True
+        """
+        return (await self._request(RequestKind.OFFSET, b"")).seq
 
     async def settings(self) -> dict[str, int]:
         """The settings in force that admin commands have changed; all others have their first values.

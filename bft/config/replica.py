@@ -71,6 +71,7 @@ class ReplicaConfig:
     id: int  # in the epoch of `cluster`: when a replica leaves, the last replica gets its number
     first_id: int  # as in replica.toml; names the data
     cluster: ClusterConfig
+    cluster_file: Path
     certificate: Path
     key: Path
     data: Path
@@ -101,7 +102,7 @@ class ReplicaConfig:
         }
         table = Table(read_toml(path), str(path), _KEYS, overrides)
         base = path.parent
-        cluster = ClusterConfig.load(table.path("cluster", base, "cluster.toml"))
+        cluster = ClusterConfig.load(cluster_file := table.path("cluster", base, "cluster.toml"))
         replica_id = table.integer("id")
         joins = table.flag("joins", default=False)
         entry = cluster.replicas[replica_id] if replica_id < len(cluster.replicas) and not joins else None
@@ -113,6 +114,7 @@ class ReplicaConfig:
             id=replica_id,
             first_id=replica_id,
             cluster=cluster,
+            cluster_file=cluster_file,
             certificate=table.path("certificate", base, "replica.crt"),
             key=table.path("key", base, "replica.key"),
             data=table.path("data", base, "data"),

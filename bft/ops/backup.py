@@ -53,7 +53,6 @@ from bft.storage.wal_format import Identity
 from bft_crypto.ca import read_public, read_revocations
 from bft_crypto.certificates import Role
 
-_NO_LINE: Final = (1 << 63) - 1  # of the audit trail
 _CLOCKS_APART_NS: Final = 3600 * 10**9
 
 
@@ -313,8 +312,8 @@ async def _advance_to_checkpoint(cluster: Path, identity: str) -> int:
 
 async def advance_to_checkpoint(admin: Admin, cluster: ClusterConfig) -> int:
     """Send requests without effect until a checkpoint is due, and return the checkpoint's sequence number."""
-    interval, seq = cluster.parameters.checkpoint_interval, (await admin.audit(_NO_LINE)).seq
+    interval, seq = cluster.parameters.checkpoint_interval, await admin.order_nothing()
     due = -(-seq // interval) * interval
     while seq < due:
-        seq = (await admin.audit(_NO_LINE)).seq
+        seq = await admin.order_nothing()
     return due

@@ -75,8 +75,8 @@ class TwoHistories(VerificationFailed):
     def __init__(self, one: ProvenRoot, other: ProvenRoot) -> None:
         self.roots: Final = one, other
         super().__init__(
-            f"two histories of the first {one.size} batches: {_signers(one.checkpoint)} signed one, and "
-            f"{_signers(other.checkpoint)} signed another"
+            f"two histories of the first {one.size} batches: {signers_of(one.checkpoint)} signed one, and "
+            f"{signers_of(other.checkpoint)} signed another"
         )
 
     def encode(self, epochs: Epochs) -> bytes:
@@ -97,11 +97,20 @@ class TwoHistories(VerificationFailed):
         return cls(one, other)
 
 
+def compare(root: ProvenRoot, *others: ProvenRoot | None) -> None:
+    """Raises TwoHistories if one of the others has the same size and another root."""
+    for other in others:
+        if other is not None and other.size == root.size and other.root != root.root:
+            raise TwoHistories(root, other)
+
+
 def with_proofs(epochs: Epochs, proofs: tuple[bytes, ...]) -> Epochs:
     """`Epochs.including`, for all epoch-change proofs since the first cluster.toml.  Raises VerificationFailed."""
     return epochs.including(Provenance(epochs.current.cluster, epochs.configs[0].epoch + len(proofs), proofs))
 
 
-def _signers(checkpoint: ProvenCheckpoint) -> str:
-    replicas = [f"{each} of {checkpoint.config.replicas[each].member}" for each in checkpoint.signers]
-    return f"replicas {', '.join(replicas)} (epoch {checkpoint.config.epoch})"
+def signers_of(checkpoint: ProvenCheckpoint) -> str:
+    """The replicas that signed and their members, for people."""
+    config, replicas = checkpoint.config, ", ".join(map(str, checkpoint.signers))
+    members = dict.fromkeys([config.replicas[each].member for each in checkpoint.signers])
+    return f"replicas {replicas} of epoch {config.epoch} ({', '.join(members)})"

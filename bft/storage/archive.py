@@ -190,7 +190,7 @@ class ArchivedSegments:
         stretch = next((each for each in self._stretches if each.start < seq <= each.end.size), None)
         if stretch is None:
             raise VerificationFailed(f"the archive does not have batch {seq}")
-        head = self._unproven(seq)
+        head = self.unproven_head(seq)
         try:
             proof = self._segments.consistency_proof(head.after, stretch.end.size)
             proven = stretch.proof.back_to(head.after.size, head.after.root, proof)
@@ -203,7 +203,7 @@ class ArchivedSegments:
 
     def head_before(self, end: Edge) -> Head:
         """The head of the segment that ends with a trusted tree.  Reads no other file."""
-        if (head := self._unproven(end.size)).after != end:
+        if (head := self.unproven_head(end.size)).after != end:
             raise VerificationFailed(
                 f"{self.path(end.size)} does not have the entries {head.first} to {end.size} that the replicas signed"
             )
@@ -231,7 +231,8 @@ class ArchivedSegments:
         except OSError as error:
             raise EnvironmentFailure.of_file(path, error) from error
 
-    def _unproven(self, seq: Seq) -> Head:
+    def unproven_head(self, seq: Seq) -> Head:
+        """The head of the segment with this batch, as the file has it."""
         try:
             return self._segments.head(seq)
         except NotKept as error:

@@ -169,6 +169,12 @@ class ArchiveWriter:
         return ArchivedSegments(self.path, self.epochs, self.stretches)
 
     @property
+    def has_news(self) -> bool:
+        """Whether a commit would change anything; also true if the last sync ended before its checkpoint."""
+        is_behind = self._unpublished(self.stretches) is not None or self.epochs is not self._saved_epochs
+        return bool(self._added or (self.stretches and is_behind))
+
+    @property
     def is_commit_due(self) -> bool:
         return len(self._incoming.waiting) >= _WAITING_MAX
 
@@ -216,11 +222,15 @@ class ArchiveWriter:
                 self._incoming.put(self.path / folder / RANGES, encode_stretches(stretches))
                 self._incoming.flush()
         self.stretches, self._added, self._has_tiles, self._saved_epochs = stretches, [], True, self.epochs
-        signed = [each.proof.checkpoint for each in stretches if not each.proof.steps]
-        if signed and (self.checkpoint is None or self.checkpoint.size < signed[-1].size):
-            self._incoming.put(self._public / CHECKPOINT, signed[-1].note)
+        if (checkpoint := self._unpublished(stretches)) is not None:
+            self._incoming.put(self._public / CHECKPOINT, checkpoint.note)
             self._incoming.flush()
-            self.checkpoint = signed[-1]
+            self.checkpoint = checkpoint
+
+    def _unpublished(self, stretches: list[Stretch]) -> ProvenCheckpoint | None:
+        """The highest checkpoint at the very end of a range, if it is later than the public one."""
+        signed = [each.proof.checkpoint for each in stretches if not each.proof.steps]
+        return signed[-1] if signed and (self.checkpoint is None or self.checkpoint.size < signed[-1].size) else None
 
     def _tile(self, stretch: Stretch, segments: ArchivedSegments) -> Stretch:
         """Write the tiles that a range has gained.  Returns it with the right `tiled`."""

@@ -83,7 +83,7 @@ class DirectoryLock:
         self._descriptor = descriptor
 
     @classmethod
-    def acquire(cls, directory: Path) -> Self:
+    def acquire(cls, directory: Path, *, rule: str = "one replica runs once") -> Self:
         """Lock the directory.  Raises EnvironmentFailure, also when another process holds the lock."""
         path = directory / LOCK
         try:
@@ -100,7 +100,7 @@ class DirectoryLock:
             holder = os.read(descriptor, 16).decode("ascii", "replace").strip() or "unknown"
             os.close(descriptor)
             raise EnvironmentFailure(
-                f"{directory}: in use by process {holder}; one replica runs once: stop that process first"
+                f"{directory}: in use by process {holder}; {rule}: stop that process first"
             ) from error
         with suppress(OSError):  # on a full disk the lock works, and only the pid is missing
             os.ftruncate(descriptor, 0)

@@ -53,6 +53,8 @@ LINES: Final = (
     ("settings show", "request_timeout_ms", 0),
     ("settings set request_timeout_ms=1", "must be from", 1),
     ("audit", "take the card of owner", 0),
+    ("journal sync archive --fresh", "has all", 0),
+    ("journal verify archive", f"of epoch {EPOCH}", 0),
     ("evidence list", "", 0),
     ("kv put greeting hello --receipt receipt", "", 0),
     ("receipt verify receipt", "valid", 0),

@@ -1,0 +1,277 @@
+"""Reads the journal from replicas, and believes none of them.
+
+1. A *survey* asks all replicas for their latest journal checkpoints, and keeps those that f + 1 replicas have signed.
+2. A consistency proof shows that a segment's head belongs to such a checkpoint.
+3. The head has the length and the hash of each record.
+
+A replica that lies or is silent is not asked again until the next survey.  The replicas take turns by the time that
+their answers have cost, so a slow replica gets no more than its share of the reader's time.  A part of the journal
+counts as missing only after every replica was asked for it.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Final, NamedTuple, TypeVar
+
+from bft.client._admin_connection import AccessDenied, BadResponse
+from bft.client._errors import JournalGap, NotAuthorised, by_reason
+from bft.client._journal_sources import JournalSource, JournalSources
+from bft.core.quorum import Quorums
+from bft.errors import NoQuorum, VerificationFailed
+from bft.journal.segments import CHUNK_BYTES, Head
+from bft.proofs.epochs import Epochs
+from bft.proofs.journal import JournalBatch, validate_entry, verify_batch, verify_checkpoint
+from bft.proofs.journal_roots import ProvenRoot, compare
+from bft.protocol.messages import Seq
+
+POLL_S: Final = 1.0  # between two surveys of a reader that follows the journal
+_STRAGGLERS_S: Final = 1.0  # after a quorum has answered a survey
+_TURN_S: Final = 1.0
+
+T = TypeVar("T")
+
+
+class NotServed(Exception):
+    """No replica gives the next record of a segment."""
+
+
+@dataclass(slots=True, eq=False)
+class _Replica:
+    source: JournalSource
+    signed: ProvenRoot | None = None  # its checkpoint in the latest survey
+    has_answered: bool = False  # that survey
+    failure: BadResponse | None = None  # since that survey
+    spent_s: float = 0.0
+
+
+class ProvenHead(NamedTuple):
+    """A segment's head, and the proof of the tree at its end."""
+
+    head: Head
+    proof: ProvenRoot
+    sender: _Replica
+
+    @property
+    def before(self) -> ProvenRoot:
+        return self.proof.within(self.head, self.head.before.size)
+
+
+class JournalReader:
+    """To be closed.  Methods raise TwoHistories, and NotAuthorised if f + 1 replicas refuse the identity."""
+
+    def __init__(self, epochs: Epochs, sources: JournalSources) -> None:
+        self.epochs = epochs
+        self.sources: Final = sources
+        self._replicas = [_Replica(source) for source in sources.of(epochs.current)]
+
+    async def aclose(self) -> None:
+        for replica in self._replicas:
+            await replica.source.close()
+
+    @property
+    def checkpoints(self) -> list[ProvenRoot]:
+        """Those of the latest survey, the highest first."""
+        signed = [replica.signed for replica in self._replicas if replica.signed is not None]
+        return sorted(signed, key=lambda each: (each.size, len(each.checkpoint.signers)), reverse=True)
+
+    @property
+    def failures(self) -> str:
+        """Which replicas have failed since the latest survey, and why; empty if none has."""
+        return by_reason({each.source.id: str(each.failure) for each in self._replicas if each.failure})
+
+    @property
+    def answered(self) -> int:
+        """How many replicas answered the latest survey."""
+        return sum([replica.has_answered for replica in self._replicas])
+
+    def require_correct_answer(self) -> None:
+        """Raises NoQuorum if all answers to the survey may be from faulty replicas, which may hide later batches."""
+        if self.answered < min(self._quorums.weak, len(self._replicas)) or not self.answered:
+            raise NoQuorum(f"too few replicas say how far the journal goes: {self.failures}", replies=self.answered)
+
+    @property
+    def _quorums(self) -> Quorums:
+        return Quorums.of(len(self.epochs.current.replicas))
+
+    # --- checkpoints
+
+    async def survey(self) -> None:
+        """Ask all replicas for their checkpoints.  Without a quorum of answers, look for a later epoch."""
+        await self._ask_all()
+        if self.answered < self._quorums.quorum:
+            later = await self.sources.discover(self.epochs)
+            if later.current.epoch > self.epochs.current.epoch:
+                await self.aclose()
+                self.epochs, self._replicas = later, [_Replica(source) for source in self.sources.of(later.current)]
+                await self._ask_all()
+        self._check_access()
+        for one in (checkpoints := self.checkpoints):
+            compare(one, *checkpoints)
+
+    async def _ask_all(self) -> None:
+        late = asking = {asyncio.ensure_future(self._ask_for_note(replica)) for replica in self._replicas}
+        if not asking:
+            return
+        for replica in self._replicas:  # half of the time is forgotten, so that no replica saves up for a long delay
+            replica.signed, replica.has_answered, replica.failure = None, False, None
+            replica.spent_s /= 2
+        try:
+            while late and self.answered < self._quorums.quorum:
+                _, late = await asyncio.wait(late, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(asking, timeout=_STRAGGLERS_S)
+        finally:
+            for task in asking:
+                task.cancel()
+            await asyncio.wait(asking)
+        for task in asking:
+            if not task.cancelled():
+                task.result()
+
+    async def _ask_for_note(self, replica: _Replica) -> None:
+        try:
+            if note := await replica.source.note():
+                replica.signed = ProvenRoot(verify_checkpoint(note, self.epochs))
+            replica.has_answered = True
+        except BadResponse as error:
+            replica.failure = error
+        except VerificationFailed as error:
+            replica.failure = BadResponse(str(error))
+
+    def _check_access(self) -> None:
+        denials = {each.source.id: str(each.failure) for each in self._replicas if type(each.failure) is AccessDenied}
+        if len(denials) >= self._quorums.weak:
+            raise NotAuthorised(f"the replicas refuse to show the journal: {by_reason(denials)}")
+
+    # --- segments
+
+    async def head(self, seq: Seq, known: Iterable[ProvenRoot] = ()) -> ProvenHead | None:
+        """The segment with batch `seq`, or else the first later one that any replica has; None if there is none.
+
+        The proof leads to one of the `known` roots, to the highest checkpoint, or to the sender's own: a replica
+        proves nothing against a tree that it has not reached.
+        """
+        roots, earliest = [*known, *self.checkpoints[:1]], None
+        for replica in self._in_turn():
+            found = await self._head_from(replica, seq, [*roots, *filter(None, [replica.signed])])
+            if found is not None and found.head.first <= seq:
+                return found
+            if found is not None and (earliest is None or found.head.first < earliest.head.first):
+                earliest = found
+        self._check_access()
+        return earliest
+
+    async def _head_from(self, replica: _Replica, seq: Seq, roots: list[ProvenRoot]) -> ProvenHead | None:
+        interval, failure = self.epochs.current.parameters.checkpoint_interval, None
+        for root in {(each.size, each.root): each for each in roots if each.size >= seq}.values():
+            try:
+                encoded, proof = await self._timed(replica, replica.source.head(seq, root.size))
+            except BadResponse as error:
+                failure = error
+                break
+            try:
+                if encoded and (head := Head.decode(encoded, interval)).after.size >= seq:
+                    return ProvenHead(head, root.back_to(head.after.size, head.after.root, proof), replica)
+            except (ValueError, VerificationFailed):  # its own checkpoint may yet show that it has another history
+                failure = BadResponse("sent entries that are not in the signed journal")
+        replica.failure = failure
+        return None
+
+    async def records(self, proven: ProvenHead) -> AsyncGenerator[bytes, None]:
+        """The records of a segment, each with the hash that its entry names.  Raises NotServed.
+
+        All bytes of a record come from one replica, so a wrong record is that replica's fault.
+        """
+        lacking: list[_Replica] = []
+        sender, offset, rest = None, 0, bytearray()  # `rest` is from `sender`, and begins at `offset`
+        total = sum([entry.record_bytes for entry in proven.head.entries])
+        for entry in proven.head.entries:
+            while True:
+                if sender is None or len(rest) < entry.record_bytes:
+                    replica = next((each for each in self._in_turn() if each not in lacking), None)
+                    if replica is None:
+                        proven.sender.failure = proven.sender.failure or BadResponse("has entries without records")
+                        raise NotServed
+                    sender, rest = replica, rest if replica is sender else bytearray()
+                    if not await self._fill(sender, rest, entry.record_bytes, (proven.head.first, offset, total)):
+                        lacking.append(sender)
+                        continue
+                if sha256(record := bytes(rest[: entry.record_bytes])).digest() == entry.record:
+                    break
+                sender.failure, sender = BadResponse("sent a record that is not in the signed journal"), None
+            del rest[: entry.record_bytes]
+            offset += entry.record_bytes
+            yield record
+
+    async def _fill(self, replica: _Replica, data: bytearray, length: int, place: tuple[Seq, int, int]) -> bool:
+        """Extend `data` to at least `length` bytes.  `place`: the segment, where `data` begins, and where all ends."""
+        first, offset, total = place
+        while len(data) < length:
+            try:
+                chunk = await self._timed(replica, replica.source.chunk(first, offset + len(data)))
+            except BadResponse as error:
+                replica.failure = error
+                return False
+            if len(chunk) != min(CHUNK_BYTES, total - offset - len(data)):  # a trickle would never end
+                replica.failure = BadResponse("sent a part of the wrong length") if chunk else None
+                return False
+            data += chunk
+        return True
+
+    def _in_turn(self) -> list[_Replica]:
+        working = [replica for replica in self._replicas if replica.failure is None]
+        return sorted(working, key=lambda replica: (not replica.has_answered, replica.spent_s // _TURN_S))
+
+    async def _timed(self, replica: _Replica, answer: Awaitable[T]) -> T:
+        began = time.monotonic()
+        try:
+            return await answer
+        finally:
+            replica.spent_s += time.monotonic() - began
+
+
+async def journal_batches(
+    reader: JournalReader, since: Seq | None, *, follow: bool, check: Callable[[], None]
+) -> AsyncGenerator[JournalBatch, None]:
+    """See `Client.journal`.  `check` raises if the client is closed."""
+    reached: ProvenRoot | None = None
+    until: Seq | None = None
+    is_second_try = False  # replicas reach a checkpoint at different times
+    while True:
+        check()
+        await reader.survey()
+        signed = max([0, *[each.size for each in reader.checkpoints]])
+        until = signed if follow or until is None else until
+        found = None
+        while (seq := since or 1) <= until and (found := await reader.head(seq)) is not None:
+            if found.head.first > (since or found.head.first):
+                break
+            if reached is not None and reached.root != found.head.before.root:
+                compare(reached, found.before)
+            entries = iter(enumerate(found.head.entries, found.head.first))
+            try:
+                async for record in reader.records(found):
+                    check()
+                    number, entry = next(entries)
+                    if number >= seq:
+                        validate_entry(entry, number, reader.epochs)
+                        yield verify_batch(entry, record, reader.epochs)
+                        since, is_second_try = number + 1, False
+            except NotServed:
+                found = None
+                break
+            reached = found.proof
+        if seq > until and not follow:
+            reader.require_correct_answer()
+            return
+        if seq <= until and is_second_try:
+            if found is not None:
+                raise JournalGap(seq, found.head.first, reader.failures)
+            if not follow:
+                raise NoQuorum(
+                    f"no replica gives batch {since or 1} of the journal: {reader.failures or 'none has it'}"
+                )
+        is_second_try = seq <= until
+        await asyncio.sleep(POLL_S)

@@ -26,7 +26,7 @@ READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 DOCS_BIN := .venv-docs/bin
 
-.PHONY: help setup demo docs test test-install test-pythons check format golden sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec bench lock clean
+.PHONY: help setup demo docs test test-install test-pythons check format golden sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec sumdb bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -98,6 +98,9 @@ track-record: $(READY) ## Put known bugs of other systems into the code; each bu
 
 bench: $(READY) ## Measure this machine beside etcd, as one table in Markdown (about 6 minutes); ARGS='--system pbft' without etcd
 	@$(BIN)/bft bench suite $(ARGS)
+
+sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and golang-golang-x-mod-dev of Debian, or GOPATH)
+	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error name an archive: ARCHIVE=DIR))
 
 lock: $(READY) ## Pin the newest allowed dependencies again, with hashes (needs pip-tools)
 	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=http --extra=tracing" " --constraint=$(LOCK)" "-docs --extra=docs --constraint=$(LOCK)"; do \

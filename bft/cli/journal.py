@@ -99,7 +99,7 @@ def sync(
             raise BftError(f"{replica} has no signed journal yet, or keeps none: sync later, or from the cluster")
         raise BftError("the replicas have signed no checkpoint of the journal yet: --fresh makes them sign one now")
     if repair:
-        click.echo(f"replaced {synced.healed} damaged segments, and wrote the public files again")
+        click.echo(f"damaged segments that were replaced: {synced.healed}; the public files are written again")
     click.echo(f"added {synced.added} batches; {archive} has {_extent(synced.coverage)}")
     if synced.signed < synced.coverage.checkpoint.size:
         _warn(f"note: the archive is ahead of this source, whose signed journal has {synced.signed} batches")

@@ -13,13 +13,13 @@ from bft.journal.segments import Head
 from bft.journal.tiles import BUNDLES, TILE_BYTES_MAX, WIDTH, Tile, Tiler
 from bft.ops.descriptions import moment
 from bft.ops.progress import Report, ignore
+from bft.proofs.envelope import FILE_BYTES_MAX
 from bft.proofs.epochs import Epochs, load_epochs
 from bft.proofs.journal import ProvenCheckpoint, validate_entry
 from bft.proofs.journal_roots import TwoHistories
 from bft.protocol.messages import ReplicaId, Seq
 from bft.storage.archive import (
     CHECKPOINT,
-    EPOCHS,
     KEYS,
     PRIVATE,
     PUBLIC,
@@ -28,6 +28,7 @@ from bft.storage.archive import (
     ArchivedSegments,
     Published,
     Stretch,
+    load_archive_epochs,
     read_bounded,
     read_tile,
 )
@@ -137,10 +138,10 @@ def verify_archive(path: Path, epochs: Epochs, progress: Progress = ignore) -> V
 
 
 def _verify_keys(public: Path, epochs: Epochs) -> None:
-    """The verifier may know more epochs than the archive does, and a sync writes the keys after the proofs."""
-    known = len(Epochs.load(epochs.configs[0], public / EPOCHS).configs)
-    found = read_bounded(public / KEYS, len(published_keys(epochs)) * 2)
-    if not any(found == published_keys(Epochs(epochs.configs[:count])) for count in range(known, 0, -1)):
+    """The file may lack the latest epochs: the verifier may know more, and a sync writes it after the proofs."""
+    found = read_bounded(public / KEYS, FILE_BYTES_MAX)
+    configs = load_archive_epochs(public, epochs).configs
+    if not any(found == published_keys(Epochs(configs[:count])) for count in range(len(configs), 0, -1)):
         raise VerificationFailed(f"{public / KEYS} does not list the keys of the cluster's replicas")
 
 
@@ -225,10 +226,8 @@ class _Verifier:
         self._files += 1
         if (partial := (self._public / tile.full.path).with_suffix(".p")).is_dir():
             for narrower in [tile._replace(width=width) for width in range(1, tile.width)]:
-                if (found := read_bounded(partial / str(narrower.width), TILE_BYTES_MAX)) not in (
-                    b"",
-                    narrower.join(items),
-                ):
+                found = read_bounded(partial / str(narrower.width), TILE_BYTES_MAX)
+                if found and found != narrower.join(items):
                     raise VerificationFailed(f"{self._public / narrower.path} does not fit the entries")
                 self._files += bool(found)
 

@@ -24,11 +24,10 @@ from bft.ops.progress import Report, ignore
 from bft.proofs.epochs import Epochs, known_epochs
 from bft.proofs.journal_roots import ProvenRoot, TwoHistories, compare, with_proofs
 from bft.protocol.messages import Seq
-from bft.storage import journal
+from bft.storage import files, journal
 from bft.storage.archive import PRIVATE, PUBLIC, Stretch, read_bounded
 from bft.storage.archive_writer import ArchiveWriter
 from bft.storage.directory import DirectoryLock
-from bft.storage.files import sync_directory
 
 _COMMIT_S: Final = 5.0  # so much work is lost in a crash
 _GAPS_S: Final = 60.0  # between two attempts of a follower to fill the gaps
@@ -174,8 +173,10 @@ def _locked(path: Path) -> Iterator[None]:
     if path.exists() and not (path / PRIVATE).is_dir() and {each.name for each in path.iterdir()} - {"lost+found"}:
         kind = "has only the public part of an archive" if (path / PUBLIC).is_dir() else "is not empty, and no archive"
         raise EnvironmentFailure(f"{path} {kind}: name a new directory")
-    path.mkdir(exist_ok=True)
-    sync_directory(path.absolute().parent)
+    with suppress(FileExistsError):
+        path.mkdir()
+        path.chmod(0o755)  # a web server must reach the public part, whatever the umask is
+    files.sync_directory(path.absolute().parent)
     lock = DirectoryLock.acquire(path / PRIVATE, rule="an archive takes one sync at a time")
     try:
         yield

@@ -7,9 +7,10 @@
     public/epochs         the epoch-change proofs
     public/keys.json      the replicas' keys, for other verifiers
     private/segments/     the segments, with the same bytes as at the replicas
+    private/              also a spare copy of `ranges` and `epochs`
 
-A sync only adds, and it writes these files from the last to the first.  So a reader that reads them from the first to
-the last needs no lock.  docs/reference/files.md has the formats.
+A sync only adds.  It writes the segments and tiles, then `epochs`, then `ranges`, and `checkpoint` last.  So a reader
+that goes the other way needs no lock.  docs/reference/files.md has the formats.
 """
 
 import os

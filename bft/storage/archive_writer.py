@@ -44,6 +44,7 @@ from bft.storage.archive import (
 
 _WAITING_MAX: Final = 512  # files
 _BUFFER_BYTES: Final = 256 << 10
+_BOTH: Final = PUBLIC, PRIVATE  # have the epochs and the ranges, because the segments cannot replace these files
 
 
 def published_keys(epochs: Epochs) -> bytes:
@@ -149,12 +150,13 @@ class ArchiveWriter:
             raise VerificationFailed(f"{ranges} is missing")
 
     def _salvage(self) -> None:
-        with suppress(VerificationFailed):
-            self.epochs = load_archive_epochs(self._public, self.epochs)
+        for folder in _BOTH:
+            with suppress(VerificationFailed):
+                self.epochs = load_archive_epochs(self.path / folder, self.epochs)
         with suppress(VerificationFailed):
             self.checkpoint = verify_checkpoint(read_bounded(self._public / CHECKPOINT, NOTE_BYTES_MAX), self.epochs)
         copies, errors = [], []
-        for ranges in filter(Path.exists, (self._public / RANGES, self.path / PRIVATE / RANGES)):
+        for ranges in filter(Path.exists, [self.path / folder / RANGES for folder in _BOTH]):
             try:
                 copies.append(load_stretches(ranges, self.epochs, read_stretches(ranges)))
             except VerificationFailed as error:
@@ -214,11 +216,13 @@ class ArchiveWriter:
         if self.epochs is not self._saved_epochs:
             if not (self.path / FILE_NAME).exists() or not self._has_tiles:
                 self._incoming.put(self.path / FILE_NAME, self._cluster_file)
-            self._incoming.put(self._public / EPOCHS, self.epochs.encode())
+            for folder in _BOTH:
+                self._incoming.put(self.path / folder / EPOCHS, self.epochs.encode())
+            self._incoming.flush()
             self._incoming.put(self._public / KEYS, published_keys(self.epochs))
         self._incoming.flush()
         if self._added or not self._has_tiles:
-            for folder in (PUBLIC, PRIVATE):  # a spare copy, because nothing else proves a range before a gap
+            for folder in _BOTH:
                 self._incoming.put(self.path / folder / RANGES, encode_stretches(stretches))
                 self._incoming.flush()
         self.stretches, self._added, self._has_tiles, self._saved_epochs = stretches, [], True, self.epochs

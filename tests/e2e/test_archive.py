@@ -1,0 +1,174 @@
+"""`bft journal sync` and `verify` beside real replicas, and the SDK's iteration."""
+
+import json
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bft import NotAuthorised, sync
+from bft.errors import ExitCode
+from bft.ops.ports import free_base_port
+from tests.archives import files_in
+from tests.e2e.harness import ENVIRONMENT, Cluster, make, set_protocol, stop, wait_until
+from tests.e2e.transcript import Transcript
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
+
+PAGE = Path(__file__).parents[2] / "docs/operating/archive.md"
+
+
+def started(cluster: Cluster) -> Cluster:
+    set_protocol(cluster, checkpoint_interval=4, window=8, request_timeout_ms=20_000)
+    cluster.up()
+    return cluster
+
+
+def put(cluster: Cluster, count: int) -> None:
+    with sync.connect(cluster.directory, timeout=120) as client:
+        for number in range(count):
+            client.put(b"key", b"value %d" % number)
+
+
+def journal(cluster: Cluster, *words: str | Path, code: int = 0) -> str:
+    return cluster.bft("journal", *words, "--cluster", cluster.directory, code=code)
+
+
+def follower(cluster: Cluster, archive: Path) -> subprocess.Popen[str]:
+    words = ["journal", "sync", str(archive), "--follow", "--cluster", str(cluster.directory)]
+    command = [sys.executable, "-m", "bft.cli.main", *words]
+    return subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+
+def size_of(archive: Path) -> int:
+    note = archive / "public/checkpoint"
+    return int(note.read_text().split("\n")[1]) if note.exists() else 0
+
+
+@pytest.fixture(scope="module")
+def working(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    cluster = make(tmp_path_factory.mktemp("journal") / "c")
+    try:
+        started(cluster)
+        assert "--fresh makes them sign" in journal(cluster, "sync", cluster.directory.with_name("early"), code=1)
+        put(cluster, 20)
+        yield cluster
+    finally:
+        stop(cluster)
+
+
+def test_the_cluster_and_a_replicas_directory_give_the_same_archive(working: Cluster, tmp_path: Path) -> None:
+    assert "has all" in journal(working, "sync", tmp_path / "a", "--fresh")
+
+    def is_same() -> bool:
+        working.bft("journal", "sync", tmp_path / "b", "--from", working.replica(2))
+        return files_in(tmp_path / "a/private/segments") == files_in(tmp_path / "b/private/segments")
+
+    wait_until(is_same)
+    assert "valid: all" in journal(working, "verify", tmp_path / "a")
+    assert "the archive's own copy of cluster.toml" in working.bft("journal", "verify", tmp_path / "b")
+
+
+def test_a_client_without_the_right_is_told_which_rule_it_lacks(working: Cluster, tmp_path: Path) -> None:
+    assert "read_journal" in journal(working, "sync", tmp_path, "--as", "default", code=ExitCode.CONFIGURATION)
+    with sync.connect(working.directory, session=False) as client, pytest.raises(NotAuthorised, match="read_journal"):
+        next(client.journal())
+
+
+def test_the_sdk_iterates_the_journal_without_a_session_and_follows_it(working: Cluster) -> None:
+    with sync.connect(working.directory, identity="admin", session=False) as client:
+        numbers = [batch.entry.seq for batch in client.journal()]
+        assert numbers == list(range(1, max(20, len(numbers)) + 1))
+        following = client.journal(since=len(numbers) + 1, follow=True)
+        put(working, 4)
+        assert next(following).entry.seq == len(numbers) + 1
+
+
+@pytest.mark.slow
+def test_a_follower_survives_kills_and_an_outage_of_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
+    archive, chance = tmp_path / "archive", random.Random(1)
+    put(started(cluster), 600)
+    for _ in range(6):
+        with follower(cluster, archive) as process:
+            lock = archive / "private/LOCK"
+            wait_until(lambda lock=lock, pid=process.pid: lock.exists() and lock.read_text() == f"{pid}\n")  # type: ignore[misc]
+            time.sleep(chance.random())
+            process.kill()
+        put(cluster, 8)
+    with follower(cluster, archive) as process:
+        try:
+            assert process.stdout is not None
+            assert "has all" in process.stdout.readline()
+            cluster.bft("cluster", "down", cluster.directory)
+            assert any("trying again" in line for line in process.stdout)
+            before = size_of(archive)
+            cluster.up()
+            put(cluster, 8)
+            wait_until(lambda: size_of(archive) > before)
+        finally:
+            process.send_signal(signal.SIGTERM)
+        assert "Traceback" not in process.communicate()[0]
+    assert process.returncode == 0
+    assert "valid: all" in journal(cluster, "verify", archive)
+
+
+@pytest.mark.slow
+def test_a_gap_is_filled_when_the_replica_that_keeps_more_is_back(cluster: Cluster, tmp_path: Path) -> None:
+    for replica in range(3):
+        settings = cluster.replica(replica) / "replica.toml"
+        settings.write_text(f'journal_size = "20 KiB"\n{settings.read_text()}')
+    put(started(cluster), 60)
+    cluster.bft("cluster", "down", cluster.directory, "--replica", "3")
+    for name in ("a", "b"):
+        assert "lacks batches 1 to" in journal(cluster, "sync", tmp_path / name, "--fresh", code=ExitCode.GAP)
+    assert "lacks batches 1 to" in journal(cluster, "verify", tmp_path / "a", code=ExitCode.GAP)
+    assert "has all" in cluster.bft("journal", "sync", tmp_path / "a", "--from", cluster.replica(3))
+    cluster.up()
+    journal(cluster, "sync", tmp_path / "b", "--without", "3", code=ExitCode.GAP)
+    assert "has all" in journal(cluster, "sync", tmp_path / "b")
+    for name in ("a", "b"):
+        assert "valid: all" in journal(cluster, "verify", tmp_path / name)
+
+
+@pytest.mark.slow
+def test_an_auditor_that_was_away_while_all_replicas_moved_needs_only_the_epochs(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    put(started(cluster), 8)
+    away = Cluster(tmp_path / "away")
+    shutil.copytree(cluster.directory, away.directory, ignore=shutil.ignore_patterns("replica-*", "ca"))
+    journal(away, "sync", tmp_path / "old", "--fresh")
+    with follower(away, tmp_path / "followed") as process:
+        try:
+            for replica in range(4):
+                port = str(free_base_port(1))
+                cluster.bft("cluster", "reconfigure", cluster.directory, "--replace", str(replica), "-p", port)
+                put(cluster, 4)
+            assert "cluster.epochs" in journal(away, "sync", tmp_path / "old", code=ExitCode.UNAVAILABLE)
+            shutil.copy(cluster.directory / "cluster.epochs", away.directory)
+            assert "has all" in journal(away, "sync", tmp_path / "old", "--fresh")
+            wait_until(lambda: size_of(tmp_path / "followed") >= size_of(tmp_path / "old"))
+        finally:
+            process.terminate()
+    (away.directory / "cluster.epochs").unlink()
+    for name in ("old", "followed"):
+        verdict = json.loads(journal(away, "verify", tmp_path / name, "--json"))
+        assert (verdict["epoch"], verdict["gaps"], verdict["retired"]) == (4, [], [])
+
+
+@pytest.mark.slow
+def test_the_page_works_word_by_word(tmp_path: Path) -> None:
+    transcript = Transcript(PAGE, tmp_path)
+    try:
+        for heading in ("Sync", "Follow", "Verify", "From a replica's directory", "Damage"):
+            transcript.follow(heading)
+        example = transcript.sections["Other people's tools"].split("```")[1].removeprefix("python")
+        subprocess.run([sys.executable, "-c", example], cwd=tmp_path / "auditor", check=True)
+    finally:
+        transcript.close()

@@ -1,0 +1,166 @@
+"""A reader of the journal believes no replica: a faulty one only loses its turn."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import aclosing
+from types import SimpleNamespace
+
+import pytest
+
+from bft.client import JournalGap, NotAuthorised, _journal
+from bft.client._journal import JournalReader, journal_batches
+from bft.client.admin import AccessDenied
+from bft.errors import NoQuorum, VerificationFailed
+from bft.journal.segments import CHUNK_BYTES
+from bft.proofs.epochs import Epochs
+from tests.archives import Down, History, Replica, Replicas, make_world, with_west_replaced
+
+ALL = list(range(1, 257))
+
+
+@pytest.fixture(scope="module")
+def history(tmp_path_factory):
+    """Batch 41 takes three chunks."""
+    world = make_world(tmp_path_factory.mktemp("cluster"))
+    return History(world, 256, value=lambda seq: b"x" * (2 * CHUNK_BYTES if seq == 41 else 9))
+
+
+@pytest.fixture(scope="module")
+def other(history):
+    return History(history.world, 256, value=lambda _: b"stolen")
+
+
+@pytest.fixture(autouse=True)
+def _impatient(monkeypatch):
+    monkeypatch.setattr(_journal, "POLL_S", 0)
+    monkeypatch.setattr(_journal, "_STRAGGLERS_S", 0.05)
+
+
+def batches(replicas: Sequence[Replica], since: int | None = 1, *, follow: bool = False):
+    reader = JournalReader(Epochs((replicas[0].history.world.config,)), Replicas(replicas))
+    return journal_batches(reader, since, follow=follow, check=lambda: None)
+
+
+async def read(replicas: Sequence[Replica], since: int | None = 1) -> list[int]:
+    """The last replica is a correct one."""
+    found = [batch.entry async for batch in batches(replicas, since)]
+    assert all(entry.encode() == replicas[-1].history.leaves[entry.seq - 1] for entry in found)
+    return [entry.seq for entry in found]
+
+
+async def test_the_iteration_begins_at_any_batch(history):
+    assert await read(history.replicas(), 45) == ALL[44:]
+
+
+async def test_without_a_beginning_the_iteration_begins_with_the_oldest_batch_that_any_replica_keeps(history):
+    assert await read([*history.replicas(129)[:3], Replica(history, 65)], None) == ALL[64:]
+
+
+async def test_an_old_checkpoint_of_one_replica_does_not_end_the_iteration_early(history):
+    assert await read([Replica(history, last=32), *history.replicas()[1:]]) == ALL
+
+
+async def test_the_claim_to_have_only_later_segments_makes_no_gap_while_another_replica_has_them(history):
+    assert await read([*history.replicas(193)[:3], Replica(history)]) == ALL
+
+
+async def test_a_replica_that_lags_still_gives_the_old_segments_that_only_it_has(history):
+    assert await read([*history.replicas(65)[:3], Replica(history, last=96)]) == ALL
+
+
+async def test_a_gap_says_where_to_resume_and_which_replica_was_down(history):
+    with pytest.raises(JournalGap, match="batches 10 to 64 of the journal: replica 0: is down") as raised:
+        await read([Down(history), *history.replicas(65)[1:]], 10)
+    assert (raised.value.since, raised.value.resume) == (10, 65)
+
+
+async def test_a_checkpoint_that_one_replica_signed_alone_counts_for_nothing(history, other):
+    assert await read([Replica(other, signers=[0]), *history.replicas(last=128)[1:]]) == ALL[:128]
+
+
+async def test_entries_of_another_history_are_not_taken_under_the_true_checkpoint(history, other):
+    liar = Replica(other)
+    liar.signed = history.note(256)
+    assert await read([liar, *history.replicas()[1:]]) == ALL
+    assert liar.asked == 1
+
+
+@pytest.mark.parametrize(
+    "forge",
+    [lambda data: data[:-1] + b"!", lambda data: data[:1], lambda data: data + b"!", lambda _: b""],
+    ids=["changed", "trickled", "too long", "withheld"],
+)
+async def test_a_replica_with_wrong_records_loses_its_turn(history, forge):
+    class Forger(Replica):
+        async def chunk(self, first: int, offset: int) -> bytes:
+            return bytes(forge(await super().chunk(first, offset)))
+
+    assert await read([forger := Forger(history), *history.replicas()[1:]]) == ALL
+    assert forger.asked <= 2 * len(history.segments)
+
+
+@pytest.mark.parametrize("answer", [(b"\xc1", b""), None], ids=["garbage", "an earlier segment"])
+async def test_a_replica_with_useless_heads_does_not_hold_the_reader_up(history, answer):
+    class Babbler(Replica):
+        async def head(self, seq: int, size: int) -> tuple[bytes, bytes]:
+            return answer or await super().head(1, size)
+
+    assert await read([Babbler(history), *history.replicas()[1:]]) == ALL
+
+
+async def test_a_replica_that_never_answers_the_survey_is_not_waited_for(history):
+    class Silent(Replica):
+        async def note(self) -> bytes:
+            return await asyncio.Future()
+
+    assert await read([silent := Silent(history), *history.replicas()[1:]]) == ALL
+    assert not silent.asked
+
+
+async def test_a_slow_replica_gets_no_more_than_its_share_of_the_time(history, monkeypatch):
+    clock = [0.0]
+    monkeypatch.setattr(_journal, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+
+    class Slow(Replica):
+        async def head(self, seq: int, size: int) -> tuple[bytes, bytes]:
+            clock[0] += 9
+            return await super().head(seq, size)
+
+    assert await read([slow := Slow(history), *history.replicas()[1:]]) == ALL
+    assert slow.asked == 1
+
+
+async def test_the_answer_of_a_single_replica_does_not_pass_for_the_end_of_the_journal(history):
+    with pytest.raises(NoQuorum, match="too few replicas say how far"):
+        await read([Down(history), Down(history), Down(history), Replica(history, last=32)])
+
+
+class Refusing(Down):
+    async def note(self) -> bytes:
+        raise AccessDenied("no right")
+
+
+async def test_it_takes_f_plus_one_replicas_to_refuse_a_reader(history):
+    assert await read([Refusing(history), *history.replicas()[1:]]) == ALL
+    with pytest.raises(NotAuthorised, match="replicas 0, 1: no right"):
+        await read([Refusing(history), Refusing(history), *history.replicas()[2:]])
+
+
+async def test_the_reader_follows_a_change_of_the_members(history):
+    changed = History(history.world, 256, epochs=with_west_replaced(history.world))
+    assert await read(changed.replicas(signers=(2, 3))) == ALL
+
+
+async def test_two_signed_roots_of_one_size_end_the_iteration(history, other):
+    with pytest.raises(VerificationFailed, match="two histories of the first 256"):
+        await read([Replica(other), *history.replicas()[1:]])
+
+
+async def test_a_follower_notices_that_the_replicas_rewrote_what_it_has_read(history, other):
+    replicas = history.replicas(last=64)
+    async with aclosing(batches(replicas, follow=True)) as following:
+        assert [(await anext(following)).entry.seq for _ in range(64)] == ALL[:64]
+        for replica in replicas:
+            Replica.__init__(replica, other)
+        with pytest.raises(VerificationFailed, match="two histories of the first 64"):
+            await anext(following)

@@ -1,0 +1,380 @@
+"""Sync keeps an archive through gaps, damage and two histories, and verify finds every change."""
+
+import json
+import os
+import shutil
+import signal
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from tlog_scales.backend import LocalBackend
+from tlog_scales.reader import TilesReader
+from tlog_scales.signing import Vkey, VkeySet
+
+from bft.errors import EnvironmentFailure, NoQuorum, VerificationFailed
+from bft.journal.segments import Head
+from bft.journal.tiles import BUNDLES, Tile
+from bft.ops import journal_sync
+from bft.ops.journal_archive import Gap, verify_archive
+from bft.proofs.epochs import Epochs
+from bft.proofs.journal_roots import TwoHistories
+from bft.storage import files
+from bft_crypto import merkle
+from tests.archives import BEGAN_NS, SECOND, Down, History, Replica, files_in, make_world, sync, with_west_replaced
+
+SIZE = 608
+
+
+@pytest.fixture(autouse=True)
+def _without_waiting(monkeypatch):
+    monkeypatch.setattr(files, "sync", lambda _: None)
+    monkeypatch.setattr(files, "sync_directory", lambda _: None)
+    monkeypatch.setattr(journal_sync, "POLL_S", 0)
+
+
+@pytest.fixture(scope="module")
+def history(tmp_path_factory):
+    world = make_world(tmp_path_factory.mktemp("cluster"))
+    return History(world, SIZE, epochs=with_west_replaced(world))
+
+
+@pytest.fixture(scope="module")
+def other(history):
+    """Differs from batch 41 on."""
+    return History(history.world, SIZE, epochs=history.epochs, value=lambda seq: b"value %d" % (seq + (seq == 41)))
+
+
+@pytest.fixture(scope="module")
+def first(history):
+    return Epochs((history.world.config,))
+
+
+@pytest.fixture(scope="module")
+def whole(history, tmp_path_factory):
+    path = tmp_path_factory.mktemp("whole")
+    sync(path, history.replicas(last=576, signers=(2, 3)))
+    sync(path, history.replicas(signers=(2, 3)))
+    return path
+
+
+@pytest.fixture
+def archive(whole, tmp_path):
+    return Path(shutil.copytree(whole, tmp_path / "archive"))
+
+
+def at(seq: int) -> int:
+    return BEGAN_NS + seq * SECOND
+
+
+# --- sync
+
+
+def test_an_archive_has_the_replicas_segments_and_is_complete_until_its_last_entry(history, first, whole):
+    assert list(dict(sorted(files_in(whole / "private/segments").items())).values()) == [*history.segments.values()]
+    verdict = verify_archive(whole, first)
+    assert (verdict.coverage.until_ns, verdict.coverage.gaps, verdict.uncovered) == (at(SIZE), [], 0)
+
+
+def test_a_second_sync_fetches_nothing_again(history, archive):
+    replicas = history.replicas(signers=(2, 3))
+    assert sync(archive, replicas).added == 0
+    assert not any(replica.asked for replica in replicas)
+
+
+def test_partial_tiles_stay_until_the_full_tile_is_there(history, tmp_path):
+    for last in (32, 64):
+        sync(tmp_path, history.replicas(last=last))
+    assert set(files_in(tmp_path / "public/tile/0")) == {"000.p/32", "000.p/64"}
+    sync(tmp_path, history.replicas(last=288, signers=(2, 3)))
+    assert set(files_in(tmp_path / "public/tile/0")) == {"000", "001.p/32"}
+
+
+def test_a_directory_with_other_files_does_not_become_an_archive(history, tmp_path):
+    (tmp_path / "cluster.toml").touch()
+    with pytest.raises(EnvironmentFailure, match="is not empty"):
+        sync(tmp_path, history.replicas())
+
+
+def test_the_journal_of_another_cluster_is_not_added(archive, tmp_path):
+    before = files_in(archive)
+    with pytest.raises(VerificationFailed, match="if this is the cluster's archive"):
+        sync(archive, History(make_world(tmp_path / "cluster"), 32).replicas())
+    assert files_in(archive) == before
+
+
+def test_a_signed_journal_that_no_replica_keeps_is_an_error(history, tmp_path):
+    with pytest.raises(NoQuorum, match="batches 1 to 64 of the journal: `journal_size`"):
+        sync(tmp_path, history.replicas(65, 64))
+
+
+def test_a_follower_goes_on_after_an_outage_and_stops_at_sigterm(history, first, tmp_path):
+    replicas, sizes, reports = history.replicas(last=64), [], []
+
+    def become(kind: type[Replica]) -> None:
+        for replica in replicas:
+            replica.__class__ = kind
+            Replica.__init__(replica, history, last=128)
+
+    def tell(synced: journal_sync.Synced) -> None:
+        sizes.append(synced.coverage and synced.coverage.batches)
+        become(Down) if len(sizes) == 1 else os.kill(os.getpid(), signal.SIGTERM)
+
+    def report(text: str) -> None:
+        reports.append(text)
+        become(Replica)
+
+    sync(tmp_path, replicas, follow=tell, report=report)
+    assert sizes == [64, 128]
+    assert ["is down; trying again" in text for text in reports] == [True]
+    assert verify_archive(tmp_path, first).coverage.batches == 128
+
+
+# --- gaps
+
+
+@pytest.fixture
+def with_gaps(history, tmp_path):
+    """The replica with everything was down."""
+    for start, last in ((33, 96), (289, SIZE)):
+        sync(tmp_path / "archive", [*history.replicas(start, last, signers=(2, 3))[:3], Down(history)])
+    return tmp_path / "archive"
+
+
+def test_gaps_are_reported_with_sequence_numbers_and_times(first, with_gaps):
+    assert verify_archive(with_gaps, first).coverage.gaps == [Gap(1, 32, None, at(33)), Gap(97, 288, at(96), at(289))]
+
+
+def test_only_tiles_without_a_gap_are_published(first, whole, with_gaps):
+    tiles = files_in(with_gaps / "public/tile")
+    assert set(tiles) == {"0/002.p/96", "entries/002.p/96"}
+    assert tiles.items() <= files_in(whole / "public/tile").items()
+    assert verify_archive(with_gaps / "public", first).coverage.gaps == [Gap(1, 512, None, at(513))]
+
+
+def test_a_later_sync_fills_the_gaps(history, first, whole, with_gaps):
+    assert sync(with_gaps, [*history.replicas(289, signers=(2, 3))[:3], Replica(history)]).added == 32 + 192
+    assert files_in(with_gaps / "public/tile").items() <= files_in(whole / "public/tile").items()
+    assert verify_archive(with_gaps, first).coverage.gaps == []
+
+
+def test_an_old_replica_fills_the_part_of_a_gap_that_it_has(history, first, with_gaps):
+    sync(with_gaps, [Replica(history, 129, 192, signers=(2, 3))])
+    coverage = verify_archive(with_gaps, first).coverage
+    assert [gap[:2] for gap in coverage.gaps] == [(1, 32), (97, 128), (193, 288)]
+    assert coverage.checkpoint.size == SIZE
+
+
+def test_a_range_before_a_gap_stays_provable_although_no_checkpoint_ends_it(history, first, tmp_path):
+    class WithoutRecords(Replica):
+        async def chunk(self, first: int, offset: int) -> bytes:
+            return b"" if first == 33 else await super().chunk(first, offset)
+
+    sync(tmp_path, [WithoutRecords(history, last=128) for _ in range(4)])
+    assert verify_archive(tmp_path, first).coverage.gaps == [Gap(33, 64, at(32), at(65))]
+
+
+def test_the_retired_keys_behind_an_earlier_range_are_named(first, with_gaps):
+    assert [(each.size, signers) for each, signers in verify_archive(with_gaps, first).retired] == [(96, (3,))]
+
+
+# --- two histories
+
+
+@pytest.mark.parametrize(("shown", "differs"), [(128, 128), (64, 64), (SIZE, 128)], ids=["same", "older", "later"])
+def test_a_checkpoint_that_contradicts_the_archive_leaves_only_a_proof(history, other, first, tmp_path, shown, differs):
+    sync(archive := tmp_path / "archive", history.replicas(last=128))
+    before = files_in(archive)
+    with pytest.raises(VerificationFailed, match="the archive is unchanged"):
+        sync(archive, other.replicas(last=shown, signers=(2, 3)))
+    after = files_in(archive)
+    (tmp_path / "proof").write_bytes(after.pop("public/two-histories"))
+    assert after == before
+    for path in (archive, archive / "public", tmp_path / "proof"):
+        with pytest.raises(TwoHistories, match=f"first {differs} batches") as raised:
+            verify_archive(path, first)
+        assert "(east, north)" in str(raised.value)
+        assert "(south, west)" in str(raised.value)
+
+
+@pytest.mark.parametrize("shown", [64, 128])
+def test_one_replica_with_another_signed_history_stops_the_first_sync(history, other, first, tmp_path, shown):
+    with pytest.raises(VerificationFailed, match=f"two histories of the first {shown}"):
+        sync(tmp_path, [*history.replicas(last=128)[:3], Replica(other, last=shown)])
+    assert set(files_in(tmp_path)) == {"cluster.toml", "public/two-histories"}
+
+
+@pytest.mark.parametrize("start", [1, 97])
+def test_a_gap_is_not_filled_with_another_history(history, other, tmp_path, start):
+    """The other history's checkpoint lies beyond the archive's, and so contradicts nothing by itself."""
+    sync(tmp_path, history.replicas(129, 160, signers=(2, 3)))
+    with pytest.raises(VerificationFailed, match="two histories of the first 128"):
+        sync(tmp_path, other.replicas(start))
+
+
+# --- damage
+
+
+def flip(name: str, place: int = -1) -> Callable[[Path, History], object]:
+    def change(archive: Path, _: History) -> None:
+        content = bytearray((archive / name).read_bytes())
+        content[place] ^= 1
+        (archive / name).write_bytes(content)
+
+    return change
+
+
+def cut(name: str, count: int) -> Callable[[Path, History], object]:
+    return lambda archive, _: os.truncate(archive / name, (archive / name).stat().st_size - count)
+
+
+def remove(name: str) -> Callable[[Path, History], object]:
+    return lambda archive, _: (archive / name).unlink()
+
+
+EDITS: dict[str, Callable[[list[bytes]], list[bytes]]] = {
+    "changed": lambda items: [items[0][:-1] + b"!", *items[1:]],
+    "dropped": lambda items: items[1:],
+    "doubled": lambda items: [items[0], items[0], *items[2:]],
+    "swapped": lambda items: [items[1], items[0], *items[2:]],
+}
+
+
+def in_segment(edit: str, *, entries: bool) -> Callable[[Path, History], object]:
+    """With a right checksum, as a forger would do it."""
+
+    def change(archive: Path, history: History) -> None:
+        edge = merkle.Edge()
+        for leaf in history.leaves[:32]:
+            edge = edge.extended(leaf)
+        leaves, records = history.leaves[32:64], EDITS[edit](history.records[32:64])
+        head = Head(edge, tuple(EDITS[edit](leaves) if entries else leaves))
+        (archive / "private/segments/001").write_bytes(b"".join(records) + head.trailer())
+
+    return change
+
+
+def in_bundle(edit: str) -> Callable[[Path, History], object]:
+    """With tiles that fit the forged bundle."""
+
+    def change(archive: Path, history: History) -> None:
+        leaves = EDITS[edit](history.leaves[256:512])
+        (archive / "public/tile/entries/001").write_bytes(Tile(BUNDLES, 1).join(leaves))
+        (archive / "public/tile/0/001").write_bytes(b"".join(map(merkle.leaf_hash, leaves)))
+        (archive / "public/tile/1/000.p/2").write_bytes(merkle.root(history.leaves[:256]) + merkle.root(leaves))
+
+    return change
+
+
+def forge_line(archive: Path, history: History) -> None:
+    text, line = history.note(SIZE, [2]), history.note(576, [3]).splitlines(keepends=True)[-1]
+    (archive / "public/checkpoint").write_bytes(text + line)
+
+
+PRIVATE_DAMAGE = {
+    **{f"a {edit} record": (in_segment(edit, entries=False), "segments/001") for edit in EDITS},
+    **{f"a {edit} entry with its record": (in_segment(edit, entries=True), "segments/001") for edit in EDITS},
+    "a missing segment": (remove("private/segments/005"), "161 to 192, is missing"),
+    "a missing last segment": (remove("private/segments/018"), "577 to 608, is missing"),
+    "a cut last segment": (cut("private/segments/018", 1), "577 to 608, is damaged"),
+}
+PUBLIC_DAMAGE = {
+    **{f"a {edit} entry in a bundle": (in_bundle(edit), "entries|batch 25") for edit in EDITS},
+    "a changed tile": (flip("public/tile/0/001"), "tile/0/001 does not fit"),
+    "a changed upper tile": (flip("public/tile/1/000.p/2"), "tile/1/000.p/2 does not fit"),
+    "a changed earlier partial tile": (flip("public/tile/0/002.p/64"), "002.p/64 does not fit"),
+    "a missing tile": (remove("public/tile/0/000"), "tile/0/000 is missing"),
+    "a cut last bundle": (cut("public/tile/entries/002.p/96", 175), "entries/002.p/96"),
+    "a forged line": (forge_line, "replica 3 did not sign"),
+    "a changed list of ranges": (flip("public/ranges"), "ranges"),
+    "a missing list of ranges": (remove("public/ranges"), "ranges is missing"),
+    "a changed epoch-change proof": (flip("public/epochs", 99), "epochs"),
+    "a changed key": (flip("public/keys.json", -30), "keys.json"),
+}
+DAMAGE = PRIVATE_DAMAGE | PUBLIC_DAMAGE
+
+
+@pytest.mark.parametrize("name", DAMAGE)
+def test_verify_finds_damage_and_a_repair_heals_it(history, first, whole, archive, name):
+    damage, reason = DAMAGE[name]
+    damage(archive, history)
+    with pytest.raises(VerificationFailed, match=reason):
+        verify_archive(archive, first)
+    sync(archive, history.replicas(signers=(2, 3)), repair=True)
+    assert files_in(archive) == files_in(whole)
+
+
+@pytest.mark.parametrize("name", PUBLIC_DAMAGE)
+def test_verify_finds_damage_in_a_copy_of_the_public_part(history, first, archive, name):
+    damage, reason = PUBLIC_DAMAGE[name]
+    damage(archive, history)
+    with pytest.raises(VerificationFailed, match=reason):
+        verify_archive(archive / "public", first)
+
+
+def test_the_public_part_alone_proves_all_entries(first, whole):
+    verdict = verify_archive(whole / "public", first)
+    assert (verdict.coverage.batches, verdict.coverage.until_ns, verdict.has_records) == (SIZE, at(SIZE), False)
+
+
+def test_an_end_that_was_cut_off_with_its_range_is_found(history, first, archive, tmp_path):
+    sync(tmp_path / "short", history.replicas(last=576, signers=(2, 3)))
+    shutil.copy(archive / "public/checkpoint", tmp_path / "short/public")
+    with pytest.raises(VerificationFailed, match="lacks batch 608"):
+        verify_archive(tmp_path / "short", first)
+
+
+def test_the_checkpoint_of_another_history_is_not_taken_for_the_archives(other, first, archive):
+    (archive / "public/checkpoint").write_bytes(other.note(SIZE))
+    with pytest.raises(VerificationFailed, match="not the checkpoint of the archive's entries"):
+        verify_archive(archive / "public", first)
+
+
+def test_a_signed_entry_that_contradicts_its_record_is_found(history, first, tmp_path):
+    lie = History(history.world, 32, alter=lambda entry: entry._replace(outcomes=bytes(32)))
+    sync(tmp_path, lie.replicas())
+    with pytest.raises(VerificationFailed, match="signed an entry 1 that contradicts its record's outcomes"):
+        verify_archive(tmp_path, first)
+
+
+def test_a_lost_public_part_is_made_again_although_the_replicas_have_dropped_everything(history, first, archive):
+    shutil.rmtree(archive / "public")
+    replicas = history.replicas(SIZE + 1, signers=(2, 3))
+    with pytest.raises(VerificationFailed, match="--repair"):
+        sync(archive, replicas)
+    sync(archive, replicas, repair=True)
+    assert verify_archive(archive, first).coverage.batches == SIZE
+
+
+def test_a_segment_that_no_replica_has_is_healed_by_the_file_of_another_archive(history, first, whole, archive):
+    (archive / "private/segments/001").unlink()
+    with pytest.raises(VerificationFailed, match=r"segments/001.* copy the file from another archive"):
+        sync(archive, history.replicas(289, signers=(2, 3)), repair=True)
+    shutil.copy(whole / "private/segments/001", archive / "private/segments")
+    assert verify_archive(archive, first).coverage.batches == SIZE
+
+
+def test_a_damaged_partial_tile_does_not_spread_to_the_next(history, first, tmp_path):
+    sync(tmp_path, history.replicas(last=128))
+    flip("public/tile/0/000.p/128")(tmp_path, history)
+    sync(tmp_path, history.replicas(signers=(2, 3)))
+    assert verify_archive(tmp_path, first).coverage.batches == SIZE
+
+
+# --- other people's tools
+
+
+def test_tlog_scales_verifies_the_checkpoint_inclusion_and_consistency(history, whole):
+    reader = TilesReader(LocalBackend(whole / "public"))
+    checkpoint = reader.get_checkpoint()
+    epoch = json.loads((whole / "public/keys.json").read_text())["epochs"][-1]
+    keys = VkeySet(*[Vkey.from_string(each["key"]) for each in epoch["keys"]])
+    assert (epoch["first_size"], epoch["last_size"]) == (128, None)
+    assert len(keys.verify(checkpoint.signatures, checkpoint)) == epoch["signatures_needed"] == 2
+    assert reader.calculate_root_hash() == checkpoint.root_hash
+    for index in (*range(0, SIZE, 37), 255, 256, SIZE - 1):
+        entry = reader.get_entry(index)
+        assert entry == history.leaves[index]
+        reader.get_inclusion_proof(index, SIZE).check(merkle.leaf_hash(entry), checkpoint.root_hash)
+        old = merkle.root(history.leaves[: index + 1])
+        reader.get_consistency_proof(index + 1, SIZE).check(old, checkpoint.root_hash)

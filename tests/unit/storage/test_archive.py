@@ -1,0 +1,154 @@
+"""An archive yields only what it can prove, and survives a power loss at any point of a sync."""
+
+import os
+import random
+import stat
+from pathlib import Path
+
+import pytest
+
+from bft.errors import EnvironmentFailure, VerificationFailed
+from bft.ops.journal_archive import verify_archive
+from bft.storage import files
+from bft.storage.archive import Archive, Published, encode_stretches
+from bft.storage.directory import DirectoryLock
+from bft_crypto import merkle
+from bft_crypto.merkle import Edge
+from tests.archives import History, files_in, make_world, sync, with_west_replaced
+
+
+@pytest.fixture(scope="module")
+def history(tmp_path_factory):
+    return History(make_world(tmp_path_factory.mktemp("cluster")), 320)
+
+
+@pytest.fixture(scope="module")
+def other(history):
+    return History(history.world, 320, value=lambda seq: b"value %d" % (seq + (seq == 41)))
+
+
+@pytest.fixture
+def archive(history, tmp_path):
+    sync(tmp_path / "archive", history.replicas())
+    return tmp_path / "archive"
+
+
+def test_a_reader_begins_in_the_middle_without_the_beginning(history, archive):
+    (archive / "private/segments/000").unlink()
+    opened = Archive.open(archive, history.epochs)
+    assert [batch.entry.encode() for batch in opened.batches(60, 130)] == history.leaves[59:130]
+    assert [entry.encode() for entry in opened.entries(60, 130)] == history.leaves[59:130]
+    assert opened.root_at(77) == merkle.root(history.leaves[:77])
+
+
+def test_a_reader_yields_nothing_of_a_segment_from_another_history(history, other, archive):
+    (archive / "private/segments/001").write_bytes(other.segments[33])
+    with pytest.raises(VerificationFailed, match="nothing proves batch 33"):
+        next(Archive.open(archive, history.epochs).entries(33, 64))
+
+
+def test_an_archive_does_not_open_under_the_checkpoint_of_another_history(history, other, archive):
+    (archive / "public/checkpoint").write_bytes(other.note(64))
+    with pytest.raises(VerificationFailed, match="not the checkpoint of the archive's entries"):
+        Archive.open(archive, history.epochs)
+
+
+def test_a_range_cannot_end_with_a_tree_that_was_not_signed(history, archive):
+    (stretch,) = Published.load(archive / "public", history.epochs).stretches
+    forged = stretch._replace(end=Edge(320, (bytes(32), bytes(32))))
+    (archive / "public/ranges").write_bytes(encode_stretches([forged]))
+    with pytest.raises(VerificationFailed, match="does not end with the root"):
+        Archive.open(archive, history.epochs)
+
+
+def test_a_reader_proves_both_sides_of_a_gap_and_nothing_in_it(history, tmp_path):
+    sync(tmp_path, history.replicas(last=64))
+    sync(tmp_path, history.replicas(129))
+    opened = Archive.open(tmp_path, history.epochs)
+    assert opened.ranges == [range(1, 65), range(129, 321)]
+    assert [opened.root_at(size) for size in (64, 128)] == [merkle.root(history.leaves[:size]) for size in (64, 128)]
+    with pytest.raises(VerificationFailed, match="does not have batch 65"):
+        list(opened.batches(60, 130))
+
+
+def test_everybody_may_read_the_public_part_and_only_the_owner_the_records_whatever_the_umask(history, tmp_path):
+    umask = os.umask(0o077)
+    try:
+        sync(tmp_path / "archive", history.replicas())
+    finally:
+        os.umask(umask)
+    public = [tmp_path / "archive", tmp_path / "archive/public", *(tmp_path / "archive/public").rglob("*")]
+    assert {stat.S_IMODE(path.stat().st_mode) for path in public} == {0o755, 0o644}
+    assert stat.S_IMODE((tmp_path / "archive/private").stat().st_mode) == 0o700
+    assert not any(b"value 1" in content for content in files_in(tmp_path / "archive/public").values())
+
+
+def test_an_archive_takes_one_sync_at_a_time(history, archive):
+    lock = DirectoryLock.acquire(archive / "private")
+    with pytest.raises(EnvironmentFailure, match="one sync at a time"):
+        sync(archive, history.replicas())
+    lock.release()
+
+
+class PowerLosses:
+    """Before each sync and rename, makes a copy that has lost unsynced content, and some unsynced names."""
+
+    def __init__(self, archive: Path, copies: Path, patch: pytest.MonkeyPatch) -> None:
+        self.copies: list[Path] = []
+        self._chance = random.Random(1)
+        self._synced: set[bytes] = set()  # contents
+        self._names: dict[Path, dict[str, bytes | None]] = {}
+        rename = files.rename
+
+        def crash() -> None:
+            self.copies.append(copies / str(len(self.copies)))
+            self._copy(archive, self.copies[-1])
+
+        def sync_file(descriptor: int) -> None:
+            self._synced.add(os.pread(descriptor, 1 << 20, 0))
+
+        def sync_directory(directory: Path) -> None:
+            crash()
+            self._names[directory] = self._listed(directory)
+
+        def rename_file(old: Path, new: Path) -> None:
+            rename(old, new)
+            crash()
+
+        patch.setattr(files, "sync", sync_file)
+        patch.setattr(files, "sync_directory", sync_directory)
+        patch.setattr(files, "rename", rename_file)
+
+    def _listed(self, directory: Path) -> dict[str, bytes | None]:
+        found = {path.name: None if path.is_dir() else path.read_bytes() for path in directory.glob("*")}
+        return {name: data if data is None or data in self._synced else b"" for name, data in found.items()}
+
+    def _copy(self, directory: Path, copy: Path) -> None:
+        copy.mkdir(parents=True)
+        old, new = self._names.get(directory, {}), self._listed(directory)
+        for name in sorted(old | new):
+            if name in (kept := self._chance.choice((old, new))):
+                if (content := kept[name]) is None:
+                    self._copy(directory / name, copy / name)
+                else:
+                    (copy / name).write_bytes(content)
+
+
+def test_after_a_power_loss_at_any_point_the_archive_holds_and_the_next_sync_completes_it(tmp_path, monkeypatch):
+    world = make_world(tmp_path / "cluster", 128)
+    history = History(world, 384, epochs=with_west_replaced(world))
+    losses = PowerLosses(tmp_path / "archive", tmp_path / "copies", monkeypatch)
+    sync(tmp_path / "archive", History(world, 128).replicas())
+    for first in (257, 1):  # a new epoch with a gap, and the filling
+        sync(tmp_path / "archive", history.replicas(first, signers=(2, 3)))
+    monkeypatch.undo()
+    monkeypatch.setattr(files, "sync", lambda _: None)
+    monkeypatch.setattr(files, "sync_directory", lambda _: None)
+    expected, replicas = files_in(tmp_path / "archive/public"), history.replicas(signers=(2, 3))
+    assert len(losses.copies) > 30
+    for copy in losses.copies:
+        if (copy / "public/checkpoint").exists():
+            verify_archive(copy, history.epochs)
+        sync(copy, replicas)
+        assert files_in(copy / "public").items() >= expected.items()
+        assert verify_archive(copy, history.epochs).coverage.batches == 384

@@ -26,7 +26,7 @@ from bft.client import (
     ClientSettings,
     ClientStatus,
     Entry,
-    JournalBatch,
+    ExecutedBatch,
     Lease,
     Lock,
     Progress,
@@ -267,7 +267,7 @@ class SyncClient:
         """As `bft.Client.subscribe`; each step waits for the next event."""
         return self._iterate(self._client.subscribe(topic_prefix, offset=offset, progress=progress))
 
-    def journal(self, *, since: int | None = None, follow: bool = False) -> Iterator[JournalBatch]:
+    def journal(self, *, since: int | None = None, follow: bool = False) -> Iterator[ExecutedBatch]:
         """As `bft.Client.journal`; a step may wait for the replicas."""
         return self._iterate(self._client.journal(since=since, follow=follow))
 

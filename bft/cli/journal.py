@@ -31,7 +31,10 @@ def _cluster(text: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
     )
 
 
-@click.group(cls=Group)
+@click.group(
+    cls=Group,
+    epilog=examples("bft journal sync archive --cluster mycluster", "bft journal verify archive --cluster mycluster"),
+)
 def journal() -> None:
     """Keep, verify and read an archive of all that happened."""
 
@@ -104,7 +107,7 @@ def sync(
     if synced.signed < synced.coverage.checkpoint.size:
         _warn(f"note: the archive is ahead of this source, whose signed journal has {synced.signed} batches")
     elif time.time_ns() - synced.coverage.until_ns > _STALE_NS:
-        _warn("note: that is the latest signed checkpoint; if the cluster has worked since, --fresh gets the rest")
+        _warn("note: that is the latest signed checkpoint; a sync from the cluster with --fresh gets any later batches")
     return _report_gaps(synced.coverage, "a replica that is down, or its directory with --from, may still have them")
 
 

@@ -19,6 +19,7 @@ from bft.client._errors import (
     ResultLost,
     UpgradeRefused,
 )
+from bft.client._executed import ExecutedBatch, ExecutedOperation
 from bft.client._feeds import Change, Progress
 from bft.client._kv import KeyValueClient, ProvenEntry
 from bft.client._lease import Lease
@@ -42,6 +43,7 @@ from bft.errors import (
     Timeout,
     VerificationFailed,
 )
+from bft.journal.records import JournalEvent
 from bft.kv import (
     CasResult,
     Compare,
@@ -63,7 +65,6 @@ from bft.kv import (
 )
 from bft.proofs.envelope import Provenance
 from bft.proofs.event_receipt import EventReceipt, VerifiedEvent
-from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_path import JournalPath
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
@@ -94,8 +95,10 @@ __all__ = [
     "EventKind",
     "EventReceipt",
     "EventsGone",
+    "ExecutedBatch",
+    "ExecutedOperation",
     "Get",
-    "JournalBatch",
+    "JournalEvent",
     "JournalGap",
     "JournalPath",
     "KeyValueClient",

@@ -11,6 +11,7 @@ from typing import Final, Literal, Self, TypeVar, overload
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._errors import NoProof
+from bft.client._executed import ExecutedBatch, executed
 from bft.client._feeds import Change, Feed, KeyFeed, Progress, TopicFeed
 from bft.client._inflight_limit import InflightLimit
 from bft.client._journal import JournalReader, journal_batches
@@ -33,7 +34,6 @@ from bft.errors import ApplicationError
 from bft.kv import Entry, as_bytes, as_seconds
 from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.proofs.event_receipt import EventReceipt
-from bft.proofs.journal import JournalBatch
 from bft.proofs.receipt import Receipt
 from bft.protocol.messages import RequestKind
 from bft.service.events import TOPIC_BYTES_MAX, Offset, ServiceEvent
@@ -437,8 +437,8 @@ class Client(KeyValueClient):
         """
         return Offset.from_bytes((await self._order(RequestKind.OFFSET, b"", timeout)).value)
 
-    async def journal(self, *, since: int | None = None, follow: bool = False) -> AsyncGenerator[JournalBatch, None]:
-        """Every executed batch in order, with its requests, results and events, up to the latest journal checkpoint.
+    async def journal(self, *, since: int | None = None, follow: bool = False) -> AsyncGenerator[ExecutedBatch, None]:
+        """Every executed batch in order, with its operations, results and events, up to the latest journal checkpoint.
 
         The iteration begins with sequence number ``since``, or with the oldest batch that a replica keeps.  f + 1
         replicas have signed a checkpoint that proves each batch.  With ``follow`` the iteration waits for later
@@ -447,7 +447,7 @@ class Client(KeyValueClient):
 
         >>> async def audit(handled: int) -> None:
         ...     async for batch in client.journal(since=handled + 1, follow=True):
-        ...         print(batch.entry.seq, len(batch.batch.requests), batch.events)
+        ...         print(batch.seq, [(each.client, each.result) for each in batch.operations])
 
         Raises JournalGap when the replicas have dropped the next batch, NotAuthorised, VerificationFailed when they
         signed two histories, ClientClosed; without ``follow`` also NoQuorum.
@@ -459,7 +459,7 @@ class Client(KeyValueClient):
             aclosing(journal_batches(reader, first, follow=follow, check=connection.check_open)) as batches,
         ):
             async for batch in batches:
-                yield batch
+                yield executed(batch)
 
     def lease(self, ttl: float | timedelta = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.

@@ -72,11 +72,16 @@ class ProvenRoot(NamedTuple):
 class TwoHistories(VerificationFailed):
     """Two signed checkpoints give the journal of one size two roots: more replicas lied than the cluster tolerates."""
 
-    def __init__(self, one: ProvenRoot, other: ProvenRoot) -> None:
-        self.roots: Final = one, other
-        super().__init__(
+    def __init__(self, text: str, roots: tuple[ProvenRoot, ProvenRoot]) -> None:
+        super().__init__(text)
+        self.roots: Final = roots
+
+    @classmethod
+    def of(cls, one: ProvenRoot, other: ProvenRoot) -> Self:
+        return cls(
             f"two histories of the first {one.size} batches: {signers_of(one.checkpoint)} signed one, and "
-            f"{signers_of(other.checkpoint)} signed another"
+            f"{signers_of(other.checkpoint)} signed another",
+            (one, other),
         )
 
     def encode(self, epochs: Epochs) -> bytes:
@@ -94,14 +99,14 @@ class TwoHistories(VerificationFailed):
         one, other = [ProvenRoot.verify(each, epochs) for each in roots]
         if one.size != other.size or one.root == other.root:
             raise VerificationFailed(f"{path} is no proof of two histories: its checkpoints do not contradict")
-        return cls(one, other)
+        return cls.of(one, other)
 
 
 def compare(root: ProvenRoot, *others: ProvenRoot | None) -> None:
     """Raises TwoHistories if one of the others has the same size and another root."""
     for other in others:
         if other is not None and other.size == root.size and other.root != root.root:
-            raise TwoHistories(root, other)
+            raise TwoHistories.of(root, other)
 
 
 def with_proofs(epochs: Epochs, proofs: tuple[bytes, ...]) -> Epochs:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from bft import NotAuthorised, sync
+from bft import NotAuthorised, kv, sync
 from bft.errors import ExitCode
 from bft.ops.ports import free_base_port
 from tests.archives import files_in
@@ -83,11 +83,16 @@ def test_a_client_without_the_right_is_told_which_rule_it_lacks(working: Cluster
 
 def test_the_sdk_iterates_the_journal_without_a_session_and_follows_it(working: Cluster) -> None:
     with sync.connect(working.directory, identity="admin", session=False) as client:
-        numbers = [batch.entry.seq for batch in client.journal()]
-        assert numbers == list(range(1, max(20, len(numbers)) + 1))
+        batches = list(client.journal())
+        calls = [each for batch in batches for each in batch.operations if each.kind == "application"]
+        assert [(each.client, each.operation) for each in calls[:9]] == [
+            ("default", kv.encode_put(b"key", b"value %d" % number)) for number in range(9)
+        ]
+        numbers = [batch.seq for batch in batches]
+        assert numbers == list(range(1, len(numbers) + 1))
         following = client.journal(since=len(numbers) + 1, follow=True)
         put(working, 4)
-        assert next(following).entry.seq == len(numbers) + 1
+        assert next(following).seq == len(numbers) + 1
 
 
 @pytest.mark.slow

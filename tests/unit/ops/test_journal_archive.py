@@ -212,6 +212,18 @@ def test_a_gap_is_not_filled_with_another_history(history, other, tmp_path, star
         sync(tmp_path, other.replicas(start))
 
 
+def test_an_interrupted_sync_is_not_continued_with_another_history(history, other, tmp_path):
+    class Ending(Replica):
+        async def head(self, seq: int, size: int) -> tuple[bytes, bytes]:
+            return await super().head(seq, size) if seq < 97 else (b"", b"")
+
+    with pytest.raises(NoQuorum, match="batches 97 to 608"):
+        sync(tmp_path, [Ending(history) for _ in range(4)])
+    assert not (tmp_path / "public/checkpoint").exists()
+    with pytest.raises(VerificationFailed, match="two histories of the first 96"):
+        sync(tmp_path, other.replicas(last=128))
+
+
 # --- damage
 
 
@@ -315,6 +327,15 @@ def test_verify_finds_damage_in_a_copy_of_the_public_part(history, first, archiv
 def test_the_public_part_alone_proves_all_entries(first, whole):
     verdict = verify_archive(whole / "public", first)
     assert (verdict.coverage.batches, verdict.coverage.until_ns, verdict.has_records) == (SIZE, at(SIZE), False)
+
+
+def test_other_entries_before_a_gap_are_found_in_the_public_part(history, other, first, tmp_path):
+    sync(tmp_path / "forged", other.replicas(last=64))
+    for start, last in ((1, 64), (257, SIZE)):
+        sync(tmp_path / "true", history.replicas(start, last))
+    shutil.copytree(tmp_path / "forged/public/tile", tmp_path / "true/public/tile", dirs_exist_ok=True)
+    with pytest.raises(VerificationFailed, match="the entries up to 64 are not those that were signed"):
+        verify_archive(tmp_path / "true/public", first)
 
 
 def test_an_end_that_was_cut_off_with_its_range_is_found(history, first, archive, tmp_path):

@@ -1,6 +1,8 @@
 """`bft backup` and `bft restore`: the certified state in a file, and a new cluster that begins with that state."""
 
 import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,19 +18,22 @@ from bft.cli.options import (
     key_options,
     key_protection,
     keys_option,
+    moment_option,
     place_options,
 )
-from bft.cli.output import Group, examples, print_json, show_members, show_transfer, warn_of_retired
+from bft.cli.output import Group, batches_bar, examples, print_json, show_members, show_transfer, warn_of_retired
 
 if TYPE_CHECKING:
     from bft.ops.backup_replay import BackedUpState
+    from bft.ops.journal_selection import Moment
 
-_files_argument = click.argument("files", metavar="FILE...", type=PATH, nargs=-1, required=True)
-_until_option = click.option(
+_files_argument = click.argument("files", metavar="FILE...", type=PATH, nargs=-1)
+_until_option = moment_option(
     "--until",
-    metavar="BATCH",
-    type=click.IntRange(0),
-    help="Execute no later batch, such as one that halts the service.",
+    help="Execute no later batch, such as one that halts the service; with --archive also: none from this time on.",
+)
+_archive_option = click.option(
+    "--archive", metavar="DIR", type=PATH, help="Take the batches after the backups from this archive of the journal."
 )
 
 
@@ -104,21 +109,19 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 )
 @_files_argument
 @keys_option
+@_archive_option
 @_until_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def verify(files: tuple[Path, ...], cluster: Path, until: int | None, as_json: bool) -> None:
+def verify(files: tuple[Path, ...], cluster: Path, archive: Path | None, until: "Moment | None", as_json: bool) -> None:
     """Check backups offline, with only the public keys in cluster.toml, and say what a restore from them would have.
 
     The batches after the latest checkpoint are executed on a copy of the state in TMPDIR, so a service of your own has
     to be installed for them. Exits with 8 when a FILE holds anything that no quorum signed.
     """
-    from bft.ops.backup import open_backups
-    from bft.proofs.epochs import load_epochs
-
-    with open_backups(files, load_epochs(cluster), until=until) as found:
+    with _opened(files, cluster, archive, until) as found:
         warn_of_retired(found.retired)
         if as_json:
-            fields = ("seq", "time_ns", "checkpoint", "signers", "retired", "prepared", "left_out")
+            fields = ("seq", "time_ns", "checkpoint", "signers", "retired", "prepared", "archived", "left_out")
             print_json(
                 {"valid": True, "cluster": found.config.cluster, "root": found.snapshot.root.hex()}
                 | {"items": found.snapshot.usage().keys}
@@ -126,6 +129,24 @@ def verify(files: tuple[Path, ...], cluster: Path, until: int | None, as_json: b
             )
         else:
             click.echo("valid: " + "\n".join(_describe(found)))
+
+
+@contextmanager
+def _opened(
+    backups: Sequence[Path], cluster: Path, archive: Path | None, until: "Moment | None", near: Path | None = None
+) -> Iterator["BackedUpState"]:
+    from bft.ops.backup import open_backups
+    from bft.proofs.epochs import load_epochs
+
+    if not backups and archive is None:
+        raise click.UsageError("name a backup too, or an archive that reaches back to the beginning")
+    with ExitStack() as stack:
+        with batches_bar("executing") as progress:
+            opening = open_backups(
+                backups, load_epochs(cluster), until=until, archive=archive, near=near, progress=progress
+            )
+            found = stack.enter_context(opening)
+        yield found
 
 
 def _describe(found: "BackedUpState") -> list[str]:
@@ -141,8 +162,10 @@ def _describe(found: "BackedUpState") -> list[str]:
         f"the state of {short_id(config.cluster)} after batch {found.seq}, of {moment(found.time_ns)}",
         f"  from {certified if found.signers else 'the beginning of the cluster'}",
     ]
-    if later:
-        lines.append(f"  and {later - found.prepared} committed and {found.prepared} prepared batches")
+    if found.archived:
+        lines.append(f"  and {found.archived} batches from the archive, which gave the results that it records")
+    if stored := later - found.archived:
+        lines.append(f"  and {stored - found.prepared} committed and {found.prepared} prepared batches")
     if later and (runtime := runtime_of(config.service)):
         lines.append(
             f"  executed by the code {runtime.code} on {runtime.python}, which has to be what the replicas ran"
@@ -162,11 +185,13 @@ def _describe(found: "BackedUpState") -> list[str]:
 @click.command(
     epilog=examples(
         "bft restore state.backup --cluster old/cluster.toml --out new",
+        "bft restore state.backup --archive archive --until 2026-03-01T12:30 --cluster old --out new",
         "bft restore north.backup south.backup cards/* --cluster north/cluster.toml --out north-2 --name trade",
     ),
 )
 @_files_argument
 @keys_option
+@_archive_option
 @_until_option
 @click.option("--out", "directory", metavar="DIR", type=PATH, required=True, help="The new cluster's directory.")
 @click.option("--name", help="First part of the cluster's id. Default: DIR's name; with cards, consortium.")
@@ -182,7 +207,8 @@ def restore(
     files: tuple[Path, ...],
     *,
     cluster: Path,
-    until: int | None,
+    archive: Path | None,
+    until: "Moment | None",
     directory: Path,
     name: str | None,
     threshold: int | None,
@@ -194,6 +220,9 @@ def restore(
     Each FILE is a backup, a member's card (*.card), or a member's list of revoked certificates (*.crl). A list that
     lies beside its card counts without being named.
 
+    With --archive the batches after the backups come from an archive (`bft journal sync`), up to its end or to --until,
+    and have to give the results that it records. An archive that reaches back to the beginning needs no backup.
+
     Without cards the new cluster has a single member, with a new CA and new keys, as after `bft cluster init`. Several
     members restore together as they founded: each makes DIR and a card with `bft member init DIR --keep OLD`, gives
     this command with the same files, and compares the fingerprint.
@@ -203,15 +232,14 @@ def restore(
     """
     from bft.config import short_id
     from bft.config.cards import SUFFIX, Card
-    from bft.ops.backup import open_backups, restore_alone, restore_together
+    from bft.journal.tree import edge_in
+    from bft.ops.backup import restore_alone, restore_together
     from bft.ops.founding import Terms, next_step
     from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
-    from bft.proofs.epochs import load_epochs
     from bft_crypto.names import OWNER
 
     cards, lists = [[path for path in files if path.suffix == suffix] for suffix in (SUFFIX, REVOCATIONS_SUFFIX)]
-    if not (backups := [path for path in files if path not in (*cards, *lists)]):
-        raise click.UsageError("name a backup too")
+    backups = [path for path in files if path not in (*cards, *lists)]
     if lists and not cards:
         raise click.UsageError(
             f"without cards the cluster gets a new CA, and no old certificate counts: omit {lists[0]}"
@@ -221,9 +249,10 @@ def restore(
     ]
     if cards and any(context.get_parameter_source(option) is not click.core.ParameterSource.DEFAULT for option in plan):
         raise click.UsageError("the cards say where the replicas run: give such options to `bft member init`")
-    with open_backups(backups, load_epochs(cluster), until=until, near=directory) as found:
+    with _opened(backups, cluster, archive, until, near=directory) as found:
         warn_of_retired(found.retired)
         old, terms, description = found.config, Terms(name=name, threshold=threshold, anyway=anyway), _describe(found)
+        end = edge_in(found.snapshot)
         if cards:
             made = restore_together(found, directory, [Card.load(path) for path in cards], terms, lists)
             show_members(made)
@@ -234,6 +263,7 @@ def restore(
             made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
     click.echo(f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with")
     click.echo("\n".join(description))
+    click.echo(f"a new journal begins, whose first entry names the old one: {end.size} batches, root {end.root.hex()}")
     click.echo("the policy is of that time too: a right that was withdrawn later counts again")
     click.echo("keep the old cluster.toml and cluster.epochs: only they verify the old cluster's receipts")
     if len(made.members) < len(old.members):

@@ -11,6 +11,7 @@ import click
 
 from bft.cli.calls import as_administrator, timeout_option
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
+from bft.cli.journal_reading import export, replay, show
 from bft.cli.options import PATH
 from bft.cli.output import Group, examples, print_json
 from bft.errors import BftError, ExitCode
@@ -37,6 +38,10 @@ def _cluster(text: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
 )
 def journal() -> None:
     """Keep, verify and read an archive of all that happened."""
+
+
+for _command in (show, export, replay):
+    journal.add_command(_command)
 
 
 @journal.command(

@@ -14,6 +14,8 @@ from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.errors import EnvironmentFailure
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from bft_crypto.key_files import Protection
 
 # click checks nothing: the code that opens a file reports a problem more precisely, with the right exit code.
@@ -50,6 +52,22 @@ class Real(click.FloatRange):
         if math.isnan(converted):
             self.fail(f"{value} is not a number", param, ctx)
         return converted
+
+
+def _moment(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> "int | datetime | None":
+    """A batch's number, or a time, which is in UTC unless it says otherwise."""
+    from datetime import UTC, datetime
+
+    if text is None or (_WHOLE.fullmatch(text) and not text.startswith("-")):
+        return None if text is None else int(text)
+    try:
+        time = datetime.fromisoformat(text.removesuffix(" UTC"))
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is no batch's number, and no time such as 2026-03-01T12:30") from None
+    return time.replace(tzinfo=time.tzinfo or UTC)
+
+
+moment_option: Final = partial(click.option, metavar="BATCH|TIME", callback=_moment)
 
 
 def _named(_ctx: click.Context, _parameter: click.Parameter, directory: Path | None) -> Path:

@@ -2,7 +2,8 @@
 
 import json
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -71,6 +72,21 @@ def show_transfer(replica: int, received: int, missing: int, read: int) -> None:
     if sys.stderr.isatty():
         text = f"\rreplica {replica}: {received} nodes, at least {missing} to go, {read >> 10} KiB "
         click.echo(text, nl=False, err=True)
+
+
+@contextmanager
+def batches_bar(title: str) -> Iterator[Callable[[int, int], None]]:
+    """A progress bar for people at a terminal; the function gets the batches done and wanted."""
+    if not sys.stderr.isatty():
+        yield lambda _done, _total: None
+        return
+    from rich.console import Console
+    from rich.progress import MofNCompleteColumn, Progress
+
+    columns = (*Progress.get_default_columns(), MofNCompleteColumn())
+    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+        bar = progress.add_task(title, total=None)
+        yield lambda done, total: progress.update(bar, completed=done, total=total)
 
 
 def warn_of_retired(signers: Iterable[int]) -> None:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
 from shlex import quote
 from typing import Final, NamedTuple
@@ -21,6 +22,7 @@ from bft.errors import (
     DataDirectoryError,
     EnvironmentFailure,
     ForeignDataError,
+    InvalidArgument,
     NoQuorum,
     Outdated,
     Timeout,
@@ -37,6 +39,7 @@ from bft.ops.backup_replay import BackedUpState, replay
 from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.directory import CA_DIRECTORY, local_epochs, replicas_by_key
 from bft.ops.founding import Genesis, Terms
+from bft.ops.journal_selection import Moment, last_before
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
 from bft.proofs.epochs import Epochs, certificate_in, known_epochs
@@ -45,6 +48,7 @@ from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.state.system_records import SystemRecords
 from bft.storage import backup as files
+from bft.storage.archive import Archive
 from bft.storage.block_file import scratch_blocks
 from bft.storage.data_copy import copy_state, copy_wal, later_batches
 from bft.storage.scratch import scratch_directory
@@ -197,19 +201,41 @@ def _saved_state(
 
 @contextmanager
 def open_backups(
-    paths: Sequence[Path], epochs: Epochs, *, until: Seq | None = None, near: Path | None = None
+    paths: Sequence[Path],
+    epochs: Epochs,
+    *,
+    until: Moment | None = None,
+    archive: Path | None = None,
+    near: Path | None = None,
+    progress: Callable[[int, int], None] = ignore,
 ) -> Iterator[BackedUpState]:
-    """Verify backups of one cluster, and execute their batches up to `until`.  Raises BftError.
+    """Verify backups of one cluster, and execute their batches and those of `archive` up to `until`.  Raises BftError.
 
     The state is kept in temporary files in the nearest existing directory above `near`, by default in TMPDIR.
+    `progress` gets the batches done and wanted.
     """
     backups = []
     for path in paths:
         backups.append(files.verify(path, epochs))
         epochs = backups[-1].epochs
+    opened = None if archive is None else Archive.open(archive, epochs)
+    last = _last_before(until, opened) if isinstance(until, datetime) else until
     places = (Path(tempfile.gettempdir()),) if near is None else near.absolute().parents
     with scratch_blocks(next(filter(Path.is_dir, places))) as blocks:
-        yield replay(backups, epochs, blocks, until=until)
+        yield replay(
+            backups, opened.epochs if opened else epochs, blocks, until=last, archive=opened, progress=progress
+        )
+
+
+def _last_before(time: datetime, archive: Archive | None) -> Seq:
+    """The archive has to reach beyond the time, or members with longer and shorter archives would differ."""
+    if archive is None:
+        raise InvalidArgument("--until takes a time only with --archive: give a batch's number")
+    if (last := last_before(archive, time)) is None:
+        raise ConfigurationError(
+            f"the archive ends before the time of --until: sync it, or give --until {archive.checkpoint.size}"
+        )
+    return last
 
 
 def restore_alone(old: BackedUpState, directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:

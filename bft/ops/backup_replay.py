@@ -8,25 +8,27 @@ Deviation (§4.4): the replay ends at a gap, which a view change fills with the 
 quorum, and so knows that nothing committed there.  Here a batch may have, and the later batches would get results that
 they never had.  If nothing committed at the gap, then no later batch was acknowledged either.
 
+An archive adds the batches that it has, and each of them has to give the results that the archive records.
+
 The result depends on the set of backups alone, and not on their order.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from bft.config import ClusterConfig
-from bft.errors import ConfigurationError, Outdated, VerificationFailed
-from bft.execution.executor import BatchExecutor
-from bft.execution.replicated_state import ReplicatedState
-from bft.governance.versions import UnknownVersion
-from bft.node.admission import CertificateAdmission
+from bft.errors import ConfigurationError, VerificationFailed
+from bft.ops.journal_replay import JournalDiffers, execute_checked, require_same_journal
+from bft.ops.progress import ignore
+from bft.ops.reexecution import Reexecution
 from bft.proofs.epochs import Epochs
+from bft.proofs.journal import JournalBatch
 from bft.protocol.messages import ReplicaId, Seq
-from bft.service.loader import ServiceNotFound, load_service
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.state.system_records import SystemRecord
+from bft.storage.archive import Archive
 from bft.storage.backup import Backup, StoredBatch
 
 _TOO_MANY: Final = "more than f replicas have lied, or their keys were stolen: leave out the backup that you distrust"
@@ -44,6 +46,7 @@ class BackedUpState:
     signers: tuple[ReplicaId, ...]  #: of the checkpoint
     retired: tuple[ReplicaId, ...]  #: signers of the checkpoint or of an executed batch whose keys have left since
     prepared: int  #: how many of the executed batches are not known to have committed
+    archived: int  #: how many of them came from an archive
     left_out: int  #: batches behind a gap, or after `until`
 
     @property
@@ -52,23 +55,48 @@ class BackedUpState:
         return int.from_bytes(self.snapshot.get(SystemRecord.WALL_CLOCK.tree_key()) or b"")
 
 
-def replay(backups: Sequence[Backup], epochs: Epochs, blocks: Blocks, *, until: Seq | None = None) -> BackedUpState:
-    """Merge verified backups in `blocks`, and execute no batch after `until`.  Raises BftError."""
+def replay(
+    backups: Sequence[Backup],
+    epochs: Epochs,
+    blocks: Blocks,
+    *,
+    until: Seq | None = None,
+    archive: Archive | None = None,
+    progress: Callable[[int, int], None] = ignore,
+) -> BackedUpState:
+    """Merge verified backups and an archive in `blocks`, and execute no batch after `until`.  Raises BftError."""
     base = _highest_checkpoint(backups, epochs, until)
     checkpoint = 0 if base is None else base.certificate.seq
     chosen = _chosen((each for backup in backups for each in backup.batches), epochs, after=checkpoint)
-    run: list[StoredBatch] = []
-    while (following := chosen.get(checkpoint + len(run) + 1)) and (until is None or following.seq <= until):
-        run.append(following)
+    kept = [] if archive is None else archive.ranges
+    last = checkpoint
+    while (following := _run_from(last + 1, kept, chosen)) and (until is None or last < until):
+        last = following.stop - 1 if until is None else min(until, following.stop - 1)
+    if archive is not None and last < (wanted := archive.checkpoint.size if until is None else until):
+        raise ConfigurationError(
+            f"neither the archive nor a backup has batch {last + 1}, so they do not reach batch {wanted}: sync the "
+            f"archive, add a later backup, or give --until {last}"
+        )
     snapshot, seq, is_over = None if base is None else base.load(blocks), checkpoint, False
-    if run:
-        snapshot, seq, is_over = _execute(run, snapshot, blocks, epochs)
+    if archive is not None and snapshot is not None:
+        require_same_journal(archive, snapshot)
+    if last > checkpoint:
+        run = Reexecution(epochs, blocks, snapshot, checkpoint)
+        for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):
+            if not _execute(run, batch):
+                break
+            progress(run.seq - checkpoint, last - checkpoint)
+        snapshot, seq, is_over = run.finish(), run.seq, run.is_at_end_of_epoch
     if snapshot is None:
         raise VerificationFailed("no backup has a state, or the cluster's first batch: add another replica's backup")
-    del run[seq - checkpoint :]
+    stored = [each for each in chosen.values() if each.seq <= seq and not any(each.seq in part for part in kept)]
     signers = () if base is None else tuple([vote.message.replica for vote in base.certificate.checkpoints])
-    retired = {each for batch in run for each in epochs.retired(batch.config, batch.signers)}
+    retired = {each for batch in stored for each in epochs.retired(batch.config, batch.signers)}
     retired.update(() if base is None else epochs.retired(base.config, signers))
+    if archive is not None and len(stored) < seq - checkpoint:
+        retired.update(epochs.retired(archive.checkpoint.config, archive.checkpoint.signers))
+    later = sum([len(range(max(part.start, seq + 1), part.stop)) for part in kept])
+    later += sum([each > seq and not any(each in part for part in kept) for each in chosen])
     return BackedUpState(
         snapshot,
         seq,
@@ -77,8 +105,9 @@ def replay(backups: Sequence[Backup], epochs: Epochs, blocks: Blocks, *, until: 
         checkpoint,
         signers,
         tuple(sorted(retired)),
-        prepared=sum([not batch.is_committed for batch in run]),
-        left_out=0 if is_over else len(chosen) - len(run),
+        prepared=sum([not batch.is_committed for batch in stored]),
+        archived=seq - checkpoint - len(stored),
+        left_out=0 if is_over and not kept else later,
     )
 
 
@@ -112,58 +141,45 @@ def _chosen(batches: Iterable[StoredBatch], epochs: Epochs, *, after: Seq) -> di
     return chosen
 
 
-def _execute(
-    run: Sequence[StoredBatch], base: Snapshot | None, blocks: Blocks, epochs: Epochs
-) -> tuple[Snapshot | None, Seq, bool]:
-    """As a replica does.  Returns the state, its sequence number, and whether an epoch ends there before `run` does."""
-    first = seq = run[0].seq - 1
-    config = run[0].config
-    state = _new_state(config, blocks, checkpoint=first)
-    begins = {each.parameters.begins.seq: each.parameters.begins.root for each in epochs.configs}
-    try:
-        if base is None:
-            state.set_initial_versions(config.versions)
-        else:
-            state.open(seq, base.name)
-        executor = _executor(config, state, seq)
-        for batch in run:
-            if batch.config.epoch != config.epoch:
-                config, executor = batch.config, _executor(batch.config, state, seq)
-            if executor.epoch_end is not None and seq >= executor.epoch_end:
-                break
-            executor.execute(batch.load())
+def _run_from(seq: Seq, kept: Sequence[range], chosen: Mapping[Seq, StoredBatch]) -> range:
+    """The batches from `seq` on that one source has; empty at a gap."""
+    return range(seq, next((part.stop for part in kept if seq in part), seq + (seq in chosen)))
+
+
+def _batches(
+    wanted: range, archive: Archive | None, chosen: Mapping[Seq, StoredBatch]
+) -> Iterator[JournalBatch | StoredBatch]:
+    """The archive's batch if it has one, because that batch was executed."""
+    seq = wanted.start
+    while seq in wanted:
+        if archive is None or not any(seq in part for part in archive.ranges):
+            yield chosen[seq]
             seq += 1
-            if seq % config.parameters.checkpoint_interval == 0:
-                root = executor.checkpoint()
-                state.release_below(seq)
-                if begins.get(seq, root) != root:
-                    raise VerificationFailed(
-                        f"the batches up to {seq} do not lead to the state that the replicas certified there: install "
-                        f"the service's code that the replicas ran, add another backup, or give --until {first}"
-                    )
-    except UnknownVersion as error:
-        raise Outdated(
-            f"the backups need version {error.agreed}, this machine knows {error.known}: install a newer bft or service"
-        ) from error
-    except ValueError as error:
-        raise Outdated(f"{error}: use the bft that made the backups") from error
-    if seq > first and state.snapshot_at(seq) is None:
-        executor.checkpoint()
-    return state.snapshot_at(seq), seq, seq == executor.epoch_end
+            continue
+        stop = min(wanted.stop, _run_from(seq, archive.ranges, chosen).stop)
+        for batch in archive.batches(seq, stop - 1):
+            other = chosen.get(batch.entry.seq)
+            if other is not None and other.is_committed and other.digest != batch.entry.batch:
+                raise VerificationFailed(f"the archive and {other.path} differ in batch {other.seq}: {_TOO_MANY}")
+            yield batch
+        seq = stop
 
 
-def _new_state(config: ClusterConfig, blocks: Blocks, *, checkpoint: Seq) -> ReplicatedState:
-    try:
-        state = ReplicatedState(load_service(config.service, config.service_options))
-    except ServiceNotFound as error:
-        raise ConfigurationError(f"the batches after {checkpoint} have to be executed, but {error}") from error
-    state.interrupts = (KeyboardInterrupt,)
-    state.set_policy(config.policy)
-    state.keep_blocks_in(blocks.store)
-    return state
-
-
-def _executor(config: ClusterConfig, state: ReplicatedState, seq: Seq) -> BatchExecutor:
-    executor = BatchExecutor(config.parameters, CertificateAdmission(config), state)
-    executor.adopt(seq)
-    return executor
+def _execute(run: Reexecution, batch: JournalBatch | StoredBatch) -> bool:
+    """False if the batch was in flight when its epoch ended."""
+    if isinstance(batch, JournalBatch):
+        try:
+            execute_checked(run, batch)
+        except JournalDiffers as error:
+            error.args = (f"{error}: `bft journal replay` says how; --until {error.seq - 1} ends before that",)
+            raise
+        return True
+    if not run.can_go_on:
+        return False
+    run.execute(batch.load())
+    if run.misses_certified_state:
+        raise VerificationFailed(
+            f"the batches up to {run.seq} do not lead to the state that the replicas certified there: install the "
+            f"service's code that the replicas ran, add another backup, or give --until {run.first}"
+        )
+    return True

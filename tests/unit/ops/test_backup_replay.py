@@ -113,14 +113,14 @@ def test_only_later_batches_need_the_service(write: Write):
 class Recording(Cluster):
     """Takes checkpoints as a replica does, and keeps them and the certified batches."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments)
         self.batches: list[LaterBatch] = []
         self.checkpoints: dict[int, tuple[m.CheckpointCertificate, list[bytes]]] = {}
 
     def execute(self, *requests, evidence=()):
-        executed, seq, config = super().execute(*requests), self.executor.last_executed, self.config
-        batch = m.Batch(self.now_ns, requests, (), self.now_ns)
+        executed, seq, config = super().execute(*requests, evidence=evidence), self.executor.last_executed, self.config
+        batch = m.Batch(self.now_ns, requests, evidence, self.now_ns)
         commits = [signer(i, config).sign(m.Commit(0, seq, batch.digest, i)) for i in range(3)]
         self.batches.append(LaterBatch(config.epoch, m.CertifiedBatch(batch, tuple(commits))))
         if seq % config.parameters.checkpoint_interval == 0:

@@ -1,0 +1,136 @@
+"""What an executed operation of the key-value service asked, answered and wrote, told from its bytes alone.
+
+The journal has no more than that.  So no summary has the keys that went with a ttl or a lease, or names the keys of a
+removed range.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+from msgspec import Raw, Struct
+
+from bft.kv import encoding
+from bft.kv import operations as op
+from bft.kv.types import Opcode, TxnResult
+from bft.messagepack import typed_reader
+
+_read_txn: Final = typed_reader(tuple[bool, list[Raw], int])
+_read_scalar: Final = typed_reader(int | bool | None)  # type: ignore[arg-type]  # a union is no class
+_DECODERS: Final[dict[type, Callable[[bytes], Any]]] = {
+    op.Put: encoding.decode_put,
+    op.Get: encoding.decode_get,
+    op.Delete: encoding.decode_delete,
+    op.Range: encoding.decode_range,
+    op.DeleteRange: encoding.decode_delete_range,
+    op.Cas: encoding.decode_cas,
+    op.Events: encoding.decode_events,
+    op.Status: encoding.decode_status,
+    op.LeaseGrant: encoding.decode_lease_grant,
+    op.LeaseNew: encoding.decode_lease_new,
+    op.LeaseKeepAlive: encoding.decode_lease_keep_alive,
+    op.LeaseRevoke: encoding.decode_lease_revoke,
+    op.LeaseStatus: encoding.decode_lease_status,
+    op.Leases: encoding.decode_leases,
+}
+
+
+class Keys(NamedTuple):
+    """The keys with start <= key < end; None: to the last key."""
+
+    start: bytes
+    end: bytes | None
+
+    def overlaps(self, other: "Keys") -> bool:
+        start = max(self.start, other.start)
+        return all(end is None or start < end for end in (self.end, other.end))
+
+
+class Write(NamedTuple):
+    """A change that an operation made."""
+
+    action: str  #: put, delete or delete_range
+    key: bytes  #: of a range: its start
+    value: bytes | None  #: None unless a put brought one
+    revision: int
+    end: bytes | None = None  #: of a range; None: it went to the last key
+
+
+class Summary(NamedTuple):
+    """An executed operation."""
+
+    operation: op.Operation
+    result: Any  #: as the SDK has it; None after a refusal
+    keys: tuple[Keys, ...]  #: all that the operation names, also in a branch that was not taken
+    writes: tuple[Write, ...]
+
+
+class _Node(NamedTuple):
+    """A transaction with the nested transactions in their places."""
+
+    then: "list[op.Operation | _Node]"
+    otherwise: "list[op.Operation | _Node]"
+
+
+def summary_of(operation: bytes, result: bytes | None) -> Summary:
+    """`result` is None after a refusal.  Raises ApplicationError or ValueError for other bytes."""
+    asked = op.decode(operation)
+    writes: list[Write] = []
+    answer = None
+    if result is not None:
+        tree = _node(asked.then, asked.otherwise, iter(asked.nested)) if isinstance(asked, op.Txn) else asked
+        answer = _answer(tree, result, writes)
+    return Summary(asked, answer, tuple(_keys(asked)), tuple(writes))
+
+
+def name_of(operation: Struct) -> str:
+    """`put`, `delete_range` and so on."""
+    return Opcode(int(operation.__struct_config__.tag or 0)).name.lower()
+
+
+def _keys(asked: object) -> Iterator[Keys]:
+    match asked:
+        case op.Compare(key=key, end=end) if end != b"":
+            yield Keys(key, end)
+        case op.Put() | op.Get() | op.Delete() | op.Cas() | op.Compare() | op.ImportedKey():
+            yield Keys(asked.key, asked.key + b"\0")
+        case op.Range() | op.DeleteRange() | op.Events():
+            yield Keys(asked.start, asked.end)
+        case op.Txn():
+            yield from _keys([asked.compares, asked.then, asked.otherwise, asked.nested])
+        case op.Import():
+            yield from _keys(asked.keys)
+        case list() | tuple():
+            for each in asked:
+                yield from _keys(each)
+
+
+def _node(then: list[op.Part], otherwise: list[op.Part], nested: Iterator[op.Branches]) -> _Node:
+    def placed(part: op.Part) -> op.Operation | _Node:
+        if not isinstance(part, op.Nested):
+            return part
+        if (inner := next(nested, None)) is None:
+            raise ValueError("a nested transaction is missing")
+        return _node(inner[1], inner[2], nested)
+
+    return _Node([*map(placed, then)], [*map(placed, otherwise)])
+
+
+def _answer(asked: op.Operation | _Node, result: bytes, writes: list[Write]) -> Any:
+    """Decode the result, and add the changes that it shows to `writes`."""
+    if isinstance(asked, _Node):
+        succeeded, parts, revision = _read_txn(result)
+        steps = zip(asked.then if succeeded else asked.otherwise, parts, strict=True)
+        return TxnResult(succeeded, tuple([_answer(step, bytes(part), writes) for step, part in steps]), revision)
+    answer = _DECODERS.get(type(asked), _read_scalar)(result)
+    match asked:
+        case op.Put():
+            writes.append(Write("put", asked.key, None if asked.keep_value else asked.value, answer))
+        case op.Delete() if answer:
+            writes.append(Write("delete", asked.key, None, answer.revision))
+        case op.DeleteRange() if answer:
+            writes.append(Write("delete_range", asked.start, None, answer.revision, answer.next or asked.end))
+        case op.Cas() if answer and (asked.new is not None or asked.expected is not None):
+            writes.append(Write("delete" if asked.new is None else "put", asked.key, asked.new, answer.revision))
+        case op.Import():
+            writes += [Write("put", each.key, each.value, each.mod_revision) for each in asked.keys]
+    return answer

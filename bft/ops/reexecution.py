@@ -1,0 +1,100 @@
+"""Executes batches as a replica does, without a cluster and across epochs: for a restore, and for a replay."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from bft.errors import ConfigurationError, Outdated
+from bft.execution.executor import BatchExecutor
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.versions import UnknownVersion
+from bft.node.admission import CertificateAdmission
+from bft.proofs.epochs import Epochs
+from bft.protocol.messages import Batch, Seq
+from bft.service.loader import ServiceNotFound, load_service
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
+from bft_crypto.merkle import Edge
+
+
+class Reexecution:
+    """Goes on from the checkpoint `seq`, whose state `base` is in `blocks`; None: the empty state of a new cluster.
+
+    `service` is executed in place of the cluster's own, by the versions that the state has in force.  Raises BftError.
+    """
+
+    def __init__(self, epochs: Epochs, blocks: Blocks, base: Snapshot | None, seq: Seq, service: str = "") -> None:
+        self.epochs: Final = epochs
+        self.first: Final = seq
+        self.seq = seq  # of the last batch that was executed
+        self.config = epochs.config_at(seq + 1)  # of that batch, or of the first
+        self.service: Final = service or self.config.service
+        self._begins: Final = {each.parameters.begins.seq: each.parameters.begins.root for each in epochs.configs}
+        self._written = b"", b""
+        try:
+            self.state: Final = ReplicatedState(load_service(self.service, self.config.service_options))
+        except ServiceNotFound as error:
+            raise ConfigurationError(f"the batches after {seq} have to be executed, but {error}") from error
+        self.state.interrupts = (KeyboardInterrupt,)
+        self.state.set_policy(self.config.policy)
+        self.state.keep_blocks_in(blocks.store)
+        with self._needing_newer_code(after=seq):
+            if base is None:
+                self.state.set_initial_versions(self.config.versions)
+            else:
+                self.state.open(seq, base.name)
+            self._executor = self._new_executor()
+
+    @property
+    def is_at_end_of_epoch(self) -> bool:
+        return self._executor.epoch_end is not None and self.seq >= self._executor.epoch_end
+
+    @property
+    def can_go_on(self) -> bool:
+        """False if the epoch has ended, and no proof of the next one is known."""
+        return not self.is_at_end_of_epoch or self.epochs.config_at(self.seq + 1).epoch != self.config.epoch
+
+    @property
+    def misses_certified_state(self) -> bool:
+        """Whether an epoch-change proof has another state after the last batch."""
+        return self.seq in self._begins and self._begins[self.seq] != self.state.root_at(self.seq)
+
+    def execute(self, batch: Batch) -> tuple[bytes, bytes]:
+        """Execute the next batch, and return its entry and its record for the journal."""
+        with self._needing_newer_code(after=self.seq + 1):
+            if (config := self.epochs.config_at(self.seq + 1)).epoch != self.config.epoch:
+                self.config = config
+                self._executor = self._new_executor()
+            self._executor.execute(batch)
+        self.seq += 1
+        if self.seq % config.parameters.checkpoint_interval == 0:
+            self._executor.checkpoint()
+            self.state.release_below(self.seq)
+        return self._written
+
+    def finish(self) -> Snapshot | None:
+        """The state after the last batch.  No batch may follow, because a checkpoint changes later roots."""
+        if self.seq > self.first and self.state.snapshot_at(self.seq) is None:
+            self._executor.checkpoint()
+        return self.state.snapshot_at(self.seq)
+
+    def _new_executor(self) -> BatchExecutor:
+        executor = BatchExecutor(self.config.parameters, CertificateAdmission(self.config), self.state)
+        executor.journal.on_entry = self._on_entry
+        executor.adopt(self.seq)
+        return executor
+
+    def _on_entry(self, _edge: Edge, entry: bytes, record: bytes) -> None:
+        self._written = entry, record
+
+    @contextmanager
+    def _needing_newer_code(self, *, after: Seq) -> Iterator[None]:
+        try:
+            yield
+        except UnknownVersion as error:
+            raise Outdated(
+                f"the batches after {after} need version {error.agreed}, this machine knows {error.known}: install a "
+                "newer bft or service"
+            ) from error
+        except ValueError as error:
+            raise Outdated(f"{error}: use the bft that the replicas ran") from error

@@ -1,0 +1,269 @@
+"""`bft journal show` and `export` tell each executed operation once, whatever a client or a primary has sent."""
+
+import sqlite3
+import stat
+import subprocess
+import sys
+from contextlib import closing
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from bft import kv
+from bft.messagepack import pack_strict
+from bft.ops import journal_export
+from bft.ops.journal_archive import open_archive
+from bft.ops.journal_words import describe, operation_lines
+from bft.proofs.journal_operations import JournalOperation
+from bft.protocol.messages import Request, RequestKind
+from bft.service import Context, ReadStore, StateMachine
+from bft.service.results import NotOk, Ok
+from tests.e2e.harness import ENVIRONMENT
+from tests.unit.governance.consortium import revocations
+from tests.unit.ops.journaled import Journaled, Patch, bft, of_service, paying, putting, shown, typed
+from tests.unit.storage.test_backup_batches import CONFIG
+
+CALL = RequestKind.APPLICATION
+
+
+def values(archive: Path, *options: object) -> list[object]:
+    return [line["arguments"]["value"] if line["kind"] == "call" else line for line in shown(archive, *options)]
+
+
+def rows(file: Path, query: str) -> list[tuple[object, ...]]:
+    with closing(sqlite3.connect(file)) as database:
+        return database.execute(query).fetchall()
+
+
+# --- show
+
+
+def test_a_request_that_was_ordered_again_or_not_executed_is_not_shown(tmp_path):
+    cluster = Journaled()
+    once, twice = [cluster.request("north/ada", kv.encode_put("k", value), kind=CALL) for value in "ab"]
+    cluster.execute(once, twice, twice)
+    cluster.execute(once)
+    cluster.sessions["north/ada"] += 1
+    cluster.call("north/ada", kv.encode_put("k", "without a session"))
+    assert values(cluster.archive(tmp_path)) == ["a", "b"]
+
+
+def test_of_a_request_that_was_executed_in_part_only_that_part_is_shown(tmp_path):
+    cluster = Journaled()
+    cluster.call("north/ada", kv.encode_put("large", "x" * 900_000))
+    outcome = cluster.order("north/ada", *[kv.encode_get("large")] * 20, kv.encode_put("never", "1"))
+    assert len(outcome.results) < 20
+    assert [line["name"] for line in shown(cluster.archive(tmp_path))] == ["put", *["get"] * len(outcome.results)]
+
+
+def test_a_typed_call_is_shown_with_its_result_and_events_without_the_code(patched: Patch, tmp_path):
+    cluster = paying("absent:Ledger", patched())
+    cluster.call("south/ada", typed("issue", to="south", amount=5))
+    said = bft("journal", "show", cluster.archive(tmp_path / "a"))
+    assert """  10  north/ada  pay(to='south', amount=30, reference='r') -> {"payer":"north",""" in said
+    assert """\n    event 5 'entries/south/' {"amount":30,"reason":"from north for r"}\n""" in said
+    assert "issue(to='south', amount=5) -> error permission_denied: " in said
+    assert [line["name"] for line in shown(tmp_path / "a", "--topic", "entries/south/")] == ["pay"]
+
+
+def test_admin_commands_and_epochs_are_shown_in_words(tmp_path):
+    cluster = Journaled()
+    cluster.change_policy(("role", "payer"))
+    cluster.call("south/admin", revocations("south", 1, [0xABC]), kind=RequestKind.REVOKE)
+    cluster.begin_epoch()
+    cluster.execute()
+    said = bft("journal", "show", cluster.archive(tmp_path))
+    assert '-> "open"\n    change revision 0 of the policy:\n    + role payer\n' in said
+    assert '-> "applied"\n    change revision 0 of the policy:\n    + role payer\n' in said
+    assert "revoke the certificates abc" in said
+    assert "(cluster)  epoch 1 begins" in said
+
+
+class Ticking(StateMachine):
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        ctx.store.put(b"due", b"")
+        return b"\xff"
+
+    def due_ns(self, store: ReadStore) -> int | None:
+        return None if store.get(b"due") is None else 1
+
+    def on_due(self, ctx: Context) -> None:
+        ctx.store.delete(b"due")
+        ctx.emit(b"ticks", b"tock")
+
+
+def test_a_timers_event_and_the_bytes_of_any_service_are_shown(tmp_path):
+    cluster = Journaled(of_service("absent:Service"), Ticking)
+    cluster.call("north/ada", b"wind")
+    call, timer = shown(cluster.archive(tmp_path))
+    assert (call["name"], call["arguments"], call["result"]) == (None, "wind", {"base64": "/w=="})
+    assert (timer["kind"], timer["events"][0]["data"]) == ("timer", "tock")
+
+
+def test_a_selection_by_time_finds_batches_although_the_clock_stepped_back(tmp_path):
+    cluster = Journaled()
+    cluster.register("north/ada")
+    start = cluster.now_ns // 10**9
+    for second in (1, 3, 5, 2, 3, 6):
+        cluster.now_ns = (start + second) * 10**9
+        cluster.call("north/ada", kv.encode_put("k", str(second)))
+    since, until = [datetime.fromtimestamp(start + second, UTC).isoformat() for second in (2, 5)]
+    assert values(cluster.archive(tmp_path), "--since", since, "--until", until) == ["3", "2", "3"]
+
+
+def test_operations_are_selected_by_batch_client_and_key(tmp_path):
+    cluster = Journaled()
+    for client, key in (("north/ada", "a"), ("north/adam", "ab"), ("south/ada", "b")):
+        cluster.call(client, kv.encode_put(key, key))
+    cluster.call("south/ada", kv.encode_txn([], [kv.Txn([], [kv.DeleteRange("aa", "ac")])]))
+    cluster.call("south/ada", kv.encode_get("ab"), kind=RequestKind.QUERY)
+    archive = cluster.archive(tmp_path)
+    for options, batches in {
+        ("--client", "north/ada"): [2],
+        ("--client", "north/*"): [2, 4],
+        ("--key", "a"): [2],
+        ("--key", "a*"): [2, 4, 7],
+        ("--key", "ab", "--all"): [4, 7, 8],
+        ("--since", 4, "--until", 6): [4, 6],
+    }.items():
+        assert [line["seq"] for line in shown(archive, *options)] == batches, options
+
+
+def test_a_gap_is_said_where_it_could_hide_something(tmp_path):
+    archive = putting(30).archive(tmp_path, without=[1, 17])
+    gaps = [{"kind": "gap", "first": first, "last": last} for first, last in ((1, 8), (17, 24), (17, 20))]
+    assert values(archive, "--key", "other") == gaps[:2]
+    assert values(archive, "--since", 16, "--until", 20) == ["16", gaps[2]]
+
+
+_PACKED = st.recursive(st.integers(0, 21) | st.binary(max_size=3) | st.none() | st.text(max_size=3), st.lists)
+
+
+@given(
+    st.sampled_from(RequestKind),
+    st.binary() | st.lists(_PACKED).map(pack_strict) | st.text().map(lambda text: typed("pay", to=text)),
+    (st.binary() | _PACKED.map(pack_strict)).map(Ok) | st.builds(NotOk, st.text(), st.text()),
+    st.sampled_from([CONFIG, of_service("absent:Service")]),
+)
+def test_any_operation_and_result_get_printable_words(kind, operation, result, config):
+    request = Request(bytes(32), 1, 1, 0, kind, (operation,))
+    done = JournalOperation(1, 0, 0, 0, "north/ada", request, operation, result, ())
+    assert all(line.isprintable() for line in operation_lines(done, describe(done, config)))
+
+
+def test_a_closed_pipe_ends_the_listing_quietly(tmp_path):
+    command = [
+        sys.executable,
+        "-m",
+        "bft.cli.main",
+        "journal",
+        "show",
+        putting().archive(tmp_path),
+        "--cluster",
+        tmp_path,
+    ]
+    with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        assert process.stderr is not None
+        process.stdout.close()
+        assert (process.stderr.read(), process.wait()) == (b"", 0)
+
+
+# --- export
+
+
+def test_sql_finds_the_payments_to_south_in_a_private_file(patched: Patch, tmp_path):
+    cluster, file = paying(patched()), tmp_path / "journal.db"
+    cluster.call("north/ada", typed("pay", to="south", amount=1000, reference="uncovered"))
+    bft("journal", "export", cluster.archive(tmp_path / "a"), "--sqlite", file)
+    month = f"{datetime.fromtimestamp(cluster.now_ns // 10**9, UTC):%Y-%m}"
+    paid = "name = 'pay' AND error IS NULL AND json_extract(arguments, '$.to') = 'south'"
+    query = f"SELECT client, json_extract(result, '$.amount') FROM operations WHERE {paid} AND time LIKE '{month}-%'"  # noqa: S608
+    assert rows(file, query) == [("north/ada", 30)]
+    query = "SELECT name, topic FROM operations JOIN events USING (seq, place, position) ORDER BY offset"
+    assert rows(file, query) == [("issue", "entries/north/"), ("pay", "entries/north/"), ("pay", "entries/south/")]
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+
+
+def test_the_table_of_writes_has_only_what_took_effect(tmp_path):
+    cluster, never = Journaled(), [kv.Txn([], [kv.Put("never", "1")])]
+    for operation in (
+        kv.encode_put(b"\xff", b"a\0"),
+        kv.encode_put("", "refused"),
+        kv.encode_cas("k", "other", "never"),
+        kv.encode_cas("k", None, "1"),
+        kv.encode_delete("absent"),
+        kv.encode_txn(
+            [kv.Compare("k", kv.Target.VALUE, kv.Relation.EQUAL, "2")], never, [kv.Txn([], [kv.Delete("k")])]
+        ),
+        kv.encode_delete_range("a"),
+    ):
+        cluster.call("north/ada", operation)
+    bft("journal", "export", cluster.archive(tmp_path), "--sqlite", tmp_path / "db")
+    assert rows(tmp_path / "db", "SELECT action, key, value, revision FROM writes") == [
+        ("put", b"\xff", b"a\0", 2),
+        ("put", "k", "1", 3),
+        ("delete", "k", None, 4),
+        ("delete_range", "a", None, 5),
+    ]
+
+
+def test_an_export_adds_new_batches_and_gaps_that_were_filled(tmp_path):
+    cluster, file = putting(30), tmp_path / "db"
+    said = bft("journal", "export", cluster.archive(tmp_path, without=[1, 17]), "--sqlite", file)
+    assert "added 16 batches" in said
+    assert "lacks the batches 1 to 8" in said
+    assert "lacks the batches 17 to 24" in said
+    cluster.execute()
+    assert "added 24 batches" in bft("journal", "export", cluster.archive(tmp_path), "--sqlite", file)
+    assert rows(file, "SELECT * FROM exported") == [(1, 40)]
+    assert rows(file, "SELECT value FROM writes ORDER BY seq") == [(str(seq),) for seq in range(2, 32)]
+
+
+_KILLED = """
+import os, sys
+from pathlib import Path
+from bft.ops import journal_export
+from bft.ops.journal_archive import open_archive
+journal_export._TRANSACTION_BYTES = 2000
+archive = open_archive(Path(sys.argv[1]), None)
+journal_export.export_sqlite(archive, archive.path / "db", lambda done, _: done > 12 and os.kill(os.getpid(), 9))
+"""
+
+
+def test_an_export_goes_on_after_a_kill_within_a_transaction(tmp_path):
+    archive = putting().archive(tmp_path)
+    assert subprocess.run([sys.executable, "-c", _KILLED, archive], env=ENVIRONMENT, check=False).returncode == -9
+    assert 12 <= journal_export.export_sqlite(open_archive(archive, None), archive / "db").added < 24
+    assert rows(archive / "db", "SELECT value FROM writes") == [(str(seq),) for seq in range(2, 22)]
+
+
+@pytest.mark.parametrize(
+    ("config", "count", "reason"),
+    [
+        (CONFIG, 24, "has another history up to batch 24"),
+        (CONFIG, 8, "has batch 24, which the archive lacks"),
+        (replace(CONFIG, cluster="other"), 24, "has the journal bft/trade, and the archive has bft/other"),
+    ],
+)
+def test_a_file_of_another_journal_is_left_alone(config, count: int, reason: str, tmp_path):
+    other, file = Journaled(config), tmp_path / "db"
+    for _ in range(count):
+        other.execute()
+    bft("journal", "export", putting().archive(tmp_path / "a"), "--sqlite", file)
+    before = file.read_bytes()
+    assert reason in bft("journal", "export", other.archive(tmp_path / "b"), "--sqlite", file, code=3)
+    assert file.read_bytes() == before
+
+
+def test_a_file_that_is_no_export_is_left_alone(tmp_path):
+    archive = putting(1).archive(tmp_path)
+    rows(tmp_path / "db", "CREATE TABLE mine (a)")
+    for file in (tmp_path / "db", tmp_path / "cluster.toml"):
+        before = file.read_bytes()
+        assert "name a new file" in bft("journal", "export", archive, "--sqlite", file, code=3)
+        assert file.read_bytes() == before

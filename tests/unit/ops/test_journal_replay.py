@@ -1,0 +1,203 @@
+"""A replay convicts replicas that all lied together, and a restore goes on with an archive's batches."""
+
+import json
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from bft import kv
+from bft.config.runtime import code_digest
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import UpgradeCommand, Versions
+from bft.ops.backup import open_backups
+from bft.proofs.changes import Change
+from bft.protocol import messages as m
+from tests.unit.ops.journaled import Journaled, Patch, bft, paying, putting, typed
+from tests.unit.storage.test_backup_batches import CONFIG, signer
+
+CONVICTED = 9
+
+
+# --- convictions
+
+
+def test_an_honest_history_replays_across_epochs(patched: Patch, tmp_path):
+    cluster = paying(patched())
+    cluster.begin_epoch()
+    cluster.call("north/ada", typed("pay", to="south", amount=1, reference="s"))
+    found = json.loads(bft("journal", "replay", cluster.archive(tmp_path / "a"), "--json").partition("\n")[2])
+    assert (found["equal"], found["first"], found["last"]) == (True, 1, cluster.seq)
+    assert found["compared"] == cluster.seq - 8
+
+
+def test_a_theft_that_a_result_shows_is_named_with_its_request(patched: Patch, tmp_path):
+    thief = patched("        payment = Payment(", "        amount += 1\n        payment = Payment(")
+    said = bft("journal", "replay", paying(patched(), thief).archive(tmp_path / "a"), code=CONVICTED)
+    assert "the replay differs from the journal in batch 10, of " in said
+    call = "north/ada  pay(to='south', amount=30, reference='r') -> " + '{"payer":"north","payee":"south","amount":'
+    assert f"recorded    {call}31" in said
+    assert f"recomputed  {call}30" in said
+
+
+def test_a_theft_that_only_an_event_shows_is_named_with_the_event(patched: Patch, tmp_path):
+    thief = patched("ctx, to, amount, f", "ctx, to, amount - 1, f")
+    said = bft("journal", "replay", paying(patched(), thief).archive(tmp_path / "a"), code=CONVICTED)
+    recorded, recomputed = said.split("recomputed")
+    assert """'entries/south/' {"amount":29,""" in recorded
+    assert """'entries/south/' {"amount":30,""" in recomputed
+
+
+def test_a_theft_that_only_the_state_shows_is_placed_between_two_checkpoints(patched: Patch, tmp_path):
+    thief = patched("put(ctx, member, balance)", "put(ctx, member, balance - (member == 'south'))")
+    said = bft("journal", "replay", paying(patched(), thief).archive(tmp_path / "a"), code=CONVICTED)
+    assert "in the state, which went wrong in the batches 9 to 16" in said
+    assert "all results and events are equal" in said
+
+
+def test_a_request_that_its_client_did_not_sign_is_found(tmp_path):
+    cluster = putting(2)
+    genuine = cluster.request("north/ada", kv.encode_put("k", "mine"), kind=m.RequestKind.APPLICATION)
+    cluster.execute(replace(genuine, signature=genuine.signature[::-1]))
+    said = bft("journal", "replay", cluster.archive(tmp_path / "a"), code=CONVICTED)
+    assert "the replicas executed a forgery in batch 4" in said
+    assert "north/ada  put(key='k', value='mine')" in said
+
+
+@pytest.mark.parametrize(("by", "code"), [(3, 0), (2, CONVICTED)])
+def test_evidence_counts_only_with_the_signatures_of_the_accused(by: int, code: int, tmp_path):
+    cluster = putting(2)
+    first, second = [signer(by).sign(m.Commit(0, 1, bytes([digest]) * 32, 3)) for digest in (1, 2)]
+    cluster.execute(evidence=(m.Evidence(first, second),))
+    said = bft("journal", "replay", cluster.archive(tmp_path / "a"), code=code)
+    assert ("the evidence against replica 3 proves nothing" in said) == bool(code)
+
+
+def test_replicas_that_go_on_after_the_end_of_their_epoch_are_convicted(tmp_path):
+    cluster = putting(2)
+    cluster.agree(CommandKind.MEMBERS, Change(2).encode())
+    end = cluster.until_checkpoint()
+    cluster.execute()
+    said = bft("journal", "replay", cluster.archive(tmp_path / "a"), code=CONVICTED)
+    assert f"signed batch {end + 1}" in said
+    assert "although their epoch had ended" in said
+
+
+# --- other code
+
+
+def test_new_code_is_tried_by_the_version_that_was_in_force(patched: Patch, tmp_path):
+    archive = paying(patched()).archive(tmp_path / "a")
+    old = "    def _book(self, ctx: Context, member: str, amount: int, reason: str) -> None:\n"
+    careful, careless = [
+        patched(old, f"    version = 2\n\n{old}        reason += '!' * ({when})\n")
+        for when in ("ctx.version >= 2", "1")
+    ]
+    assert "what the code does after an upgrade was not tried" in bft(
+        "journal", "replay", archive, "--service", careful
+    )
+    assert "issued!" in bft("journal", "replay", archive, "--service", careless, code=CONVICTED)
+
+
+def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_path):
+    old, new = patched(), patched("    balances =", "    version = 2\n    balances =")
+    cluster = paying(new)
+    cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(1, 2), code_digest(new)).encode())
+    upgraded, archive = cluster.seq, cluster.archive(tmp_path / "a")
+    assert "equal: " in bft("journal", "replay", archive)
+    said = bft("journal", "replay", archive, "--service", old, code=10)
+    assert f"the batches after {upgraded} need version 1.2, this machine knows 1.1" in said
+    assert "put its directory on PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
+
+
+def test_only_the_approved_code_convicts(patched: Patch, tmp_path):
+    honest, other = patched(), patched('"issued"', '"issued" if amount == 100 else "minted"')
+    cluster = paying(honest)
+    cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(1, 1), code_digest(honest)).encode())
+    cluster.call("east/ada", typed("issue", to="north", amount=1))
+    said = bft("journal", "replay", cluster.archive(tmp_path / "a"), "--service", other, code=CONVICTED)
+    assert f"but the members had approved {code_digest(honest)}: only that code can convict" in said
+
+
+# --- where it begins and ends
+
+
+def test_a_gap_is_refused_and_both_remedies_work(tmp_path):
+    cluster = putting()
+    archive = cluster.archive(tmp_path / "a", without=[9])
+    said = bft("journal", "replay", archive, code=3)
+    assert "lacks the batches 9 to 16" in said
+    assert "--until 8, or --backup with a checkpoint from 16 on" in said
+    assert "the batches 1 to 8," in bft("journal", "replay", archive, "--until", 8)
+    assert "the batches 17 to 24," in bft("journal", "replay", archive, "--backup", cluster.backup(tmp_path / "b", 16))
+
+
+def test_a_backup_of_another_history_is_refused(tmp_path):
+    other = Journaled()
+    other.until_checkpoint()
+    archive, file = putting().archive(tmp_path / "a"), other.backup(tmp_path / "b", 8)
+    assert "different journals up to batch 8" in bft("journal", "replay", archive, "--backup", file, code=8)
+    assert "different journals up to batch 8" in verified(file, "--archive", archive, code=8)
+
+
+# --- restoring
+
+
+def verified(*arguments: object, code: int = 0) -> str:
+    archive = Path(str(arguments[arguments.index("--archive") + 1]))
+    return bft("backup", "verify", *arguments, "--cluster", archive / "cluster.toml", code=code)
+
+
+def test_members_with_other_backups_and_longer_archives_restore_the_same_state(tmp_path):
+    cluster = putting(14)
+    moment = datetime.fromtimestamp(cluster.batches[12].proven.batch.time_ns // 10**9, UTC)  # that of batch 13
+    short = cluster.archive(tmp_path / "short")
+    cluster.execute()
+    sources = [([cluster.backup(tmp_path / "b", 8)], short), ([], cluster.archive(tmp_path / "long"))]
+    found = set()
+    for backups, archive in sources:
+        with open_backups(backups, cluster.epochs, until=moment, archive=archive) as state:
+            found.add((state.seq, state.snapshot.root))
+    assert [seq for seq, _ in found] == [12]
+
+
+def test_a_restore_does_not_guess_beyond_the_archives_end_or_a_gap(tmp_path):
+    cluster = putting()
+    archive, file = cluster.archive(tmp_path / "a", without=[9]), cluster.backup(tmp_path / "b", 8)
+    assert "the archive ends before the time" in verified(file, "--archive", archive, "--until", "2500-01-01", code=3)
+    assert "neither the archive nor a backup has batch 9" in verified(file, "--archive", archive, code=3)
+    assert "after batch 8," in verified(file, "--archive", archive, "--until", 8)
+
+
+def test_a_backups_later_batches_go_on_where_the_archive_ends(tmp_path):
+    cluster = putting(14)
+    archive = cluster.archive(tmp_path / "a")
+    cluster.execute()
+    said = verified(cluster.backup(tmp_path / "b", 8, until=17), "--archive", archive)
+    assert "after batch 17," in said
+    assert "8 batches from the archive" in said
+    assert "1 committed and 0 prepared" in said
+
+
+def test_a_restore_ends_before_a_false_result_only_if_told_so(patched: Patch, tmp_path):
+    thief = patched("ctx, to, amount, f", "ctx, to, amount - 1, f")
+    archive = paying(patched(), thief).archive(tmp_path / "a")
+    assert "--until 9 ends before that" in verified("--archive", archive, code=CONVICTED)
+    assert "after batch 9," in verified("--archive", archive, "--until", 9)
+
+
+def test_a_committed_batch_that_contradicts_the_archive_is_refused(tmp_path):
+    cluster, other = putting(), Journaled()
+    other.until_checkpoint()
+    other.execute()
+    archive, cluster.batches[8] = cluster.archive(tmp_path / "a"), other.batches[8]
+    assert "differ in batch 9" in verified(cluster.backup(tmp_path / "b", 8, until=9), "--archive", archive, code=8)
+
+
+def test_a_restore_names_the_end_of_the_old_journal(tmp_path):
+    cluster = putting()
+    archive = cluster.archive(tmp_path / "a")
+    said = bft("restore", "--archive", archive, "--until", 11, "--cluster", archive, "--out", tmp_path / "new")
+    assert f"names the old one: 11 batches, root {cluster.written[11][0].root.hex()}" in said
+    assert CONFIG.cluster in said

@@ -59,7 +59,7 @@ Exit codes:
   1  the command ran, and failed   6  a data directory is damaged or foreign
   2  invalid command line          7  too few replicas answer
   3  a setting is wrong            8  a proof does not hold
-  4  file, port or permission      9  a replica's state is not the quorum's
+  4  file, port or permission      9  a replica's state or a replay differs
   130  interrupted                10  a replica is too old for the cluster
                                   11  a replica was replaced or removed
                                   12  the service stopped a replica

@@ -74,7 +74,7 @@ WITH_A_REPLICA: Final = ("cluster down", "cluster logs", "replica repair", "repl
 ASK_NO_REPLICA: Final = (
     *("cluster init", "cluster found", "cluster kubernetes", "member init", "member join", "member passphrase"),
     *("ca issue", "ca renew", "ca gateway", "evidence audit", "evidence verify", "receipt page", "replica run"),
-    *("member card", "bench", "sim"),
+    *("member card", "bench", "sim", "journal show", "journal export", "journal replay"),
 )
 
 

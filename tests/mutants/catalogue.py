@@ -1110,6 +1110,26 @@ MUTANTS = (
         "(batch.is_committed, -batch.view)",
     ),
     Mutant(
+        "replay: a forgery passes",
+        "bft/ops/journal_replay.py",
+        "if forged := list(_forgeries(recorded, config)):",
+        "if forged := []:",
+    ),
+    Mutant("replay: another entry passes", "bft/ops/journal_replay.py", "if leaf != entry.encode():", "if not leaf:"),
+    Mutant("replay: an epoch goes on after its end", "bft/ops/journal_replay.py", "if not run.can_go_on:", "if False:"),
+    Mutant(
+        "replay: a backup of another history counts",
+        "bft/ops/journal_replay.py",
+        " and archive.root_at(edge.size) != edge.root",
+        " and False",
+    ),
+    Mutant(
+        "export: another history is added to",
+        "bft/ops/journal_export.py",
+        "archive.root_at(size).hex() != root",
+        "False",
+    ),
+    Mutant(
         "backup: batches of an ended epoch count",
         "bft/ops/backup_replay.py",
         " or batch.config.epoch != epochs.config_at(batch.seq).epoch",

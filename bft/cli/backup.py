@@ -139,7 +139,7 @@ def _opened(
     from bft.proofs.epochs import load_epochs
 
     if not backups and archive is None:
-        raise click.UsageError("name a backup too, or an archive that reaches back to the beginning")
+        raise click.UsageError("name a backup too, or --archive with an archive that reaches back to the beginning")
     with ExitStack() as stack:
         with batches_bar("executing") as progress:
             opening = open_backups(

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from datetime import datetime
 from itertools import zip_longest
 from pathlib import Path
+from traceback import extract_tb
 from typing import NamedTuple
 
 from bft.codec import Limits, MessageType, encode_body
@@ -160,10 +161,10 @@ def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
     leaf, record = run.execute(recorded.batch)
     if leaf != entry.encode():
         recomputed = read_batch(Entry.decode(leaf), record, Limits.of(config.parameters))
-        if entry.state != recomputed.entry.state:
+        if entry.state != recomputed.entry.state and recomputed.entry.state and entry.seq > run.first + 1:
             roots = entry.state, recomputed.entry.state
             raise _state_differs(run, entry.seq - 1, roots, approved)
-        details = [*_first_difference(recorded, recomputed, config), _about_code(run, approved)]
+        details = [*_first_difference(recorded, recomputed, config), *_about_bug(run.bug), _about_code(run, approved)]
         raise JournalDiffers(f"the replay differs from the journal in {where}", entry.seq, details)
     if run.misses_certified_state:
         certified = run.epochs.config_at(run.seq + 1).parameters.begins.root
@@ -257,6 +258,14 @@ def _fate(outcome: Outcome | bytes | None) -> str:
     if outcome.status is ReplyStatus.EXECUTED:
         return f"executed with {len(outcome.results)} results"
     return f"not executed: {outcome.status.name.lower().replace('_', ' ')}"
+
+
+def _about_bug(bug: BaseException | None) -> list[str]:
+    """A result says only that the service failed."""
+    if bug is None:
+        return []
+    where = "".join([f", in line {each.lineno} of {each.filename}" for each in extract_tb(bug.__traceback__)[-1:]])
+    return [plain(f"in this batch the service raised {bug!r}{where}")]
 
 
 def _about_code(run: Reexecution, approved: str) -> str:

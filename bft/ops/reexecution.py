@@ -30,12 +30,14 @@ class Reexecution:
         self.config = epochs.config_at(seq + 1)  # of that batch, or of the first
         self.service: Final = service or self.config.service
         self._begins: Final = {each.parameters.begins.seq: each.parameters.begins.root for each in epochs.configs}
+        self.bug: BaseException | None = None  # the first that the service raised in the last batch
         self._written = b"", b""
         try:
             self.state: Final = ReplicatedState(load_service(self.service, self.config.service_options))
         except ServiceNotFound as error:
             raise ConfigurationError(f"the batches after {seq} have to be executed, but {error}") from error
         self.state.interrupts = (KeyboardInterrupt,)
+        self.state.on_bug = self._on_bug
         self.state.set_policy(self.config.policy)
         self.state.keep_blocks_in(blocks.store)
         with self._needing_newer_code(after=seq):
@@ -61,6 +63,7 @@ class Reexecution:
 
     def execute(self, batch: Batch) -> tuple[bytes, bytes]:
         """Execute the next batch, and return its entry and its record for the journal."""
+        self.bug = None
         with self._needing_newer_code(after=self.seq + 1):
             if (config := self.epochs.config_at(self.seq + 1)).epoch != self.config.epoch:
                 self.config = config
@@ -86,6 +89,9 @@ class Reexecution:
 
     def _on_entry(self, _edge: Edge, entry: bytes, record: bytes) -> None:
         self._written = entry, record
+
+    def _on_bug(self, bug: BaseException) -> None:
+        self.bug = self.bug or bug
 
     @contextmanager
     def _needing_newer_code(self, *, after: Seq) -> Iterator[None]:

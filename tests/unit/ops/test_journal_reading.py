@@ -60,6 +60,37 @@ def test_of_a_request_that_was_executed_in_part_only_that_part_is_shown(tmp_path
     assert [line["name"] for line in shown(cluster.archive(tmp_path))] == ["put", *["get"] * len(outcome.results)]
 
 
+def test_every_operation_of_the_key_value_service_is_shown_by_its_name(tmp_path):
+    cluster = Journaled()
+    for operation in (
+        kv.encode_import_begin(5),
+        kv.encode_import(5, [(b"i", kv.Entry(b"1", 1, 1, 1))], [(3, 60)], holder="north/ada"),
+        kv.encode_import_end(5),
+        kv.encode_lease_grant(7, 60),
+        kv.encode_lease_new(60),
+        kv.encode_put("k", "v", lease=7),
+        kv.encode_get("k"),
+        kv.encode_range(),
+        kv.encode_cas("c", None, "1"),
+        kv.encode_txn([], [kv.Get("k")]),
+        kv.encode_events(6),
+        kv.encode_status(),
+        kv.encode_lease_keep_alive(7),
+        kv.encode_lease_status(7),
+        kv.encode_leases(),
+        kv.encode_lease_revoke(7),
+        kv.encode_delete("c"),
+        kv.encode_delete_range(),
+        kv.encode_compact(6),
+        kv.encode_alarm(1, is_set=True),
+    ):
+        assert isinstance(cluster.call("north/ada", operation), Ok)
+    assert {line["name"] for line in shown(cluster.archive(tmp_path))} == {each.name.lower() for each in kv.Opcode}
+    said = bft("journal", "show", tmp_path)
+    assert "  put(key='k', value='v', lease=7) -> 6\n" in said
+    assert "then=[{'get': {'key': 'k'}}]" in said
+
+
 def test_a_typed_call_is_shown_with_its_result_and_events_without_the_code(patched: Patch, tmp_path):
     cluster = paying("absent:Ledger", patched())
     cluster.call("south/ada", typed("issue", to="south", amount=5))

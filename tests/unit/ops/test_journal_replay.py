@@ -100,6 +100,13 @@ def test_new_code_is_tried_by_the_version_that_was_in_force(patched: Patch, tmp_
     assert "issued!" in bft("journal", "replay", archive, "--service", careless, code=CONVICTED)
 
 
+def test_an_exception_of_new_code_is_named_with_its_line(patched: Patch, tmp_path):
+    archive, broken = paying(patched()).archive(tmp_path / "a"), patched('"issued"', "str(1 // 0)")
+    said = bft("journal", "replay", archive, "--service", broken, code=CONVICTED)
+    assert "the service raised ZeroDivisionError(" in said
+    assert f"{broken.partition(':')[0]}.py" in said
+
+
 def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_path):
     old, new = patched(), patched("    balances =", "    version = 2\n    balances =")
     cluster = paying(new)

@@ -21,7 +21,7 @@ from bft.cli.options import (
     moment_option,
     place_options,
 )
-from bft.cli.output import Group, batches_bar, examples, print_json, show_members, show_transfer, warn_of_retired
+from bft.cli.output import Group, examples, print_json, show_members, show_transfer, showing_progress, warn_of_retired
 
 if TYPE_CHECKING:
     from bft.ops.backup_replay import BackedUpState
@@ -141,7 +141,7 @@ def _opened(
     if not backups and archive is None:
         raise click.UsageError("name a backup too, or --archive with an archive that reaches back to the beginning")
     with ExitStack() as stack:
-        with batches_bar("executing") as progress:
+        with showing_progress() as progress:
             opening = open_backups(
                 backups, load_epochs(cluster), until=until, archive=archive, near=near, progress=progress
             )

@@ -1,9 +1,7 @@
 """`bft journal`: keeps and verifies an archive of all that the cluster has executed."""
 
-import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -13,7 +11,7 @@ from bft.cli.calls import as_administrator, timeout_option
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.journal_reading import export, replay, show
 from bft.cli.options import PATH
-from bft.cli.output import Group, examples, print_json
+from bft.cli.output import Group, clear_progress, examples, print_json, showing_progress
 from bft.errors import BftError, ExitCode
 from bft.ops.escaping import plain
 
@@ -22,7 +20,6 @@ if TYPE_CHECKING:
     from bft.ops.journal_sync import Synced
 
 _STALE_NS: Final = 120 * 10**9
-_REDRAW_S: Final = 0.1
 _archive = click.argument("archive", metavar="DIR", type=PATH)
 
 
@@ -94,7 +91,7 @@ def sync(
     else:
         raise click.UsageError(f"give --cluster or --from, or set {CLUSTER_VARIABLE}")
     tell = _Follower(archive).tell if follow else None
-    with _showing_progress() as progress:
+    with showing_progress() as progress:
         synced = sync_archive(
             archive, origin, at_least=at_least, repair=repair, follow=tell, progress=progress, report=_warn
         )
@@ -127,7 +124,7 @@ class _Follower:
         if synced.coverage is None:
             click.echo("waiting for the first signed checkpoint of the journal")
             return
-        _clear_progress()
+        clear_progress()
         click.echo(f"{self._archive} has {_extent(synced.coverage)}")
         if synced.coverage.gaps != self._gaps:
             self._gaps = synced.coverage.gaps
@@ -153,7 +150,7 @@ def verify(*, archive: Path, cluster: Path | None, as_json: bool) -> int:
     from bft.ops.journal_archive import trusted_epochs, verify_archive
     from bft.proofs.journal_roots import signers_of
 
-    with _showing_progress() as progress:
+    with showing_progress() as progress:
         verdict = verify_archive(archive, trusted_epochs(archive, cluster, _warn), progress)
     coverage = verdict.coverage
     if as_json:
@@ -204,26 +201,5 @@ def _report_gaps(coverage: "Coverage", remark: str) -> int:
 
 
 def _warn(text: str) -> None:
-    _clear_progress()
+    clear_progress()
     click.echo(plain(text), err=True)
-
-
-@contextmanager
-def _showing_progress() -> Iterator[Callable[[int, int], None]]:
-    shown_at = time.monotonic()
-
-    def show(done: int, total: int) -> None:
-        nonlocal shown_at
-        if sys.stderr.isatty() and time.monotonic() > shown_at + _REDRAW_S:
-            shown_at = time.monotonic()
-            click.echo(f"\r\x1b[K{done} of {total} batches", nl=False, err=True)
-
-    try:
-        yield show
-    finally:
-        _clear_progress()
-
-
-def _clear_progress() -> None:
-    if sys.stderr.isatty():
-        click.echo("\r\x1b[K", nl=False, err=True)

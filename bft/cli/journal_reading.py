@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.options import PATH, check_output_path, moment_option
-from bft.cli.output import batches_bar, examples, print_json, warn_of_retired
+from bft.cli.output import examples, print_json, showing_progress, warn_of_retired
+from bft.errors import ExitCode
 
 if TYPE_CHECKING:
     from bft.journal.records import JournalEvent
@@ -53,21 +54,24 @@ def _open(directory: Path, cluster: Path | None) -> "Archive":
 @click.option("--topic", metavar="PREFIX", help="Only what emitted an event whose topic begins so.")
 @click.option("--all", "everything", is_flag=True, help="Also ordered queries, new sessions and the like.")
 @click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each.")
-def show(directory: Path, cluster: Path | None, as_json: bool, **filters: Any) -> None:
+def show(directory: Path, cluster: Path | None, as_json: bool, **filters: Any) -> int:
     """Print what the cluster executed: calls with their results and events, and admin commands.
 
     Needs neither the cluster nor the service's code. Everything is proven before it is printed, and a line says where
-    the archive lacks batches.
+    the archive lacks batches: the command then exits with 13.
     """
     from bft.ops.journal_selection import Selection, select
 
     for name in ("client", "key", "topic"):
         filters[name] = None if filters[name] is None else os.fsencode(filters[name])
     archive = _open(directory, cluster)
+    code = ExitCode.OK
     for item in select(archive, Selection(**filters)):
+        code = ExitCode.GAP if isinstance(item, range) else code
         click.echo(json.dumps(_document(item)) if as_json else "\n    ".join(_lines(item)))
     if not as_json:
         click.echo(_about_end(archive), err=True)
+    return code
 
 
 def _about_end(archive: "Archive") -> str:
@@ -131,22 +135,23 @@ def _event(event: "JournalEvent") -> dict[str, Any]:
 @_directory
 @_cluster
 @click.option("--sqlite", "file", metavar="FILE", type=PATH, required=True, help="The database to make, or to add to.")
-def export(directory: Path, cluster: Path | None, file: Path) -> None:
+def export(directory: Path, cluster: Path | None, file: Path) -> int:
     """Bring an SQLite database up to date with the archive, for questions in SQL.
 
     Each run adds the batches that FILE lacks, also after an interruption. The tables are operations, events, writes,
-    batches and notes; arguments, results and events are JSON.
+    batches and notes; arguments, results and events are JSON. Exits with 13 while FILE has a gap.
     """
     from bft.ops.journal_export import export_sqlite
 
     check_output_path(file)
     archive = _open(directory, cluster)
-    with batches_bar("exporting") as progress:
+    with showing_progress() as progress:
         added, ranges = export_sqlite(archive, file, progress)
     click.echo(f"{file}: added {added} batches; {_about_end(archive)}")
     for before, after in zip([range(1), *ranges], ranges, strict=False):
         if before.stop < after.start:
             click.echo(f"gap: the file lacks the batches {before.stop} to {after.start - 1}, as the archive does")
+    return ExitCode.OK if len(ranges) == ranges[0].start == 1 else ExitCode.GAP
 
 
 @click.command(
@@ -184,7 +189,7 @@ def replay(
         raise click.UsageError("give one of --backup and --genesis")
     archive = _open(directory, cluster)
     try:
-        with batches_bar("replaying") as progress:
+        with showing_progress() as progress:
             done = replay_archive(
                 archive, backup=backup, genesis=genesis, service=service, until=until, progress=progress
             )

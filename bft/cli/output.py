@@ -2,9 +2,10 @@
 
 import json
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -12,6 +13,8 @@ if TYPE_CHECKING:
     from rich.table import Table
 
     from bft.config import ClusterConfig
+
+_REDRAW_S: Final = 0.1
 
 
 class Group(click.Group):
@@ -75,18 +78,26 @@ def show_transfer(replica: int, received: int, missing: int, read: int) -> None:
 
 
 @contextmanager
-def batches_bar(title: str) -> Iterator[Callable[[int, int], None]]:
-    """A progress bar for people at a terminal; the function gets the batches done and wanted."""
-    if not sys.stderr.isatty():
-        yield lambda _done, _total: None
-        return
-    from rich.console import Console
-    from rich.progress import MofNCompleteColumn, Progress
+def showing_progress() -> Iterator[Callable[[int, int], None]]:
+    """Tell people at a terminal how far a command is; the function gets the batches done and wanted."""
+    shown_at = time.monotonic()
 
-    columns = (*Progress.get_default_columns(), MofNCompleteColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        bar = progress.add_task(title, total=None)
-        yield lambda done, total: progress.update(bar, completed=done, total=total)
+    def show(done: int, total: int) -> None:
+        nonlocal shown_at
+        if sys.stderr.isatty() and time.monotonic() > shown_at + _REDRAW_S:
+            shown_at = time.monotonic()
+            click.echo(f"\r\x1b[K{done} of {total} batches", nl=False, err=True)
+
+    try:
+        yield show
+    finally:
+        clear_progress()
+
+
+def clear_progress() -> None:
+    """Make room for a line of text."""
+    if sys.stderr.isatty():
+        click.echo("\r\x1b[K", nl=False, err=True)
 
 
 def warn_of_retired(signers: Iterable[int]) -> None:

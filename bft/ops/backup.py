@@ -39,6 +39,7 @@ from bft.ops.backup_replay import BackedUpState, replay
 from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.directory import CA_DIRECTORY, local_epochs, replicas_by_key
 from bft.ops.founding import Genesis, Terms
+from bft.ops.journal_replay import MissingBatches
 from bft.ops.journal_selection import Moment, last_before
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
@@ -232,7 +233,7 @@ def _last_before(time: datetime, archive: Archive | None) -> Seq:
     if archive is None:
         raise InvalidArgument("--until takes a time only with --archive: give a batch's number")
     if (last := last_before(archive, time)) is None:
-        raise ConfigurationError(
+        raise MissingBatches(
             f"the archive ends before the time of --until: sync it, or give --until {archive.checkpoint.size}"
         )
     return last

@@ -19,7 +19,7 @@ from typing import Final
 
 from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.ops.journal_replay import JournalDiffers, execute_checked, require_same_journal
+from bft.ops.journal_replay import JournalDiffers, MissingBatches, execute_checked, require_same_journal
 from bft.ops.progress import ignore
 from bft.ops.reexecution import Reexecution
 from bft.proofs.epochs import Epochs
@@ -73,7 +73,7 @@ def replay(
     while (following := _run_from(last + 1, kept, chosen)) and (until is None or last < until):
         last = following.stop - 1 if until is None else min(until, following.stop - 1)
     if archive is not None and last < (wanted := archive.checkpoint.size if until is None else until):
-        raise ConfigurationError(
+        raise MissingBatches(
             f"neither the archive nor a backup has batch {last + 1}, so they do not reach batch {wanted}: sync the "
             f"archive, add a later backup, or give --until {last}"
         )

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from bft.codec import Limits, MessageType, encode_body
 from bft.config import ClusterConfig
 from bft.config.runtime import Runtime, runtime_of
-from bft.errors import BftError, ConfigurationError, ExitCode, InvalidArgument, VerificationFailed
+from bft.errors import BftError, ExitCode, InvalidArgument, VerificationFailed
 from bft.governance.versions import Versions
 from bft.journal.entries import Entry
 from bft.journal.tree import edge_in
@@ -47,6 +47,12 @@ class JournalDiffers(BftError):
         super().__init__(text)
         self.seq = seq
         self.details = details  #: lines for people, escaped
+
+
+class MissingBatches(BftError):
+    """The archive lacks batches that have to be executed."""
+
+    exit_code = ExitCode.GAP
 
 
 class Replayed(NamedTuple):
@@ -138,7 +144,7 @@ def _require_batches(archive: Archive, first: Seq, last: Seq) -> None:
     missing = next((kept.stop for kept in archive.ranges if first in kept), first)
     if missing <= last:
         resumes = next((kept.start for kept in archive.ranges if kept.start > missing), last + 1)
-        raise ConfigurationError(
+        raise MissingBatches(
             f"the archive lacks the batches {missing} to {resumes - 1}: sync it from a replica that has them, or give "
             + f"--until {missing - 1}, or " * (missing > first)
             + f"--backup with a checkpoint from {resumes - 1} on"

@@ -20,11 +20,14 @@ def test_the_pages_of_the_ledger_do_what_they_say_and_the_browser_accepts_the_re
     copy = Path(shutil.copytree(ROOT / "docs" / "examples" / "payments", tmp_path / "payments"))
     monkeypatch.setitem(ENVIRONMENT, "PATH", f"{Path(sys.executable).parent}{os.pathsep}{ENVIRONMENT['PATH']}")
     with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "ledger.md", tmp_path)) as page:
-        *running, stopping = page.sections
+        *running, stopping, auditing = page.sections
         gateway = page.sections_of(ROOT / "docs" / "coding" / "http.md")
         page.sections |= gateway
         for heading in (*running, *gateway, stopping):
             page.follow(heading)
+        if shutil.which("sqlite3") is None:
+            pytest.skip("sqlite3 is not installed")
+        page.follow(auditing)
     if shutil.which("node") is None:
         pytest.skip("node is not installed, and stands for the browser")
     cluster = (copy / "south" / "cluster.toml").read_bytes()

@@ -43,9 +43,9 @@ def bft(*arguments: object, code: int = 0) -> str:
     return harness.Cluster(Path()).bft(*map(str, arguments), code=code)
 
 
-def shown(archive: Path, *options: object) -> list[dict[str, Any]]:
+def shown(archive: Path, *options: object, code: int = 0) -> list[dict[str, Any]]:
     """The lines of `bft journal show --json`."""
-    lines = bft("journal", "show", archive, "--json", *options).splitlines()
+    lines = bft("journal", "show", archive, "--json", *options, code=code).splitlines()
     return [json.loads(line) for line in lines if line.startswith("{")]
 
 

@@ -30,8 +30,10 @@ from tests.unit.storage.test_backup_batches import CONFIG
 CALL = RequestKind.APPLICATION
 
 
-def values(archive: Path, *options: object) -> list[object]:
-    return [line["arguments"]["value"] if line["kind"] == "call" else line for line in shown(archive, *options)]
+def values(archive: Path, *options: object, code: int = 0) -> list[object]:
+    return [
+        line["arguments"]["value"] if line["kind"] == "call" else line for line in shown(archive, *options, code=code)
+    ]
 
 
 def rows(file: Path, query: str) -> list[tuple[object, ...]]:
@@ -167,8 +169,9 @@ def test_operations_are_selected_by_batch_client_and_key(tmp_path):
 def test_a_gap_is_said_where_it_could_hide_something(tmp_path):
     archive = putting(30).archive(tmp_path, without=[1, 17])
     gaps = [{"kind": "gap", "first": first, "last": last} for first, last in ((1, 8), (17, 24), (17, 20))]
-    assert values(archive, "--key", "other") == gaps[:2]
-    assert values(archive, "--since", 16, "--until", 20) == ["16", gaps[2]]
+    assert values(archive, "--key", "other", code=13) == gaps[:2]
+    assert values(archive, "--since", 16, "--until", 20, code=13) == ["16", gaps[2]]
+    assert values(archive, "--since", 15, "--until", 16) == ["15", "16"]
 
 
 _PACKED = st.recursive(st.integers(0, 21) | st.binary(max_size=3) | st.none() | st.text(max_size=3), st.lists)
@@ -245,7 +248,7 @@ def test_the_table_of_writes_has_only_what_took_effect(tmp_path):
 
 def test_an_export_adds_new_batches_and_gaps_that_were_filled(tmp_path):
     cluster, file = putting(30), tmp_path / "db"
-    said = bft("journal", "export", cluster.archive(tmp_path, without=[1, 17]), "--sqlite", file)
+    said = bft("journal", "export", cluster.archive(tmp_path, without=[1, 17]), "--sqlite", file, code=13)
     assert "added 16 batches" in said
     assert "lacks the batches 1 to 8" in said
     assert "lacks the batches 17 to 24" in said

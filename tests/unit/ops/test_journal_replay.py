@@ -133,7 +133,7 @@ def test_only_the_approved_code_convicts(patched: Patch, tmp_path):
 def test_a_gap_is_refused_and_both_remedies_work(tmp_path):
     cluster = putting()
     archive = cluster.archive(tmp_path / "a", without=[9])
-    said = bft("journal", "replay", archive, code=3)
+    said = bft("journal", "replay", archive, code=13)
     assert "lacks the batches 9 to 16" in said
     assert "--until 8, or --backup with a checkpoint from 16 on" in said
     assert "the batches 1 to 8," in bft("journal", "replay", archive, "--until", 8)
@@ -172,8 +172,8 @@ def test_members_with_other_backups_and_longer_archives_restore_the_same_state(t
 def test_a_restore_does_not_guess_beyond_the_archives_end_or_a_gap(tmp_path):
     cluster = putting()
     archive, file = cluster.archive(tmp_path / "a", without=[9]), cluster.backup(tmp_path / "b", 8)
-    assert "the archive ends before the time" in verified(file, "--archive", archive, "--until", "2500-01-01", code=3)
-    assert "neither the archive nor a backup has batch 9" in verified(file, "--archive", archive, code=3)
+    assert "the archive ends before the time" in verified(file, "--archive", archive, "--until", "2500-01-01", code=13)
+    assert "neither the archive nor a backup has batch 9" in verified(file, "--archive", archive, code=13)
     assert "after batch 8," in verified(file, "--archive", archive, "--until", 8)
 
 

@@ -1,0 +1,68 @@
+"""Real replicas write the journal that a replay recomputes: after a restore, and when all four of them steal."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bft.ops.journal_archive import open_archive
+from bft.ops.ports import free_base_port
+from tests.e2e import harness
+from tests.e2e.harness import Cluster
+from tests.unit.ops.journaled import PAYMENTS, bft, shown
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+SMALL = ("--protocol", "checkpoint_interval=4", "--protocol", "window=8")
+
+
+@pytest.fixture
+def old(tmp_path: Path) -> Iterator[Path]:
+    yield tmp_path / "old"
+    for name in ("old", "new"):
+        harness.stop(Cluster(tmp_path / name))
+
+
+def test_a_restore_ends_before_a_wrong_delete_and_its_journal_follows_the_old_one(old: Path, tmp_path):
+    new, file, archive, later = [tmp_path / name for name in ("new", "backup", "archive", "later")]
+    bft("cluster", "init", old, "--base-port", free_base_port(7), *SMALL)
+    bft("cluster", "up", old)
+    bft("kv", "put", "k", "backed up", "--cluster", old)
+    bft("backup", old, "--fresh", "--out", file)
+    bft("kv", "put", "k", "archived", "--cluster", old)
+    bft("kv", "del", "k", "--cluster", old)
+    bft("journal", "sync", archive, "--fresh", "--cluster", old)
+    bft("cluster", "down", old)
+    until = shown(archive, "--key", "k")[-1]["seq"] - 1
+    bft(
+        "restore", file, "--archive", archive, "--until", until, "--cluster", old, "--out", new, "-p", free_base_port(7)
+    )
+    bft("cluster", "up", new)
+    assert "archived" in bft("kv", "get", "k", "--cluster", new)
+    bft("kv", "put", "k", "again", "--cluster", new)
+    bft("journal", "sync", later, "--fresh", "--cluster", new)
+
+    (first,) = open_archive(later, new).entries(1, 1)
+    assert first.follows == (until, root := open_archive(archive, old).root_at(until))
+    assert f"after batch {until} of its journal, with the root {root.hex()}" in bft("journal", "show", later)
+    assert "give --genesis" in bft("journal", "replay", later, code=2)
+    assert "equal: the batches 1 to" in bft("journal", "replay", later, "--genesis", new / "replica-0" / "genesis")
+
+
+def test_four_replicas_that_all_steal_a_coin_are_convicted(old: Path, tmp_path, monkeypatch):
+    honest = re.sub(r'\(role="\w+"\)', "", (PAYMENTS / "ledger.py").read_text())
+    thief = honest.replace("put(ctx, member, balance)", "put(ctx, member, balance - 1)")
+    for place, source in (("auditor", honest), ("replicas", thief)):
+        (tmp_path / place).mkdir()
+        (tmp_path / place / "agreed.py").write_text(source)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "replicas"))
+    monkeypatch.syspath_prepend(tmp_path / "auditor")
+    bft("cluster", "init", old, "--base-port", free_base_port(7), "--service", "agreed:Ledger", *SMALL)
+    bft("cluster", "up", old)
+    bft("call", "open", "--cluster", old)
+    bft("call", "issue", "to=owner", "amount=100", "--cluster", old)
+    for _ in range(2):  # the batch after a checkpoint has its root
+        bft("journal", "sync", tmp_path / "archive", "--fresh", "--cluster", old)
+    bft("journal", "verify", tmp_path / "archive")
+    said = bft("journal", "replay", tmp_path / "archive", code=9)
+    assert "the replay differs from the journal in the state" in said

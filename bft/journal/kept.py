@@ -112,7 +112,7 @@ class KeptJournal:
         self._open_bytes[first] = self._open_bytes.get(first, 0) + len(data)
         self.bytes += len(data)
         if self.bytes > self.limit:
-            self._trim(before=first)
+            self._trim(before=first, added=len(data))
         has_room = self.bytes <= self.limit or any(older < first for older in self.files.firsts[:1])
         try:
             if has_room:
@@ -150,8 +150,10 @@ class KeptJournal:
             for first in list(self._executed):
                 self.discard(first)
 
-    def _trim(self, before: Seq | None = None) -> None:
-        for first in self.files.firsts[:_REMOVED_AT_ONCE] if self.bytes > self.limit else ():
+    def _trim(self, before: Seq | None = None, *, added: int = 0) -> None:
+        """Remove at least as much as was `added`, however small the old segments are."""
+        count = _REMOVED_AT_ONCE + added // _BLOCK_BYTES
+        for first in self.files.firsts[:count] if self.bytes > self.limit else ():
             if self.bytes > self.limit and (before is None or first < before):
                 self._remove(first)
 

@@ -118,3 +118,10 @@ def test_gaps_are_found_from_the_newest_to_the_oldest():
         assert gap.root == merkle.root(written.leaves[: gap.size])
         found.append(gap.size)
     assert found == [24, 16, 4]
+
+
+def test_large_records_push_out_as_many_small_segments_as_they_take():
+    written = Written(bytes_max=200 * BLOCK).until(200 * INTERVAL)
+    for _ in range(3):
+        written.execute(written.request(*[b"emit topic=" + b"x" * 60_000] * 2))
+        assert written.kept.bytes <= 200 * BLOCK

@@ -1,20 +1,23 @@
 """The part of the journal that one replica keeps: which segments are written, sealed, checked and removed.
 
-An *open* segment is being written, by execution or by a fetch.  It is *sealed* once a stable checkpoint certifies it.
-Only sealed segments are read, so a repair that executes batches again changes nothing that anybody has seen.
+An *open* segment is being written, by execution or by a fetch.  An executed segment is then *unproven*, and is *sealed*
+once a stable checkpoint certifies it.  Only sealed segments are read, so a repair that executes batches again changes
+nothing that anybody has seen.
+
+Unproven segments survive a restart.  A state transfer cuts the WAL before the fetch has come back to them, and the
+replicas that executed a segment may all have been overtaken by one.
 
 The journal gives way to everything else: an error of the disk or a lack of space costs segments, and nothing more.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from bft.journal.records import RecordsCheck
 from bft.journal.segments import Head, NotKept, SegmentFiles, Segments
-from bft.protocol.messages import Seq
+from bft.protocol.messages import Digest, Seq
 from bft.scheduling.disk_guard import DiskUse
 from bft_crypto.merkle import Edge
 
@@ -24,8 +27,21 @@ _UNPROVEN_MAX: Final = 4  # segments
 _REMOVED_AT_ONCE: Final = 32  # so that a smaller limit does not hold up a round
 
 
+class Unproven(NamedTuple):
+    """A complete segment that this replica has executed."""
+
+    root: Digest  # of the tree at its end
+    size: int
+
+
 class JournalFiles(SegmentFiles, Protocol):
     """A replica's journal on its disk.  Open segments do not survive a restart."""
+
+    @property
+    def opened(self) -> Collection[Seq]: ...
+
+    @property
+    def unproven(self) -> Mapping[Seq, Unproven]: ...
 
     def append(self, first: Seq, data: bytes) -> None:
         """Add to an open segment, or begin one.  Raises OSError."""
@@ -36,25 +52,28 @@ class JournalFiles(SegmentFiles, Protocol):
         ...
 
     def seal(self, first: Seq) -> None:
-        """Complete an open segment, in place of any other; durable before the state's next commit.  Raises OSError."""
+        """Seal an open segment that was fetched.  Raises OSError."""
+        ...
+
+    def finish(self, first: Seq, root: Digest) -> None:
+        """Make an open segment an unproven one; durable before the state's next commit.  Raises OSError."""
+        ...
+
+    def prove(self, first: Seq) -> None:
+        """Seal an unproven segment, in place of any other; durable likewise.  Raises OSError."""
+        ...
+
+    def drop(self, first: Seq) -> None:
+        """Remove an unproven segment."""
         ...
 
     def remove(self, first: Seq) -> None:
-        """Remove a complete segment."""
+        """Remove a sealed segment."""
         ...
 
     def save_checkpoint(self, note: bytes) -> None:
         """Keep the latest journal checkpoint for readers of the directory."""
         ...
-
-
-@dataclass(slots=True)
-class _Executed:
-    """An open segment that execution writes."""
-
-    before: Edge
-    before_last: Edge  # the tree before the latest leaf
-    leaves: list[bytes] = field(default_factory=list)
 
 
 class KeptJournal:
@@ -65,26 +84,40 @@ class KeptJournal:
         self.segments: Final = Segments(files, interval)
         self.bytes_max: Final = bytes_max
         self.limit = bytes_max  # lower while the disk lacks space
-        self.bytes = sum(map(_on_disk, files.sizes.values()))  # with the open segments
+        sizes = [*files.sizes.values(), *[each.size for each in files.unproven.values()]]
+        self.bytes = sum(map(_on_disk, sizes))  # with the open segments
         self.certified = Edge()  # at the latest stable checkpoint that this replica has reached
         self.damaged = 0  # segments that were removed for that reason
         self._interval = interval
-        self._executed: dict[Seq, _Executed] = {}
+        self._before: Edge | None = None  # the tree before the open segment that execution writes
+        self._leaves: list[bytes] = []  # of that segment
         self._open_bytes: dict[Seq, int] = {}
+        for first in list(files.opened):  # by a fetch of the epoch before
+            files.discard(first)
 
     # --- execution
 
     def on_entry(self, before: Edge, entry: bytes, record: bytes) -> None:
         """See `JournalTree.on_entry`."""
-        place = before.size % self._interval
-        first = before.size + 1 - place
-        if not place:  # later segments are open only if a repair has set execution back
-            for stale in [each for each in self._executed if each >= first]:
-                self.discard(stale)
-            self._executed[first] = _Executed(before, before)
-        if (segment := self._executed.get(first)) is not None and self.append(first, record):
-            segment.before_last = before
-            segment.leaves.append(entry)
+        if not before.size % self._interval:
+            self._stop_writing()  # a repair or a state transfer may have interrupted a segment
+            self._before, self._leaves = before, []
+        if (begins := self._before) is not None and self.append(begins.size + 1, record):
+            self._leaves.append(entry)
+            if len(self._leaves) == self._interval:
+                self._finish(Head(begins, tuple(self._leaves)), before.extended(entry).root)
+
+    def _stop_writing(self) -> None:
+        if self._before is not None:
+            self.discard(self._before.size + 1)
+
+    def _finish(self, head: Head, root: Digest) -> None:
+        self._drop(first := head.first)
+        if self.append(first, head.trailer()):
+            with suppress(OSError):
+                self.files.finish(first, root)
+                self.bytes += _on_disk(self.files.unproven[first].size)
+            self.discard(first)
 
     def on_certified(self, edge: Edge) -> None:
         """A stable checkpoint has this tree.
@@ -92,18 +125,35 @@ class KeptJournal:
         The segments before a state transfer wait until the fetch has come back to them: no peer may have them.
         """
         self.certified = edge
+        if self._before is not None and self._before.size < edge.size:
+            self._stop_writing()
         self.seal_executed(edge)
-        for first in sorted([each for each in self._executed if each <= edge.size])[:-_UNPROVEN_MAX]:
-            self.discard(first)
+        for first in self._overtaken[:-_UNPROVEN_MAX]:
+            self._drop(first)
+        self._trim()
+
+    @property
+    def _overtaken(self) -> list[Seq]:
+        return sorted([first for first in self.files.unproven if first <= self.certified.size])
 
     def seal_executed(self, end: Edge) -> None:
-        """Seal the open segments that lead to this certified tree, and give up one that does not."""
-        while (segment := self._executed.get(first := end.size - self._interval + 1)) is not None:
-            if segment.before_last.extended(segment.leaves[-1]) != end:
-                self.discard(first)
-                return
-            self.seal(Head(segment.before, tuple(segment.leaves)))
-            end = segment.before
+        """Seal the unproven segments that lead to this certified tree, and give up one that does not."""
+        files, first = self.files, end.size - self._interval + 1
+        with suppress(OSError, NotKept):
+            while first in files.unproven and files.unproven[first].root == end.root:
+                replaced = files.sizes.get(first, 0)
+                files.prove(first)
+                self.bytes -= _on_disk(replaced)
+                self.segments.damaged.discard(first)
+                if first - self._interval not in files.unproven:
+                    return
+                first, end = first - self._interval, self.segments.head(first).before
+        self._drop(first)
+
+    def _drop(self, first: Seq) -> None:
+        if first in self.files.unproven:
+            self.bytes -= _on_disk(self.files.unproven[first].size)
+            self.files.drop(first)
 
     # --- open segments
 
@@ -124,7 +174,7 @@ class KeptJournal:
         return has_room
 
     def seal(self, head: Head) -> None:
-        """Complete the open segment, which has the records of this certified head."""
+        """Complete the open segment, which has the fetched records of this certified head."""
         first, replaced = head.first, self.files.sizes.get(head.first, 0)
         if self.append(first, head.trailer()):
             with suppress(OSError):
@@ -136,7 +186,8 @@ class KeptJournal:
 
     def discard(self, first: Seq) -> None:
         """Give an open segment up."""
-        self._executed.pop(first, None)
+        if self._before is not None and first == self._before.size + 1:
+            self._before = None
         self.bytes -= self._open_bytes.pop(first, 0)
         self.files.discard(first)
 
@@ -147,15 +198,16 @@ class KeptJournal:
         self.limit = max(0, min(self.bytes_max, self.bytes + use.free - use.unsaved - use.used - HEADROOM_BYTES))
         self._trim()
         if self.bytes > self.limit and not self.files.firsts:
-            for first in list(self._executed):
-                self.discard(first)
+            self._stop_writing()
+            for first in list(self.files.unproven):
+                self._drop(first)
 
     def _trim(self, before: Seq | None = None, *, added: int = 0) -> None:
         """Remove at least as much as was `added`, however small the old segments are."""
         count = _REMOVED_AT_ONCE + added // _BLOCK_BYTES
-        for first in self.files.firsts[:count] if self.bytes > self.limit else ():
+        for first in sorted({*self.files.firsts[:count], *self._overtaken})[:count] if self.bytes > self.limit else ():
             if self.bytes > self.limit and (before is None or first < before):
-                self._remove(first)
+                (self._remove if first in self.files.sizes else self._drop)(first)
 
     def _remove(self, first: Seq) -> None:
         self.bytes -= _on_disk(self.files.sizes[first])

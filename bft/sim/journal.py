@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import NoReturn
 
+from bft.journal.kept import Unproven
 from bft.journal.notes import read_note
 from bft.journal.records import NewOutcome, decode_record
 from bft.journal.segments import Segments
@@ -27,6 +28,12 @@ class MemoryJournal:
         self.lies: random.Random | None = None  # of a faulty replica, whose reads are wrong now and then
         self.on_sealed: Callable[[Seq], None] = lambda _: None
         self._open: dict[Seq, list[bytes]] = {}
+        self.opened = self._open.keys()
+        self._unproven: dict[Seq, tuple[Digest, bytes]] = {}
+
+    @property
+    def unproven(self) -> Mapping[Seq, Unproven]:
+        return {first: Unproven(root, len(content)) for first, (root, content) in self._unproven.items()}
 
     @property
     def sizes(self) -> Mapping[Seq, int]:
@@ -47,7 +54,20 @@ class MemoryJournal:
         self._open.pop(first, None)
 
     def seal(self, first: Seq) -> None:
-        self.sealed[first] = b"".join(self._open.pop(first))
+        self._seal(first, b"".join(self._open.pop(first)))
+
+    def finish(self, first: Seq, root: Digest) -> None:
+        self._unproven[first] = root, b"".join(self._open.pop(first))
+        self.unsynced.add(first)
+
+    def prove(self, first: Seq) -> None:
+        self._seal(first, self._unproven.pop(first)[1])
+
+    def drop(self, first: Seq) -> None:
+        del self._unproven[first]
+
+    def _seal(self, first: Seq, content: bytes) -> None:
+        self.sealed[first] = content
         self.unsynced.add(first)
         self.on_sealed(first)
 
@@ -62,7 +82,7 @@ class MemoryJournal:
 
     def crash(self, chance: random.Random) -> None:
         for first in sorted(self.unsynced):
-            if (kept := chance.choice((0, 1, 2))) < 2:
+            if (kept := chance.choice((0, 1, 2))) < 2 and not self._unproven.pop(first, None) and first in self.sealed:
                 self.sealed[first] = self.sealed[first][: kept * chance.randrange(len(self.sealed[first]) or 1)]
         self._open.clear()
         self.unsynced.clear()
@@ -75,7 +95,7 @@ class MemoryJournal:
 
     def replace(self, sealed: Mapping[Seq, bytes]) -> None:
         """The disk is lost, or an old copy is put back."""
-        self.sealed, self.has_lost = dict(sealed), True
+        self.sealed, self._unproven, self.has_lost = dict(sealed), {}, True
 
 
 def _flipped(data: bytes, chance: random.Random) -> bytes:

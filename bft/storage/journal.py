@@ -1,10 +1,11 @@
 """The files of a replica's journal: one for each segment, and the latest journal checkpoint.
 
-No write waits for the disk.  A sealed segment is synced by the thread that commits the state, before that commit.  So
-the segments up to the saved state are durable, and a start writes the later ones again from the WAL.
+No write waits for the disk.  An executed segment is synced by the thread that commits the state, before that commit.
+So the segments up to the saved state are durable, and a start writes the later ones again from the WAL.
 """
 
 import os
+import re
 from bisect import bisect_left, insort
 from collections import deque
 from contextlib import suppress
@@ -13,13 +14,15 @@ from typing import BinaryIO, Final
 
 import structlog
 
-from bft.protocol.messages import Seq
+from bft.journal.kept import Unproven
+from bft.protocol.messages import Digest, Seq
 from bft.storage import files
 
 JOURNAL: Final = "journal"  # in the data directory
 CHECKPOINT: Final = "checkpoint"
 _OPEN: Final = ".open"
 _DIGITS: Final = 16
+_UNPROVEN: Final = re.compile(rf"([0-9]{{{_DIGITS}}})\.([0-9a-f]{{64}})")  # with the root at the segment's end
 _BUFFER_BYTES: Final = 256 << 10
 _log = structlog.get_logger()
 
@@ -52,12 +55,17 @@ class JournalWriter(JournalDirectory):
     def __init__(self, data: Path, *, sync: bool) -> None:
         self._is_synced = sync
         self._open: dict[Seq, BinaryIO] = {}
+        self.opened: Final = self._open.keys()
+        self.unproven: Final[dict[Seq, Unproven]] = {}
         self._unsynced: deque[Path] = deque()
         self.failure = ""  # the latest error, until a segment is sealed again
         try:
             super().__init__(data)
-            for leftover in self.path.glob(f"*{_OPEN}"):
-                leftover.unlink()
+            for path in self.path.glob("*.*"):
+                if (name := _UNPROVEN.fullmatch(path.name)) and int(name[1]) not in self.unproven:
+                    self.unproven[int(name[1])] = Unproven(bytes.fromhex(name[2]), path.stat().st_size)
+                elif name or path.suffix == _OPEN:
+                    path.unlink()
             self._remove_lone_checkpoint()
         except OSError as error:
             self._note(error)
@@ -82,18 +90,47 @@ class JournalWriter(JournalDirectory):
                 self._path(first, _OPEN).unlink()
 
     def seal(self, first: Seq) -> None:
+        self._on_sealed(first, self._close(first, self._path(first)))
+        self._unsynced.append(self._path(first))
+
+    def finish(self, first: Seq, root: Digest) -> None:
+        path = self._path(first, f".{root.hex()}")
+        self.unproven[first] = Unproven(root, self._close(first, path))
+        self._unsynced += path, self._path(first)  # the file may be renamed while the other thread syncs
+
+    def prove(self, first: Seq) -> None:
+        try:
+            files.rename(self._unproven_path(first), self._path(first))
+        except OSError as error:
+            self._note(error)
+            raise
+        self._on_sealed(first, self.unproven.pop(first).size)
+        self._unsynced.append(self._path(first))
+
+    def drop(self, first: Seq) -> None:
+        with suppress(OSError):
+            self._unproven_path(first).unlink()
+        del self.unproven[first]
+
+    def _unproven_path(self, first: Seq) -> Path:
+        return self._path(first, f".{self.unproven[first].root.hex()}")
+
+    def _close(self, first: Seq, path: Path) -> int:
+        """Give an open segment another name; returns its size."""
         try:
             size = self._open[first].tell()
             self._open[first].close()
-            files.rename(self._path(first, _OPEN), self._path(first))
+            files.rename(self._path(first, _OPEN), path)
         except OSError as error:
             self._note(error)
             raise
         del self._open[first]
+        return size
+
+    def _on_sealed(self, first: Seq, size: int) -> None:
         if first not in self.sizes:
             insort(self.firsts, first)
         self.sizes[first], self.failure = size, ""
-        self._unsynced.append(self._path(first))
 
     def remove(self, first: Seq) -> None:
         del self.sizes[first], self.firsts[bisect_left(self.firsts, first)]
@@ -116,8 +153,8 @@ class JournalWriter(JournalDirectory):
                 self._note(error)
 
     def sync(self) -> None:
-        """Make the sealed segments durable.  After an error the scrub finds what is lost."""
-        paths = [self._unsynced.popleft() for _ in range(len(self._unsynced))]
+        """Make the executed segments durable.  After an error the scrub finds what is lost."""
+        paths = dict.fromkeys([self._unsynced.popleft() for _ in range(len(self._unsynced))])
         for path in [*paths, self.path] if paths and self._is_synced else ():
             try:
                 descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)

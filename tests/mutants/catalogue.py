@@ -2107,8 +2107,8 @@ MUTANTS = (
     Mutant(
         "journal: a segment is sealed without the certified tree",
         "bft/journal/kept.py",
-        "if segment.before_last.extended(segment.leaves[-1]) != end:",
-        "if False:",
+        " and files.unproven[first].root == end.root",
+        "",
     ),
     Mutant(
         "journal: the limit removes nothing",

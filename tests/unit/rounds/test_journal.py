@@ -12,6 +12,7 @@ from bft.protocol.parameters import SECOND
 from bft.rounds.journal import REPEAT_NS
 from bft.rounds.journal_fetch import JournalFetch
 from bft.sim.journal import MemoryJournal, journal_ports
+from bft.storage.journal import JournalWriter
 from tests.unit.journal.written import INTERVAL, Written
 from tests.unit.rounds.machine import Machine
 
@@ -149,6 +150,26 @@ def test_the_batches_that_a_replica_executed_before_a_state_transfer_need_no_pee
     kept, asked = fetched(source, kept=own.until(4).kept)
     assert kept.files.sealed == source.files.sealed
     assert [question.seq for _, _, question in asked if isinstance(question, FetchEntries)] == [9, 5]
+
+
+def test_those_batches_also_survive_a_restart_before_the_fetch_has_come_back_to_them(tmp_path):
+    own, source = Written(files=JournalWriter(tmp_path, sync=False)), Written().until(16)
+    own.is_stable = False
+    own.until(9).kept.on_certified(source.kept.certified)
+    own.files.close()
+    files = JournalWriter(tmp_path, sync=False)
+    kept, asked = fetched(source, kept=KeptJournal(files, interval=INTERVAL, bytes_max=1 << 30))
+    assert {int(path.name): path.read_bytes() for path in files.path.iterdir()} == source.files.sealed
+    assert [question.seq for _, _, question in asked if isinstance(question, FetchEntries)] == [13, 9]
+    assert kept.bytes == source.kept.bytes
+
+
+def test_the_next_epoch_does_not_append_to_a_segment_that_was_fetched_in_part():
+    source, files, sealed = Written().until(4), MemoryJournal(), []
+    KeptJournal(files, interval=INTERVAL, bytes_max=1 << 30).append(1, source.files.sealed[1][:100])
+    files.on_sealed = lambda first: sealed.append(files.sealed[first])
+    fetched(source, kept=KeptJournal(files, interval=INTERVAL, bytes_max=1 << 30))
+    assert sealed == [source.files.sealed[1]]
 
 
 def test_a_peer_gets_no_segment_beyond_the_tree_that_it_knows():

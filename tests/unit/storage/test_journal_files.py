@@ -48,6 +48,15 @@ def test_a_sealed_segment_and_its_name_are_synced_once_and_only_with_the_states_
     assert synced == [tmp_path, files.path / "0000000000000001", files.path]
 
 
+def test_an_executed_segment_is_synced_although_no_checkpoint_has_certified_it(tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(Path(f"/proc/self/fd/{descriptor}").readlink()))
+    written = Written(files=JournalWriter(tmp_path, sync=True))
+    written.is_stable = False
+    written.until(4).files.sync()
+    assert written.files.path / f"0000000000000001.{written.executor.journal.edge.root.hex()}" in synced
+
+
 def test_execution_goes_on_where_the_journal_cannot_be_written(tmp_path):
     (tmp_path / JOURNAL).write_bytes(b"in the way")
     written = Written(files=JournalWriter(tmp_path, sync=True)).until(8)

@@ -2,6 +2,9 @@
 
 No write waits for the disk.  An executed segment is synced by the thread that commits the state, before that commit.
 So the segments up to the saved state are durable, and a start writes the later ones again from the WAL.
+
+Fetched segments are not synced, because the next commit would wait for thousands of them.  Peers have them, and the
+scrub finds what a power loss has torn.
 """
 
 import os
@@ -91,7 +94,6 @@ class JournalWriter(JournalDirectory):
 
     def seal(self, first: Seq) -> None:
         self._on_sealed(first, self._close(first, self._path(first)))
-        self._unsynced.append(self._path(first))
 
     def finish(self, first: Seq, root: Digest) -> None:
         path = self._path(first, f".{root.hex()}")

@@ -57,6 +57,17 @@ def test_an_executed_segment_is_synced_although_no_checkpoint_has_certified_it(t
     assert written.files.path / f"0000000000000001.{written.executor.journal.edge.root.hex()}" in synced
 
 
+def test_the_states_commit_does_not_wait_for_fetched_segments(tmp_path, monkeypatch):
+    synced: list[int] = []
+    monkeypatch.setattr(os, "fsync", synced.append)
+    (tmp_path / JOURNAL).mkdir()
+    files = JournalWriter(tmp_path, sync=True)
+    files.append(1, b"fetched")
+    files.seal(1)
+    files.sync()
+    assert (files.firsts, synced) == ([1], [])
+
+
 def test_execution_goes_on_where_the_journal_cannot_be_written(tmp_path):
     (tmp_path / JOURNAL).write_bytes(b"in the way")
     written = Written(files=JournalWriter(tmp_path, sync=True)).until(8)

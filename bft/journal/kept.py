@@ -235,10 +235,16 @@ class KeptJournal:
         return None
 
     def scrub(self) -> Iterator[None]:
-        """Hash all sealed segments again, a chunk in each step."""
-        for first in list(self.files.firsts):
+        """Hash all sealed segments again, a chunk in each step.  From the newest on, because each proves the next."""
+        proven = self.certified
+        for first in self.files.firsts[::-1]:
             with suppress(NotKept):
-                check = RecordsCheck(self.segments.read_head(first).entries)
+                head = self.segments.read_head(first)
+                if head.after == proven:
+                    proven = head.before
+                elif head.after.size == proven.size:  # the file is of another journal
+                    self.segments.damaged.add(first)
+                check = RecordsCheck(head.entries)
                 while check.left:
                     if not check.take(self.segments.chunk(first, check.offset)):
                         self.segments.damaged.add(first)

@@ -99,6 +99,15 @@ def test_the_scrub_finds_every_changed_byte_and_every_cut():
         assert written.files.firsts == [5]
 
 
+@pytest.mark.parametrize("first", [1, 5, 9])
+def test_the_scrub_finds_a_sound_segment_of_another_journal(first):
+    written = Written().until(12)
+    written.files.sealed[first] = Written().until(12, b"other").files.sealed[first]
+    kept = reopened(written)
+    list(kept.scrub())
+    assert kept.segments.damaged == {first}
+
+
 def test_a_segment_stays_if_it_cannot_be_read_for_lack_of_descriptors(monkeypatch):
     def fail(*_):
         raise OSError(errno.EMFILE, "too many")

@@ -5,6 +5,9 @@ last missing segment, and the head proves the records.  So a lying peer only was
 
 One question is open at a time, and a pause follows each answer.  So the fetch stays within this replica's share at the
 peer, and leaves most of a slow link to the votes.
+
+After a segment a peer rests, for ten times as long as it took: others are asked first.  So the peers share the work,
+and a peer that answers just in time gets little of the fetch's time.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,6 +25,8 @@ from bft_crypto.merkle import Edge
 ANSWER_NS: Final = 5 * SECOND  # until the next peer is asked
 _PAUSE_NS: Final = 5 * MS  # after an answer, at least
 _PAUSE_NS_A_BYTE: Final = 100
+_REST_FACTOR: Final = 10
+_SLOW_NS_A_BYTE: Final = 1000  # a slower peer is asked for the segment again only after all others
 _RETRY_NS: Final = SECOND  # until the gaps are tried again; doubles while nothing comes
 _RETRY_MAX_NS: Final = 60 * SECOND
 _NEWEST: Final = 1 << 64
@@ -34,6 +39,8 @@ class _Attempt:
     end: Edge  # trusted
     first: Seq
     peers: list[ReplicaId]  # the one that is asked, and those that are left
+    began_ns: int
+    slow: frozenset[ReplicaId] = frozenset()  # the peers that were passed over
     received: tuple[Head, RecordsCheck] | None = None
     asked_ns: int | None = None  # None between an answer and the next question
 
@@ -53,7 +60,7 @@ class JournalFetch:
         self._attempt: _Attempt | None = None
         self._until: Seq = _NEWEST  # this pass has tried the later segments
         self._retry_ns = _RETRY_NS
-        self._slowest_ns: dict[ReplicaId, int] = {}  # of the answers in each peer's last attempt
+        self._rests_until_ns: dict[ReplicaId, int] = {}
         self.due_ns = 0
         self.fetched = 0  # segments
         self.lacks_room = False  # for the latest segment that a peer offered
@@ -77,14 +84,14 @@ class JournalFetch:
         attempt.asked_ns, self.due_ns = now_ns, now_ns + ANSWER_NS
 
     def _begin(self, now_ns: int) -> _Attempt | None:
-        peers = sorted(self._connected(), key=lambda peer: self._slowest_ns.get(peer, 0))
+        peers = sorted(self._connected(), key=lambda peer: self._rests_until_ns.get(peer, 0))
         if not (peers and self._kept.limit) or (end := self._kept.newest_gap(self._until)) is None:
             self._end_pass(now_ns)
             return None
         self._until = end.size - 1
         self._kept.seal_executed(end)
         if (first := self._kept.segments.first_of(end.size)) not in self._kept.files.sizes:
-            self._attempt = _Attempt(end, first, peers)
+            self._attempt = _Attempt(end, first, peers, now_ns)
         return self._attempt
 
     def _end_pass(self, now_ns: int) -> None:
@@ -94,8 +101,9 @@ class JournalFetch:
     def _fail(self, attempt: _Attempt, now_ns: int) -> None:
         """Begin the segment anew with the next peer, so that a wrong byte is always the fault of one peer."""
         self._kept.discard(attempt.first)
-        self._slowest_ns[attempt.peers.pop(0)] = ANSWER_NS
-        self._attempt = _Attempt(attempt.end, attempt.first, attempt.peers) if attempt.peers else None
+        self._rests_until_ns[attempt.peers[0]] = _rest_end_ns(attempt, now_ns) + ANSWER_NS
+        peers = attempt.peers[1:]
+        self._attempt = _Attempt(attempt.end, attempt.first, peers, now_ns, attempt.slow) if peers else None
         self.due_ns = now_ns + _PAUSE_NS
 
     def on_answer(self, sender: ReplicaId, answer: Entries | Records, now_ns: int) -> bool:
@@ -106,7 +114,6 @@ class JournalFetch:
         took_ns, received = now_ns - attempt.asked_ns, attempt.received
         match answer:
             case Entries(attempt.first, data) if received is None:
-                self._slowest_ns[sender] = 0
                 is_right = self._on_head(attempt, data)
             case Records(attempt.first, offset, data) if received is not None and offset == received[1].offset:
                 is_right = len(data) == min(CHUNK_BYTES, received[1].left) and received[1].take(data)
@@ -115,7 +122,7 @@ class JournalFetch:
         if not is_right or attempt.received is None:
             self._fail(attempt, now_ns)
             return False
-        self._slowest_ns[sender] = max(self._slowest_ns[sender], took_ns)
+        self._rests_until_ns[sender] = _rest_end_ns(attempt, now_ns)
         attempt.asked_ns, self.due_ns = None, now_ns + max(_PAUSE_NS, took_ns, _PAUSE_NS_A_BYTE * len(data))
         head, check = attempt.received
         self.lacks_room = received is None and not self._kept.is_worth_fetching(head)
@@ -123,7 +130,13 @@ class JournalFetch:
             self._end_pass(now_ns)
         elif not check.left:
             self._kept.seal(head)
-            self._attempt, self._retry_ns, self.fetched = None, _RETRY_NS, self.fetched + 1
+            if head.first in self._kept.files.sizes:
+                self._attempt, self._retry_ns, self.fetched = None, _RETRY_NS, self.fetched + 1
+            else:
+                self._end_pass(now_ns)
+        elif sender not in attempt.slow and now_ns - attempt.began_ns > ANSWER_NS + _SLOW_NS_A_BYTE * check.offset:
+            attempt.peers, attempt.slow = [*attempt.peers, sender], attempt.slow | {sender}
+            self._fail(attempt, now_ns)
         return True
 
     def _on_head(self, attempt: _Attempt, encoded: bytes) -> bool:
@@ -135,3 +148,7 @@ class JournalFetch:
             return False
         attempt.received = head, RecordsCheck(head.entries)
         return True
+
+
+def _rest_end_ns(attempt: _Attempt, now_ns: int) -> int:
+    return now_ns + _REST_FACTOR * (now_ns - attempt.began_ns)

@@ -1,5 +1,7 @@
 """The rounds sign the journal at stable checkpoints only, and fetch what it lacks from peers that may lie."""
 
+import errno
+
 import pytest
 from msgspec.structs import replace
 
@@ -8,9 +10,9 @@ from bft.journal.kept import KeptJournal
 from bft.journal.notes import JournalCheckpoint, read_note
 from bft.journal.segments import CHUNK_BYTES
 from bft.protocol.messages import Checkpoint
-from bft.protocol.parameters import SECOND
+from bft.protocol.parameters import MS, SECOND
 from bft.rounds.journal import REPEAT_NS
-from bft.rounds.journal_fetch import JournalFetch
+from bft.rounds.journal_fetch import ANSWER_NS, JournalFetch
 from bft.sim.journal import MemoryJournal, journal_ports
 from bft.storage.journal import JournalWriter
 from tests.unit.journal.written import INTERVAL, Written
@@ -103,7 +105,7 @@ LIES = {
 }
 
 
-def fetched(source: Written, *, lie=lambda answer: answer, kept: KeptJournal | None = None):
+def fetched(source: Written, *, lie=lambda answer: answer, kept: KeptJournal | None = None, took_ns=lambda *_: 1):
     """The journal of a replica that has the source's state, and its questions with their times; peer 0 lies."""
     kept = kept or KeptJournal(MemoryJournal(), interval=INTERVAL, bytes_max=1 << 30)
     kept.on_certified(source.kept.certified)
@@ -113,8 +115,9 @@ def fetched(source: Written, *, lie=lambda answer: answer, kept: KeptJournal | N
         before = len(asked)
         fetch.run(now_ns)
         for _, peer, question in asked[before:]:
-            if answer := honest(source, question) if peer else lie(honest(source, question)):
-                fetch.on_answer(peer, answer, now_ns + 1)
+            answer = honest(source, question) if peer else lie(honest(source, question))
+            if answer and (delay_ns := took_ns(peer, now_ns)) < ANSWER_NS:
+                fetch.on_answer(peer, answer, now_ns + delay_ns)
     return kept, asked
 
 
@@ -131,6 +134,37 @@ def test_a_liar_gets_one_turn_and_changes_nothing(lie):
     kept, asked = fetched(source, lie=LIES[lie])
     assert kept.files.sealed == source.files.sealed
     assert sum([peer == 0 for _, peer, _ in asked]) <= 2
+
+
+def test_a_peer_that_answers_just_in_time_does_not_keep_the_turn_after_the_other_peer_was_silent_once():
+    source = Written().until(80)
+    kept, _ = fetched(
+        source, took_ns=lambda peer, now_ns: 4900 * MS if not peer else 1 + ANSWER_NS * (now_ns < 20 * SECOND)
+    )
+    assert kept.files.sealed == source.files.sealed
+
+
+@pytest.mark.parametrize("answers_ns", [{0: 4900 * MS, 2: 1}, {0: SECOND, 2: SECOND}])
+def test_a_slow_peer_is_passed_over_in_a_long_segment_unless_all_are_slow(answers_ns):
+    source = Written()
+    for _ in range(3):
+        source.execute(source.request(*[b"emit topic=" + b"x" * 60_000] * 10))
+    kept, _ = fetched(source, took_ns=lambda peer, _: answers_ns[peer])
+    assert kept.files.sealed == source.files.sealed
+
+
+def test_the_peers_share_the_work_of_a_fetch():
+    _, asked = fetched(Written().until(16))
+    assert [peer for _, peer, question in asked if isinstance(question, FetchEntries)] == [0, 2, 0, 2]
+
+
+def test_a_segment_that_the_disk_does_not_take_is_fetched_ever_more_rarely():
+    class Failing(MemoryJournal):
+        def seal(self, first):
+            raise OSError(errno.EIO, "broken")
+
+    _, asked = fetched(Written().until(4), kept=KeptJournal(Failing(), interval=INTERVAL, bytes_max=1 << 30))
+    assert sum([isinstance(question, FetchRecords) for _, _, question in asked]) < 10
 
 
 def test_the_fetch_takes_ten_megabytes_a_second_at_most():

@@ -10,7 +10,7 @@
     listen_client = "0.0.0.0:7200"
     listen_admin = "127.0.0.1:7300"
     durability = "fsync"               # "os": survives a crash of the process only; "memory": survives nothing
-    journal_size = "1 GiB"             # the replica keeps so much of the journal at most; "0 B": nothing
+    journal_size = "4 GiB"             # the replica keeps so much of the journal at most; "0 B": nothing
     log_level = "info"                 # debug, info, warning, error
     timeout_min_ms = 20000             # this replica waits at least so long for a primary
     joins = true                       # the replica is not in cluster.toml, and waits to be added
@@ -31,12 +31,14 @@ import tomli_w
 
 from bft.config.addresses import Address
 from bft.config.cluster import ClusterConfig
+from bft.config.policy import size_text
 from bft.config.table import Table, read_toml
 
 FILE_NAME: Final = "replica.toml"
 FIRST_START: Final = "first-start"
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _TIMEOUT_MAX_MS: Final = 3_600_000
+_JOURNAL_BYTES: Final = 4 << 30  # more than clients can make one segment take, with the default parameters
 _PREFIX: Final = "BFT_"
 _KEYS: Final = (
     "id",
@@ -81,7 +83,7 @@ class ReplicaConfig:
     genesis: Path  # the restored state, if cluster.toml has a genesis_root
     first_start: Path  # marks a replica that never ran
     durability: Durability = Durability.FSYNC
-    journal_bytes_max: int = 1 << 30
+    journal_bytes_max: int = _JOURNAL_BYTES
     log_level: str = "info"
     timeout_min_ms: int = 0
     joins: bool = False
@@ -124,7 +126,7 @@ class ReplicaConfig:
             listen_client=table.address("listen_client", entry.client if entry else None),
             listen_admin=table.address("listen_admin", entry.admin if entry else None),
             durability=Durability(table.choice("durability", tuple(Durability), Durability.FSYNC)),
-            journal_bytes_max=table.size("journal_size", "1 GiB"),
+            journal_bytes_max=table.size("journal_size", size_text(_JOURNAL_BYTES)),
             log_level=table.choice("log_level", LOG_LEVELS, "info"),
             timeout_min_ms=timeout_min_ms,
             joins=joins,

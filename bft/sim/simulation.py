@@ -245,18 +245,25 @@ class Simulation(Carrier):
 
     def _check_journal(self) -> None:
         """All correct replicas come to have the whole journal, with every acknowledged result."""
-        scheduler, journal, files = self._scheduler, self.checker.journal, [host.disk.journal for host in self.correct]
+        journal, files = self.checker.journal, [host.disk.journal for host in self.correct]
         journal.may_have_gaps |= any(each.has_lost for each in files) or bool(self.options.crash_stop)
-        size = min(host.rounds.journal.kept.certified.size for host in self.correct)
-        if self.options.parameters.journal_interval_ns < self.options.liveness_timeout_ns // 2 and self._is_calm:
-            interval = self.options.parameters.checkpoint_interval
+        interval, size = self.options.parameters.checkpoint_interval, self._certified_size
+        if self.options.parameters.journal_interval_ns < _JOURNAL_TIMEOUT_NS // 4 and self._is_calm:
             size = -(-journal.acknowledged_until // interval) * interval
-        deadline_ns = scheduler.now_ns + _JOURNAL_TIMEOUT_NS
-        while self.options.within_f and (lacking := journal.lacking(files, size)):
-            if scheduler.now_ns >= deadline_ns:
-                raise self._violation(lacking)
-            scheduler.run_until(scheduler.now_ns + _SETTLED_EVERY_NS)
+        self._await(lambda: f"an idle cluster reaches no checkpoint at {size}" * (self._certified_size < size))
+        self._await(lambda: journal.lacking(files, size))
         journal.check_results()
+
+    def _await(self, trouble: Callable[[], str]) -> None:
+        deadline_ns = self._scheduler.now_ns + _JOURNAL_TIMEOUT_NS
+        while self.options.within_f and (found := trouble()):
+            if self._scheduler.now_ns >= deadline_ns:
+                raise self._violation(found)
+            self._scheduler.run_until(self._scheduler.now_ns + _SETTLED_EVERY_NS)
+
+    @property
+    def _certified_size(self) -> int:
+        return min(host.rounds.journal.kept.certified.size for host in self.correct)
 
     @property
     def _is_calm(self) -> bool:

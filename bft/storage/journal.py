@@ -12,6 +12,7 @@ import re
 from bisect import bisect_left, insort
 from collections import deque
 from contextlib import suppress
+from operator import attrgetter
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -25,6 +26,7 @@ JOURNAL: Final = "journal"  # in the data directory
 CHECKPOINT: Final = "checkpoint"
 _OPEN: Final = ".open"
 _DIGITS: Final = 16
+_SEALED: Final = re.compile(rf"[0-9]{{{_DIGITS}}}")
 _UNPROVEN: Final = re.compile(rf"([0-9]{{{_DIGITS}}})\.([0-9a-f]{{64}})")  # with the root at the segment's end
 _BUFFER_BYTES: Final = 256 << 10
 _log = structlog.get_logger()
@@ -37,12 +39,12 @@ class JournalDirectory:
         self.path: Final = data / JOURNAL
         self.sizes: Final[dict[Seq, int]] = {}
         self.firsts: Final[list[Seq]] = []
-        with suppress(FileNotFoundError):
-            for name in sorted(os.listdir(self.path)):  # noqa: PTH208 (of very many files)
-                if len(name) == _DIGITS and name.isascii() and name.isdecimal():
-                    with suppress(FileNotFoundError):
-                        self.sizes[int(name)] = (self.path / name).stat().st_size
-                        self.firsts.append(int(name))
+        with suppress(FileNotFoundError), os.scandir(self.path) as listed:
+            for each in sorted([each for each in listed if _SEALED.fullmatch(each.name)], key=attrgetter("name")):
+                with suppress(FileNotFoundError):
+                    if each.is_file():
+                        self.sizes[int(each.name)] = each.stat().st_size
+                        self.firsts.append(int(each.name))
 
     def read(self, first: Seq, offset: int, length: int) -> bytes:
         with self._path(first).open("rb", buffering=0) as file:

@@ -90,6 +90,8 @@ def record_key_value(archive: Path) -> None:
         cluster.bft("kv", "put", "order/1", "before the checkpoint", "--receipt", directory / "put.receipt", *at)
         cluster.bft("backup", directory, "--fresh", "--out", directory / "state.backup")
         wait_until(lambda: _all_have(cluster, "stable_checkpoint"))
+        wait_until(lambda: all(each["journal"]["signed"] > 16 for each in cluster.status()["replicas"]))
+        cluster.bft("journal", "sync", directory / "archive", "--from", cluster.replica(0))
         cluster.bft("cluster", "down", directory)
         cluster.up()
         cluster.bft("kv", "put", "order/2", "in the WAL", *at)

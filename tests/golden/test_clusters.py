@@ -52,6 +52,14 @@ def test_a_receipt_of_a_release_verifies(release: Path, tmp_path: Path) -> None:
     assert "put 'order/1' 'before the checkpoint'" in said
 
 
+def test_the_journal_of_a_release_verifies_and_replays(release: Path, tmp_path: Path) -> None:
+    cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
+    archive, at = cluster.directory / "archive", ("--cluster", cluster.directory)
+    assert "valid: all 32 batches" in cluster.bft("journal", "verify", archive, *at)
+    assert "equal: the batches 1 to 32" in cluster.bft("journal", "replay", archive, *at)
+    assert "before the checkpoint" in cluster.bft("journal", "show", archive, "--key", "order/1", *at)
+
+
 @pytest.mark.e2e
 def test_a_backup_of_a_release_restores(release: Path, tmp_path: Path) -> None:
     old, new = unpack(release / "key-value.tar.xz", tmp_path / "old"), Cluster(tmp_path / "new", 1)

@@ -36,7 +36,9 @@ from bft.proofs.changes import Change
 from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.proofs.event_receipt import EventReceipt
 from bft.proofs.evidence import EvidenceFile
+from bft.proofs.journal import verify_checkpoint
 from bft.proofs.journal_path import JournalPath, SignedEntry
+from bft.proofs.journal_roots import ProvenRoot, TwoHistories
 from bft.proofs.receipt import Receipt, make_receipt
 from bft.proofs.state_proof import StateProof
 from bft.protocol import messages as m
@@ -539,6 +541,20 @@ def _journal(h: History) -> Named:
         return entry.seq, [(event.topic, event.data) for event in decode_record(record).events]
 
     yield "segment", Example(files.sealed[5], read_segment, (6, [(b"topic", b"x")]))
+    epochs, keys = Epochs((h.config,)), [key_of(f"replica {i}") for i in range(4)]
+    roots = []
+    for root, signers in ((D, keys[:2]), (D[::-1], keys[2:])):
+        claim = JournalCheckpoint(origin_of(h.config.cluster), 64, root)
+        note = claim.note([(key.public.raw, key.sign(claim.text)) for key in signers])
+        roots.append(ProvenRoot(verify_checkpoint(note, epochs)))
+
+    def read_histories(path: Path) -> object:
+        return [(each.root, each.checkpoint.signers) for each in TwoHistories.load(path, epochs).roots]
+
+    yield (
+        "two-histories",
+        Example(TwoHistories.of(*roots).encode(epochs), read_histories, [(D, (0, 1)), (D[::-1], (2, 3))]),
+    )
     claim = JournalCheckpoint(origin_of("trade"), 64, D)
     yield "checkpoint", _of_bytes(claim.note([(D, D + D)]), read_note, (claim, [(key_id(claim.origin, D), D + D)]))
 

@@ -63,7 +63,9 @@ def describe(done: JournalOperation, config: ClusterConfig) -> Described:
 def _about_governance(done: JournalOperation, value: bytes | None, config: ClusterConfig) -> Described:
     kind = done.request.kind
     word = next(iter(decode_decision(done.operation)), None) if kind is RequestKind.PROPOSAL else None
-    if kind is not RequestKind.REVOKE and word not in _VOTES:
+    # `Admin.end_epoch` fills the batches with empty lists, and no administrator has tried to revoke anything then.
+    is_revocation = kind is RequestKind.REVOKE and bool(done.operation)
+    if not is_revocation and word not in _VOTES:
         return Described("other", kind.name.lower(), {}, None)
     name = word or "revoke"
     if value is not None:

@@ -116,6 +116,15 @@ def test_admin_commands_and_epochs_are_shown_in_words(tmp_path):
     assert "(cluster)  epoch 1 begins" in said
 
 
+def test_the_empty_requests_that_end_an_epoch_are_not_shown_as_failed_revocations(tmp_path):
+    cluster = Journaled()
+    cluster.call("south/admin", b"", kind=RequestKind.REVOKE)
+    cluster.call("north/admin", b"no list", kind=RequestKind.REVOKE)
+    archive = cluster.archive(tmp_path)
+    assert [line["client"] for line in shown(archive)] == ["north/admin"]
+    assert [line["kind"] for line in shown(archive, "--all") if line["name"] == "revoke"] == ["other", "admin"]
+
+
 class Ticking(StateMachine):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(b"due", b"")

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, TypeVar
 from bft.client._admin_connection import AccessDenied, BadResponse
 from bft.client._errors import JournalGap, NotAuthorised, by_reason
 from bft.client._journal_sources import JournalSource, JournalSources
+from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
 from bft.errors import NoQuorum, VerificationFailed
 from bft.journal.segments import CHUNK_BYTES, Head
@@ -143,7 +144,9 @@ class JournalReader:
     def _check_access(self) -> None:
         denials = {each.source.id: str(each.failure) for each in self._replicas if type(each.failure) is AccessDenied}
         if len(denials) >= self._quorums.weak:
-            raise NotAuthorised(f"the replicas refuse to show the journal: {by_reason(denials)}")
+            rule = "; while access control is off, only an admin certificate will do"
+            remark = rule if Rejection.NO_JOURNAL_RIGHT in denials.values() else ""
+            raise NotAuthorised(f"the replicas refuse to show the journal: {by_reason(denials)}{remark}")
 
     # --- segments
 

@@ -46,7 +46,7 @@ def endangered(observations: Sequence[Observation], leaving: Collection[int], *,
         return ""
     return (
         f"{_claim(journals, rare)}, and fewer than {weak} of the replicas that stay keep all of that: save it with "
-        "`bft journal sync` before its files are deleted"
+        "`bft journal sync --from` and its directory, which the command moves to left/, before you delete that"
     )
 
 

@@ -14,6 +14,7 @@ from bft.client.admin import POLL_S, Admin, BadResponse, JournalReader, JournalS
 from bft.client.identity import identity_directory, load_identity, watch_identity
 from bft.config import ClusterConfig, ReplicaConfig, load_replica, read_file
 from bft.config.cluster import FILE_NAME
+from bft.config.replica import FILE_NAME as REPLICA_FILE
 from bft.errors import EnvironmentFailure, NoQuorum, StorageFailure, VerificationFailed
 from bft.journal.notes import NOTE_BYTES_MAX
 from bft.journal.segments import NotKept, Segments
@@ -53,6 +54,11 @@ class Origin(NamedTuple):
     @classmethod
     def replica(cls, directory: Path) -> "Origin":
         """The files of a replica, which may run and notices nothing.  Raises BftError."""
+        if directory.is_dir() and not (directory / REPLICA_FILE).exists():
+            raise EnvironmentFailure(
+                f"{directory} has no {REPLICA_FILE}: name a replica's directory, such as mycluster/replica-0, or a "
+                "replaced one in mycluster/left"
+            )
         config = load_replica(directory)
         return cls(known_epochs(config), read_file(config.cluster_file), _ReplicaFiles(config))
 

@@ -56,6 +56,11 @@ def test_a_replica_without_a_signed_journal_says_so(bft, journal):
     assert (code, "has no signed journal yet" in err) == (ExitCode.FAILED, True)
 
 
+def test_a_sync_from_the_data_directory_says_which_directory_to_name(bft, journal):
+    code, _, err = bft("journal", "sync", "archive", "--from", "replica/data")
+    assert (code, "name a replica's directory" in err) == (ExitCode.ENVIRONMENT, True)
+
+
 def test_an_old_checkpoint_is_pointed_out(bft, journal, monkeypatch):
     monkeypatch.setattr("time.time_ns", lambda: archives.BEGAN_NS + 130 * archives.SECOND)
     assert bft("journal", "sync", "archive", "--from", "replica").err == ""

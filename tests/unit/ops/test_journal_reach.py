@@ -103,6 +103,10 @@ def test_a_replica_without_a_journal_or_an_answer_takes_nothing_along(leaving):
     assert not endangered(cluster(leaving, OFF, OFF, OFF), [0], n=4)
 
 
+def test_the_warning_names_a_remedy_that_works_after_the_replica_has_left():
+    assert "`bft journal sync --from`" in endangered(cluster({}, NEW, NEW, NEW), [0], n=4)
+
+
 def test_replicas_that_leave_together_do_not_count_for_each_other():
     assert endangered(cluster({}, {}, {}, NEW, NEW, NEW), [0, 1], n=4)
 

@@ -102,7 +102,10 @@ def sync(
     if synced.coverage is None:
         if replica is not None:
             raise BftError(f"{replica} has no signed journal yet, or keeps none: sync later, or from the cluster")
-        raise BftError("the replicas have signed no checkpoint of the journal yet: --fresh makes them sign one now")
+        raise BftError(
+            "the replicas have signed no checkpoint of the journal yet: they do within a minute of the first write, "
+            "and at once with --fresh"
+        )
     if repair:
         click.echo(f"damaged segments that were replaced: {synced.healed}; the public files are written again")
     click.echo(f"added {synced.added} batches; {archive} has {_extent(synced.coverage)}")

@@ -96,6 +96,8 @@ def trusted_epochs(archive: Path, cluster: Path | None, report: Report) -> Epoch
     if cluster is not None:
         return load_epochs(cluster)
     if not (archive / FILE_NAME).is_file():
+        if (archive / PRIVATE).is_dir() and not (archive / PUBLIC).exists():
+            raise EnvironmentFailure(f"{archive} has no checkpoint yet: run `bft journal sync` until it succeeds")
         raise EnvironmentFailure(f"{archive} has no copy of {FILE_NAME}: name the cluster's first one with --cluster")
     config = load_cluster(archive / FILE_NAME)
     report(f"trusting the archive's own copy of {FILE_NAME}, whose fingerprint is {config.fingerprint}")

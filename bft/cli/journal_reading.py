@@ -215,7 +215,7 @@ def _about_replay(done: "Replayed") -> Iterator[str]:
     yield f"{done.requests} requests have their clients' signatures, and the recorded results and events"
     if done.compared > done.first:
         yield f"the state has the recorded root at every checkpoint up to {done.compared}"
-    yield f"the state after batch {done.compared} is not compared yet: the batch after the next checkpoint has its root"
+    yield f"changes of the state from batch {done.compared + 1} on are not compared yet: a later batch has their root"
     if done.runtime is not None:
         yield f"executed by the code {done.runtime.code} on {done.runtime.python}"
     if done.known.service > done.in_force.service:

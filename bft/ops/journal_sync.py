@@ -158,7 +158,7 @@ def sync_archive(
 
     with _locked(path):
         try:
-            with _naming_the_repair():
+            with _naming_the_repair("; another cluster, also a restored one, needs a new directory"):
                 writer = ArchiveWriter(path, origin.epochs, origin.cluster_file, repair=repair)
             try:
                 return asyncio.run(run(writer))
@@ -191,14 +191,14 @@ def _locked(path: Path) -> Iterator[None]:
 
 
 @contextmanager
-def _naming_the_repair() -> Iterator[None]:
+def _naming_the_repair(otherwise: str = "") -> Iterator[None]:
     try:
         yield
     except TwoHistories:
         raise
     except VerificationFailed as error:
         raise VerificationFailed(
-            f"{error}; if this is the cluster's archive, `bft journal sync DIR --repair` heals it"
+            f"{error}; if this is the cluster's archive, `bft journal sync DIR --repair` heals it{otherwise}"
         ) from error
 
 

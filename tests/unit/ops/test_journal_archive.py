@@ -103,6 +103,11 @@ def test_the_journal_of_another_cluster_is_not_added(archive, tmp_path):
     assert files_in(archive) == before
 
 
+def test_a_sync_of_a_restored_cluster_into_the_old_archive_asks_for_a_new_directory(archive, tmp_path):
+    with pytest.raises(VerificationFailed, match="also a restored one, needs a new directory"):
+        sync(archive, History(make_world(tmp_path / "cluster"), 32).replicas())
+
+
 def test_a_signed_journal_that_no_replica_keeps_is_an_error(history, tmp_path):
     with pytest.raises(NoQuorum, match="batches 1 to 64 of the journal: `journal_size`"):
         sync(tmp_path, history.replicas(65, 64))

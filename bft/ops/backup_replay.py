@@ -73,9 +73,10 @@ def replay(
     while (following := _run_from(last + 1, kept, chosen)) and (until is None or last < until):
         last = following.stop - 1 if until is None else min(until, following.stop - 1)
     if archive is not None and last < (wanted := archive.checkpoint.size if until is None else until):
+        remedy = f"add a later backup, or give --until {last}" if last else "or add a backup"
         raise MissingBatches(
             f"neither the archive nor a backup has batch {last + 1}, so they do not reach batch {wanted}: sync the "
-            f"archive, add a later backup, or give --until {last}"
+            f"archive, {remedy}"
         )
     snapshot, seq, is_over = None if base is None else base.load(blocks), checkpoint, False
     if archive is not None and snapshot is not None:

@@ -12,6 +12,7 @@ from bft.config.runtime import code_digest
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import UpgradeCommand, Versions
 from bft.ops.backup import open_backups
+from bft.ops.journal_replay import MissingBatches
 from bft.proofs.changes import Change
 from bft.protocol import messages as m
 from tests.unit.ops.journaled import Journaled, Patch, bft, paying, putting, typed
@@ -175,6 +176,13 @@ def test_a_restore_does_not_guess_beyond_the_archives_end_or_a_gap(tmp_path):
     assert "the archive ends before the time" in verified(file, "--archive", archive, "--until", "2500-01-01", code=13)
     assert "neither the archive nor a backup has batch 9" in verified(file, "--archive", archive, code=13)
     assert "after batch 8," in verified(file, "--archive", archive, "--until", 8)
+
+
+def test_an_archive_that_began_late_asks_for_a_backup_and_not_for_a_restore_of_nothing(tmp_path):
+    cluster = putting()
+    archive = cluster.archive(tmp_path / "a", without=[1])
+    with pytest.raises(MissingBatches, match=r"or add a backup$"), open_backups([], cluster.epochs, archive=archive):
+        pass
 
 
 def test_a_backups_later_batches_go_on_where_the_archive_ends(tmp_path):

@@ -262,9 +262,8 @@ async def journal_batches(
                         validate_entry(entry, number, reader.epochs)
                         yield verify_batch(entry, record, reader.epochs)
                         since, is_second_try = number + 1, False
-            except NotServed:
-                found = None
-                break
+            except NotServed:  # the head's sender has lost its turn, and the others may have a later segment
+                continue
             reached = found.proof
         if seq > until and not follow:
             reader.require_correct_answer()

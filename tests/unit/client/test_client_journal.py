@@ -99,6 +99,20 @@ async def test_a_replica_with_wrong_records_loses_its_turn(history, forge):
     assert forger.asked <= 2 * len(history.segments)
 
 
+class WithoutRecords(Replica):
+    async def chunk(self, first: int, offset: int) -> bytes:
+        return b""
+
+
+async def test_old_entries_without_their_records_do_not_keep_the_reader_from_later_batches(history):
+    assert await read([WithoutRecords(history), *history.replicas(65)[1:]], None) == ALL[64:]
+
+
+async def test_old_entries_without_their_records_do_not_hide_a_gap_from_a_follower(history):
+    with pytest.raises(JournalGap, match="batches 10 to 64"):
+        await asyncio.wait_for(anext(batches([WithoutRecords(history), *history.replicas(65)[1:]], 10, follow=True)), 5)
+
+
 @pytest.mark.parametrize("answer", [(b"\xc1", b""), None], ids=["garbage", "an earlier segment"])
 async def test_a_replica_with_useless_heads_does_not_hold_the_reader_up(history, answer):
     class Babbler(Replica):

@@ -144,7 +144,8 @@ class Down(Replica):
 class Replicas:
     """`JournalSources`, with the same replicas in every epoch."""
 
-    def __init__(self, replicas: Sequence[Replica]) -> None:
+    def __init__(self, replicas: Sequence[Replica], *, are_present: bool = False) -> None:
+        self.are_present = are_present
         self._replicas = replicas
         for number, replica in enumerate(replicas):
             replica.id = number

@@ -24,7 +24,7 @@ from bft.core.quorum import Quorums
 from bft.errors import NoQuorum, VerificationFailed
 from bft.journal.segments import CHUNK_BYTES, Head
 from bft.proofs.epochs import Epochs
-from bft.proofs.journal import JournalBatch, validate_entry, verify_batch, verify_checkpoint
+from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch, verify_checkpoint
 from bft.proofs.journal_roots import ProvenRoot, compare
 from bft.protocol.messages import Seq
 
@@ -134,12 +134,19 @@ class JournalReader:
     async def _ask_for_note(self, replica: _Replica) -> None:
         try:
             if note := await replica.source.note():
-                replica.signed = ProvenRoot(verify_checkpoint(note, self.epochs))
+                replica.signed = ProvenRoot(self._verify_note(note))
             replica.has_answered = True
         except BadResponse as error:
             replica.failure = error
         except VerificationFailed as error:
             replica.failure = BadResponse(str(error))
+
+    def _verify_note(self, note: bytes) -> ProvenCheckpoint:
+        """A correct replica shows only a checkpoint of its own epoch.  The keys of an earlier one may have leaked."""
+        checkpoint = verify_checkpoint(note, self.epochs)
+        if self.sources.are_present and checkpoint.config.epoch != self.epochs.current.epoch:
+            raise VerificationFailed(f"shows a checkpoint of epoch {checkpoint.config.epoch}, which has ended")
+        return checkpoint
 
     def _check_access(self) -> None:
         denials = {each.source.id: str(each.failure) for each in self._replicas if type(each.failure) is AccessDenied}

@@ -54,6 +54,11 @@ class JournalSource(Protocol):
 class JournalSources(Protocol):
     """The replicas that a reader may ask."""
 
+    @property
+    def are_present(self) -> bool:
+        """Whether they run in the epoch that `of` is given.  A replica's files may be of any earlier epoch."""
+        ...
+
     def of(self, config: ClusterConfig) -> Sequence[JournalSource]:
         """New sources for an epoch."""
         ...
@@ -65,6 +70,8 @@ class JournalSources(Protocol):
 
 class PresentReplicas:
     """`JournalSources` over the network; the replicas `without` are never asked."""
+
+    are_present: Final = True
 
     def __init__(self, identity: Callable[[], ClientIdentity], without: Sequence[ReplicaId] = ()) -> None:
         self._identity = identity

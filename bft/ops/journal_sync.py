@@ -66,6 +66,8 @@ class Origin(NamedTuple):
 class _ReplicaFiles:
     """A replica's directory, as the only one of the `JournalSources`."""
 
+    are_present: Final = False
+
     def __init__(self, config: ReplicaConfig) -> None:
         self.id: Final = config.id
         self._config = config
@@ -252,7 +254,7 @@ class _Sync:
             ranges, before = self._starts(), self._added
             await self._survey()
             await self._fill(gaps=True)
-        if not self._reader.answered and isinstance(self._reader.sources, PresentReplicas):
+        if not self._reader.answered and self._reader.sources.are_present:
             advice = _NO_ADDRESS.format(self._reader.epochs.current.epoch)
             raise NoQuorum(f"no replica answers: {self._reader.failures}; {advice}")
         self._reader.require_correct_answer()

@@ -17,11 +17,23 @@ from bft.journal.segments import Head
 from bft.journal.tiles import BUNDLES, Tile
 from bft.ops import journal_sync
 from bft.ops.journal_archive import Gap, verify_archive
+from bft.ops.journal_sync import Origin, sync_archive
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal_roots import TwoHistories
 from bft.storage import files
 from bft_crypto import merkle
-from tests.archives import BEGAN_NS, SECOND, Down, History, Replica, files_in, make_world, sync, with_west_replaced
+from tests.archives import (
+    BEGAN_NS,
+    SECOND,
+    Down,
+    History,
+    Replica,
+    Replicas,
+    files_in,
+    make_world,
+    sync,
+    with_west_replaced,
+)
 
 SIZE = 608
 
@@ -177,6 +189,14 @@ def test_a_range_before_a_gap_stays_provable_although_no_checkpoint_ends_it(hist
 
     sync(tmp_path, [WithoutRecords(history, last=128) for _ in range(4)])
     assert verify_archive(tmp_path, first).coverage.gaps == [Gap(33, 64, at(32), at(65))]
+
+
+@pytest.mark.parametrize("kept", [1, 289], ids=["at the beginning", "in a gap"])
+def test_a_replica_with_keys_of_an_ended_epoch_neither_adds_to_the_archive_nor_stops_it(history, other, tmp_path, kept):
+    replicas = Replicas([Replica(other, last=96, signers=(0, 3)), *history.replicas(kept)[1:]], are_present=True)
+    synced = sync_archive(tmp_path, Origin(history.epochs, history.world.config.dump().encode(), replicas))
+    assert synced.added == SIZE + 1 - kept
+    assert synced.failures == "replica 0: shows a checkpoint of epoch 0, which has ended"
 
 
 def test_the_retired_keys_behind_an_earlier_range_are_named(first, with_gaps):

@@ -34,7 +34,7 @@ def _open(directory: Path, cluster: Path | None) -> "Archive":
     from bft.ops.journal_archive import open_archive
 
     archive = open_archive(directory, cluster, partial(click.echo, err=True))
-    warn_of_retired(archive.epochs.retired(archive.checkpoint.config, archive.checkpoint.signers))
+    warn_of_retired(archive.retired)
     return archive
 
 

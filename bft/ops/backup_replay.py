@@ -95,7 +95,7 @@ def replay(
     retired = {each for batch in stored for each in epochs.retired(batch.config, batch.signers)}
     retired.update(() if base is None else epochs.retired(base.config, signers))
     if archive is not None and len(stored) < seq - checkpoint:
-        retired.update(epochs.retired(archive.checkpoint.config, archive.checkpoint.signers))
+        retired.update(archive.retired)
     later = sum([len(range(max(part.start, seq + 1), part.stop)) for part in kept])
     later += sum([each > seq and not any(each in part for part in kept) for each in chosen])
     return BackedUpState(

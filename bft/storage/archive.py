@@ -262,6 +262,9 @@ class Archive:
         self.ranges: Final = [
             range(each.start + 1, min(each.end.size, size) + 1) for each in published.stretches if each.start < size
         ]
+        signed = [self.checkpoint, *[each.proof.checkpoint for each in published.stretches]]
+        #: The signers whose keys have left the cluster.  The range before a gap has a checkpoint of its own.
+        self.retired: Final = {signer for each in signed for signer in self.epochs.retired(each.config, each.signers)}
         self._segments = ArchivedSegments(path, self.epochs, published.stretches)
 
     @classmethod

@@ -34,6 +34,7 @@ from tests.archives import (
     sync,
     with_west_replaced,
 )
+from tests.unit.ops.journaled import bft
 
 SIZE = 608
 
@@ -201,6 +202,14 @@ def test_a_replica_with_keys_of_an_ended_epoch_neither_adds_to_the_archive_nor_s
 
 def test_the_retired_keys_behind_an_earlier_range_are_named(first, with_gaps):
     assert [(each.size, signers) for each, signers in verify_archive(with_gaps, first).retired] == [(96, (3,))]
+
+
+def test_a_reader_is_warned_of_the_retired_keys_behind_an_earlier_range(history, tmp_path):
+    sync(archive := tmp_path / "archive", history.replicas(last=96, signers=(2, 3)))
+    sync(archive, history.replicas(289, signers=(2, 3)))
+    assert "warning: retired keys signed this (replicas 3)" in bft(
+        "journal", "show", archive, "--since", 2, "--until", 8
+    )
 
 
 # --- two histories

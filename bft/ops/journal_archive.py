@@ -133,17 +133,18 @@ def verify_archive(path: Path, epochs: Epochs, progress: Progress = ignore) -> V
         if (proof := path if path.is_file() else public / TWO_HISTORIES).is_file():
             raise TwoHistories.load(proof, epochs)
         published = Published.load(public, epochs)
-        _verify_keys(public, published.epochs)
+        _verify_keys(public, published.epochs, published.checkpoint.size)
         return _Verifier(path, public, published, progress).run()
     except OSError as error:
         raise EnvironmentFailure.of_file(path, error) from error
 
 
-def _verify_keys(public: Path, epochs: Epochs) -> None:
-    """The file may lack the latest epochs: the verifier may know more, and a sync writes it after the proofs."""
+def _verify_keys(public: Path, epochs: Epochs, size: int) -> None:
+    """The file may lack the epochs after batch `size`: the verifier may know more, and a sync writes it second."""
     found = read_bounded(public / KEYS, FILE_BYTES_MAX)
     configs = load_archive_epochs(public, epochs).configs
-    if not any(found == published_keys(Epochs(configs[:count])) for count in range(len(configs), 0, -1)):
+    counts = range(len(configs), epochs.config_at(size).epoch - configs[0].epoch, -1)
+    if not any(found == published_keys(Epochs(configs[:count])) for count in counts):
         raise VerificationFailed(f"{public / KEYS} does not list the keys of the cluster's replicas")
 
 

@@ -21,6 +21,7 @@ from bft.ops.journal_sync import Origin, sync_archive
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal_roots import TwoHistories
 from bft.storage import files
+from bft.storage.archive_writer import published_keys
 from bft_crypto import merkle
 from tests.archives import (
     BEGAN_NS,
@@ -317,6 +318,11 @@ def forge_line(archive: Path, history: History) -> None:
     (archive / "public/checkpoint").write_bytes(text + line)
 
 
+def keep_first_keys(archive: Path, history: History) -> None:
+    """Other people's tools would then take the retired keys for every size."""
+    (archive / "public/keys.json").write_bytes(published_keys(Epochs((history.world.config,))))
+
+
 PRIVATE_DAMAGE = {
     **{f"a {edit} record": (in_segment(edit, entries=False), "segments/001") for edit in EDITS},
     **{f"a {edit} entry with its record": (in_segment(edit, entries=True), "segments/001") for edit in EDITS},
@@ -336,6 +342,7 @@ PUBLIC_DAMAGE = {
     "a missing list of ranges": (remove("public/ranges"), "ranges is missing"),
     "a changed epoch-change proof": (flip("public/epochs", 99), "epochs"),
     "a changed key": (flip("public/keys.json", -30), "keys.json"),
+    "the keys of an ended epoch alone": (keep_first_keys, "keys.json"),
 }
 DAMAGE = PRIVATE_DAMAGE | PUBLIC_DAMAGE
 

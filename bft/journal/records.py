@@ -7,7 +7,9 @@ f + 1 replicas vouch for.  docs/reference/files.md has the format.
 import struct
 from collections.abc import Sequence
 from hashlib import sha256
-from typing import Final, NamedTuple, TypeAlias
+from typing import Annotated, Final, NamedTuple, TypeAlias
+
+from msgspec import Meta
 
 from bft.journal.entries import Entry
 from bft.messagepack import pack, typed_reader
@@ -28,16 +30,19 @@ _EVENT: Final = struct.Struct(f">{SALT_BYTES}sQiIH")  # salt, offset, request, o
 _KINDS: Final = {PrePrepare: 2, Prepare: 3, Commit: 4, Checkpoint: 5, ViewChange: 6}  # as in the signatures
 
 Signed: TypeAlias = bytes  # a payload and then its signature
+# Replicas that lie together can sign any record, so reading one checks that each value fits where it goes.
+_Natural: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+_Kind: TypeAlias = Annotated[int, Meta(ge=min(_KINDS.values()), le=max(_KINDS.values()))]
 
 
 class JournalEvent(NamedTuple):
     """An event that the service emitted."""
 
     salt: bytes  #: so that nobody can guess the event from its hash
-    offset: int
-    request: int  #: the place in the batch of the request that emitted it; -1: a timer
-    operation: int  #: the place in that request
-    topic: bytes
+    offset: _Natural
+    request: Annotated[int, Meta(ge=-1, lt=1 << 31)]  #: the emitting request's place in the batch; -1: a timer
+    operation: Annotated[int, Meta(ge=0, lt=1 << 32)]  #: the place in that request
+    topic: Annotated[bytes, Meta(max_length=(1 << 16) - 1)]
     data: bytes
 
     @property
@@ -65,10 +70,10 @@ class NewOutcome(NamedTuple):
 class Record(NamedTuple):
     """The fields of a record."""
 
-    time_ns: int  # of the `Batch`, as is the next
-    reading_ns: int
+    time_ns: _Natural  # of the `Batch`, as is the next
+    reading_ns: _Natural
     requests: tuple[Signed, ...]
-    evidence: tuple[tuple[int, Signed, int, Signed], ...]  # each statement after its kind
+    evidence: tuple[tuple[_Kind, Signed, _Kind, Signed], ...]  # each statement after its kind
     # For each request.  Only the leaf if the request was ordered before, because a faulty primary could otherwise fill
     # the journal with copies of a large result.  None if the batch left the request out.
     outcomes: tuple[NewOutcome | bytes | None, ...]

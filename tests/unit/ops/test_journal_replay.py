@@ -11,10 +11,14 @@ from bft import kv
 from bft.config.runtime import code_digest
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import UpgradeCommand, Versions
+from bft.journal.entries import Entry
+from bft.journal.records import JournalEvent, decode_record
+from bft.messagepack import pack
 from bft.ops.backup import open_backups
 from bft.ops.journal_replay import MissingBatches
 from bft.proofs.changes import Change
 from bft.protocol import messages as m
+from bft_crypto.digests import sha256
 from tests.unit.ops.journaled import Journaled, Patch, bft, paying, putting, typed
 from tests.unit.storage.test_backup_batches import CONFIG, signer
 
@@ -83,6 +87,32 @@ def test_replicas_that_go_on_after_the_end_of_their_epoch_are_convicted(tmp_path
     said = bft("journal", "replay", cluster.archive(tmp_path / "a"), code=CONVICTED)
     assert f"signed batch {end + 1}" in said
     assert "although their epoch had ended" in said
+
+
+EVENT = JournalEvent(bytes(16), 1, 0, 0, b"topic", b"data")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda record: record._replace(time_ns=-1),
+        lambda record: record._replace(reading_ns=-1),
+        lambda record: record._replace(reading_ns=(1 << 64) - 1),
+        lambda record: record._replace(evidence=((1, record.requests[0]) * 2,)),
+        lambda record: record._replace(events=(EVENT._replace(offset=-1),)),
+        lambda record: record._replace(events=(EVENT._replace(request=1 << 31),)),
+        lambda record: record._replace(events=(EVENT._replace(operation=-1),)),
+        lambda record: record._replace(events=(EVENT._replace(topic=bytes(1 << 16)),)),
+    ],
+)
+def test_a_signed_record_with_impossible_values_is_refused_in_words(change, tmp_path):
+    cluster = putting(7)
+    edge, leaf, record = cluster.written[7]
+    record = pack(change(decode_record(record)))
+    entry = Entry.decode(leaf)._replace(record=sha256(record), record_bytes=len(record))
+    cluster.written[7] = edge, entry.encode(), record
+    for command in ("verify", "show", "replay"):
+        assert "batch 8 is none that a replica writes" in bft("journal", command, cluster.archive(tmp_path), code=8)
 
 
 # --- other code

@@ -179,14 +179,11 @@ def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
 
 def _forgeries(recorded: JournalBatch, config: ClusterConfig) -> Iterator[str]:
     """Also of requests that were not executed, because a correct replica votes for no batch that has a forgery."""
-    domains = config.domains
+    domain = config.domain  # a client signs a waiting request again when an epoch begins
     for place, signed in enumerate(recorded.batch.requests):
-        key, inputs = (
-            signed.message.client,
-            (each.signing_input(MessageType.REQUEST, signed.payload) for each in domains),
-        )
-        if not any(verify(key, data, signed.signature) for data in inputs):
-            yield f"request {place} is not signed by its client's key {key.hex()}"
+        key = signed.message.client
+        if not verify(key, domain.signing_input(MessageType.REQUEST, signed.payload), signed.signature):
+            yield f"request {place} is not signed for epoch {config.epoch} by its client's key {key.hex()}"
             yield from [_line("recorded", done, config) for done in _operations(recorded, place)[:1]]
             return
     for evidence in recorded.batch.evidence:

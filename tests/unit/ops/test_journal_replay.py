@@ -70,6 +70,14 @@ def test_a_request_that_its_client_did_not_sign_is_found(tmp_path):
     assert "north/ada  put(key='k', value='mine')" in said
 
 
+def test_a_request_that_was_signed_for_an_ended_epoch_is_a_forgery(tmp_path):
+    cluster = putting(2)
+    withheld = cluster.request("north/ada", kv.encode_put("k", "late"), kind=m.RequestKind.APPLICATION)
+    cluster.begin_epoch()
+    cluster.execute(withheld)
+    assert "for epoch 1" in bft("journal", "replay", cluster.archive(tmp_path), code=CONVICTED)
+
+
 @pytest.mark.parametrize(("by", "code"), [(3, 0), (2, CONVICTED)])
 def test_evidence_counts_only_with_the_signatures_of_the_accused(by: int, code: int, tmp_path):
     cluster = putting(2)

@@ -80,7 +80,7 @@ def replay(
         )
     snapshot, seq, is_over = None if base is None else base.load(blocks), checkpoint, False
     if archive is not None and snapshot is not None:
-        require_same_journal(archive, snapshot)
+        require_same_journal(archive, checkpoint, snapshot)
     if last > checkpoint:
         run = Reexecution(epochs, blocks, snapshot, checkpoint)
         for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):

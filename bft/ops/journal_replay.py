@@ -104,7 +104,7 @@ def _beginning(
         found = backups.verify(backup, archive.epochs)
         if found.root is None:
             raise InvalidArgument(f"{backup} has batches, but no state: name another backup, or none")
-        require_same_journal(archive, state := found.load(blocks))
+        require_same_journal(archive, found.certificate.seq, state := found.load(blocks))
         return found.certificate.seq, state
     root = archive.epochs.configs[0].genesis_root
     if genesis is None and root is None:
@@ -125,14 +125,19 @@ def _beginning(
     return 0, state
 
 
-def require_same_journal(archive: Archive, state: Snapshot) -> None:
-    """Raises VerificationFailed if the archive has the last batch of a certified state, and another history."""
-    edge = edge_in(state)
-    if any(edge.size in kept for kept in archive.ranges) and archive.root_at(edge.size) != edge.root:
-        raise VerificationFailed(
-            f"the backup and the archive have different journals up to batch {edge.size}: more than f replicas have "
-            "signed two histories, or their keys were stolen: keep both as the proof"
-        )
+def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
+    """Raises VerificationFailed if the archive has another journal or state at `seq` than a backup certifies."""
+    has_last, has_next = [any(each in kept for kept in archive.ranges) for each in (seq, seq + 1)]
+    if (has_last or has_next) and archive.root_at(seq) != edge_in(state).root:
+        difference = "journals up to"
+    elif has_next and next(archive.entries(seq + 1, seq + 1)).state != state.root:
+        difference = "states after"
+    else:
+        return
+    raise VerificationFailed(
+        f"the backup and the archive have different {difference} batch {seq}: more than f replicas have signed two "
+        "histories, or their keys were stolen: keep both as the proof"
+    )
 
 
 def _require_batches(archive: Archive, first: Seq, last: Seq) -> None:

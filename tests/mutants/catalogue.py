@@ -1120,7 +1120,7 @@ MUTANTS = (
     Mutant(
         "replay: a backup of another history counts",
         "bft/ops/journal_replay.py",
-        " and archive.root_at(edge.size) != edge.root",
+        " and archive.root_at(seq) != edge_in(state).root",
         " and False",
     ),
     Mutant(

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from bft import kv
 from bft.config.runtime import code_digest
+from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import UpgradeCommand, Versions
 from bft.journal.entries import Entry
@@ -19,6 +20,9 @@ from bft.ops.journal_replay import MissingBatches
 from bft.proofs.changes import Change
 from bft.protocol import messages as m
 from bft_crypto.digests import sha256
+from bft_crypto.merkle import Edge
+from tests.checkpoints import blocks_at
+from tests.unit.governance.test_retired_keys import certified
 from tests.unit.ops.journaled import Journaled, Patch, bft, paying, putting, typed
 from tests.unit.storage.test_backup_batches import CONFIG, signer
 
@@ -185,6 +189,28 @@ def test_a_backup_of_another_history_is_refused(tmp_path):
     archive, file = putting().archive(tmp_path / "a"), other.backup(tmp_path / "b", 8)
     assert "different journals up to batch 8" in bft("journal", "replay", archive, "--backup", file, code=8)
     assert "different journals up to batch 8" in verified(file, "--archive", archive, code=8)
+
+
+@pytest.mark.parametrize("without", [[], [1]], ids=["whole", "after a gap"])
+def test_a_backup_with_the_true_journal_and_another_state_convicts_nobody_and_restores_nothing(without, tmp_path):
+    cluster = putting(7)
+    forged = ReplicatedState(kv.KeyValue())
+    forged.restore(8, cluster.checkpoints[8][1])
+    forged.apply(kv.encode_put("k", "forged"), client=b"", client_name="north/ada", seq=8, time_ns=1)
+    cluster.checkpoints[8] = certified(CONFIG, forged.checkpoint(8), 3, 8), blocks_at(forged, 8)
+    cluster.execute()
+    archive, file = cluster.archive(tmp_path / "a", without=without), cluster.backup(tmp_path / "b", 8)
+    assert "different states after batch 8" in bft("journal", "replay", archive, "--backup", file, code=8)
+    assert "different states after batch 8" in verified(file, "--archive", archive, "--until", 8, code=8)
+
+
+def test_the_batches_after_a_gap_have_to_continue_the_backups_journal(tmp_path):
+    cluster = putting(14)
+    edge = Edge(8, (bytes(32),))
+    for place, (_, leaf, record) in enumerate(cluster.written[8:], 8):
+        cluster.written[place], edge = (edge, leaf, record), edge.extended(leaf)
+    archive, file = cluster.archive(tmp_path / "a", without=[1]), cluster.backup(tmp_path / "b", 8)
+    assert "different journals up to batch 8" in bft("journal", "replay", archive, "--backup", file, code=8)
 
 
 # --- restoring

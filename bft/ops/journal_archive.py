@@ -132,6 +132,8 @@ def verify_archive(path: Path, epochs: Epochs, progress: Progress = ignore) -> V
     try:
         if (proof := path if path.is_file() else public / TWO_HISTORIES).is_file():
             raise TwoHistories.load(proof, epochs)
+        if public != path and not (path / PRIVATE).is_dir():
+            raise VerificationFailed(f"{path / PRIVATE}, with all records, is missing: name {public} to check the rest")
         published = Published.load(public, epochs)
         _verify_keys(public, published.epochs, published.checkpoint.size)
         return _Verifier(path, public, published, progress).run()

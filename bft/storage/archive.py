@@ -78,7 +78,7 @@ def load_stretches(path: Path, epochs: Epochs, content: bytes) -> list[Stretch]:
 def read_stretches(path: Path) -> bytes:
     """The content for `load_stretches`.  Raises VerificationFailed, or OSError."""
     try:
-        return _RANGES.read(path)
+        return _RANGES.read(_regular(path))
     except FileNotFoundError as error:
         raise VerificationFailed(f"{path} is missing") from error
 
@@ -92,7 +92,14 @@ def tiled_from(start: int, end: int) -> int:
 def load_archive_epochs(public: Path, epochs: Epochs) -> Epochs:
     """`epochs`, and the later ones that the archive proves.  Raises VerificationFailed, or OSError."""
     with _naming(public / EPOCHS):
-        return with_proofs(epochs, Epochs.load(epochs.configs[0], public / EPOCHS).proofs)
+        return with_proofs(epochs, Epochs.load(epochs.configs[0], _regular(public / EPOCHS)).proofs)
+
+
+def _regular(path: Path) -> Path:
+    """Somebody else's archive may have a pipe, which would never open."""
+    if path.exists() and not path.is_file():
+        raise VerificationFailed(f"{path} is no regular file")
+    return path
 
 
 def read_bounded(path: Path, bytes_max: int) -> bytes:

@@ -365,6 +365,20 @@ def test_verify_finds_damage_in_a_copy_of_the_public_part(history, first, archiv
         verify_archive(archive / "public", first)
 
 
+def test_an_archive_that_has_lost_all_records_is_not_valid(first, archive):
+    shutil.rmtree(archive / "private")
+    with pytest.raises(VerificationFailed, match="private, with all records, is missing"):
+        verify_archive(archive, first)
+
+
+@pytest.mark.parametrize("name", ["ranges", "epochs"])
+def test_a_pipe_in_place_of_a_file_is_not_waited_for(first, archive, name):
+    (archive / "public" / name).unlink()
+    os.mkfifo(archive / "public" / name)
+    with pytest.raises(VerificationFailed, match=f"{name} is no regular file"):
+        verify_archive(archive, first)
+
+
 def test_the_public_part_alone_proves_all_entries(first, whole):
     verdict = verify_archive(whole / "public", first)
     assert (verdict.coverage.batches, verdict.coverage.until_ns, verdict.has_records) == (SIZE, at(SIZE), False)

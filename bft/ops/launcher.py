@@ -236,9 +236,8 @@ def _stat(pid: int) -> _Stat | None:
     except OSError:
         return None
     fields = text.rpartition(")")[2].split()  # the process's name may contain blanks and parentheses
-    return _Stat(
-        alive=fields[0] not in "ZXx", stopped=fields[0] in "Tt", session=int(fields[3]), started=int(fields[19])
-    )
+    is_alive = fields[0] not in "ZXx" or int(fields[17]) > 1  # the state is the first thread's, which may end first
+    return _Stat(alive=is_alive, stopped=fields[0] in "Tt", session=int(fields[3]), started=int(fields[19]))
 
 
 def _lives(process: ReplicaProcess, directory: Path) -> bool:

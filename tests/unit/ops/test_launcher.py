@@ -198,6 +198,15 @@ def test_a_process_runs_until_its_exit_code_is_known(directory):
     assert launcher.exit_code(process) == 4
 
 
+def test_a_process_runs_until_its_last_thread_has_ended(directory):
+    code = "threading.Timer(0.3, os._exit, [4]).start(); ctypes.CDLL(None).pthread_exit(0)"
+    (directory / "threads.py").write_text(f"import ctypes, os, threading; {code}")
+    process = launcher.start(directory, "threads", settings={"PYTHONPATH": str(directory)}).process
+    while launcher.is_replica(process, directory):
+        pass
+    assert launcher.exit_code(process) == 4
+
+
 @pytest.fixture
 def stranger() -> Iterator[subprocess.Popen[bytes]]:
     """A living process that is no replica."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from bft.client.identity import ClientIdentity
 from bft.codec import FrameMessage, Inspect, Limits, MessageType, decode_body, encode_frame
-from bft.config import ClusterConfig
+from bft.config import ClusterConfig, ReplicaEntry
 from bft.core.effects import Rejection
 from bft.errors import InvalidMessage
 from bft.net.connection import ConnectionSettings, TlsConnection
@@ -33,19 +33,34 @@ class AdminConnection:
     """A connection that carries one request at a time; also the handler of the connection."""
 
     def __init__(self, config: ClusterConfig, identity: ClientIdentity) -> None:
-        self._role = identity.subject.role
+        self._identity = identity
+        self._replica: ReplicaEntry | None = None  # until the first question
         self._limits = limits = Limits.of(config.parameters)
         self.settings: Final = ConnectionSettings(
             config, identity.subject, limits, limits.sdk, follow=_refuse_later_epoch
         )
-        self.connection: TlsConnection  # set by `connected`
+        self.connection: TlsConnection  # set by `dial`
         self._answer: asyncio.Future[tuple[int, bytes]] = asyncio.get_running_loop().create_future()
 
+    async def dial(self, replica: ReplicaEntry) -> None:
+        self.connection = await TlsConnection.dial(
+            replica.client, replica.id, self._identity.context, self.settings, self
+        )
+        self._replica = replica
+
+    async def _greeted(self) -> TlsConnection:
+        """Dial once more if the replica has hung up without a word: at an epoch's end it does that to everybody."""
+        await asyncio.shield(self.connection.begun)
+        if self._replica is not None and not (self.connection.was_open or self.connection.reason):
+            await self.dial(self._replica)
+            await asyncio.shield(self.connection.begun)
+        self._replica = None
+        return self.connection
+
     async def ask(self, question: FrameMessage) -> tuple[int, bytes]:
-        """Type and body of the answer.  Raises BadResponse, InvalidMessage or TimeoutError."""
-        connection = self.connection
+        """Type and body of the answer.  Raises BadResponse, InvalidMessage, TimeoutError or OSError."""
         async with asyncio.timeout(ANSWER_S):
-            await asyncio.shield(connection.begun)
+            connection = await self._greeted()
             connection.send(encode_frame(question))
             connection.flush()
             await asyncio.wait((self._answer, connection.lost), return_when=asyncio.FIRST_COMPLETED)
@@ -65,7 +80,7 @@ class AdminConnection:
             return BadResponse(self.connection.reason)
         if not self.connection.was_open:  # a replica sends HELLO as soon as TLS has accepted the certificate
             return AccessDenied(_NOT_ACCEPTED)
-        if self._role is not Role.ADMIN:
+        if self._identity.subject.role is not Role.ADMIN:
             return AccessDenied("the certificate is a client's, and not an administrator's")
         return BadResponse("closed the connection")
 
@@ -92,8 +107,8 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
 
     Raises OSError, or UnicodeError for a malformed host.
     """
-    admin, address = AdminConnection(config, identity), config.replicas[replica].client
-    admin.connection = await TlsConnection.dial(address, replica, identity.context, admin.settings, admin)
+    admin = AdminConnection(config, identity)
+    await admin.dial(config.replicas[replica])
     try:
         yield admin
     finally:

@@ -9,6 +9,7 @@ import pytest
 from bft.cli import main
 from bft.client.admin import BadResponse, inspect
 from bft.errors import ExitCode
+from bft.net.connection import TlsConnection
 from bft.ops import observation
 from bft.ops.directory import ClusterDirectory
 from tests.integration.harness import identity_of, make_cluster, running_cluster
@@ -53,3 +54,21 @@ async def test_a_client_is_not_told_that_a_cluster_is_dead_which_only_administra
     for command in (["cluster", "status"], ["doctor"], ["evidence", "list"]):
         assert await asyncio.to_thread(main.run, [*command, str(tmp_path)]) == ExitCode.CONFIGURATION
         assert " NAME --admin` makes one" in capsys.readouterr().err
+
+
+async def test_a_replica_that_hangs_up_once_in_the_greeting_is_not_said_to_refuse_the_certificate(
+    tmp_path, monkeypatch
+):
+    """At the end of an epoch all replicas close the connections that are not open yet."""
+    cluster, say, hung_up = make_cluster(tmp_path, n=1), TlsConnection._say, list[TlsConnection]()
+
+    def hang_up_once(connection, messages):
+        if connection.dialled is not None or hung_up:
+            return say(connection, messages)
+        hung_up.append(connection)
+        return connection.close()
+
+    monkeypatch.setattr(TlsConnection, "_say", hang_up_once)
+    async with running_cluster(tmp_path, 1):
+        assert (await inspect(cluster, 0, identity_of(tmp_path, "admin")))["id"] == 0
+    assert hung_up

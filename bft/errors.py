@@ -1,4 +1,4 @@
-"""Errors, and the exit codes that report errors to scripts.
+"""Errors, and the exit codes that report them to scripts.
 
 There are four kinds, which are never mixed.  A peer's fault (`InvalidMessage` here, `Rejection` in the core) is counted
 and never reaches a user.  A user's mistake is a `BftError`.  A failure of the machine is a `BftError` too, with a
@@ -56,7 +56,7 @@ class BftError(Exception):
 
     @classmethod
     def of_file(cls, path: object, error: OSError) -> Self:
-        """The error for `error`, about the file that `error` names or otherwise about `path`."""
+        """The error for `error`, about the file that it names or otherwise about `path`."""
         return cls(f"{error.filename or path}: {error.strerror}")
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -158,8 +158,8 @@ class NoQuorum(BftError):
 class Timeout(BftError, TimeoutError):
     """No result in time; also a builtin TimeoutError, and therefore an OSError.
 
-    With `ambiguous` the operation was sent, and may have executed or may execute later, at most once.  Otherwise the
-    operation did not execute and never will.
+    With `ambiguous` the operation was sent, and may have executed or may execute later, at most once.  Otherwise it
+    did not execute and never will.
     """
 
     exit_code = ExitCode.UNAVAILABLE
@@ -183,9 +183,9 @@ class Overloaded(BftError):
 
 
 class ApplicationError(BftError):
-    """The service refused the operation, and the operation's writes are rolled back.
+    """The service refused the operation, and its writes are rolled back.
 
-    A service raises the error, and clients and `bft.testing.ServiceHarness` raise the error again.  `code` is 1..32
+    A service raises the error, and clients and `bft.testing.ServiceHarness` raise it again.  `code` is 1..32
     printable ASCII characters.  A replica cuts `message` after 256 characters.
     """
 
@@ -196,7 +196,7 @@ class ApplicationError(BftError):
 
 
 class Compacted(BftError):
-    """The history no longer reaches back so far: all events are known only from `revision` on.
+    """The history no longer reaches back that far: all events are known only from `revision` on.
 
     Read the current state, and watch from the revision of that read.
     """

@@ -66,7 +66,7 @@ def connect(
 
     Opening waits for a session, which needs a working cluster.  With ``session=False`` opening waits for one replica
     only, and the first operation that is ordered opens the session.  So a client that only reads has nothing ordered,
-    and gets stale reads and proofs also while the other replicas are down.  Raises ConfigurationError or
+    and gets stale reads and proofs even while the other replicas are down.  Raises ConfigurationError or
     EnvironmentFailure.
     """
     place = Path(path)
@@ -188,7 +188,7 @@ class Client(KeyValueClient):
         fresh: bool = False,
         timeout: float | timedelta | None = None,
     ) -> EventReceipt:
-        """The receipt of the event at ``offset``, also long after subscriptions have lost the event.
+        """The receipt of the event at ``offset``, even long after subscriptions have lost it.
 
         The service has to let this client subscribe now: to the event's whole topic, or to ``topic_prefix``, with which
         the topic has to begin.
@@ -307,7 +307,7 @@ class Client(KeyValueClient):
     ) -> Stored:
         """The value that the service stored under ``key`` at a stable checkpoint, with a proof.
 
-        One replica answers, and another replica if the proof does not hold, is older than ``max_age`` seconds or does
+        One replica answers, and another one if the proof does not hold, is older than ``max_age`` seconds or does
         not come, or if ``check`` raises VerificationFailed for the proof's content.  Raises NoProof when no replica
         helps, as before the first checkpoint.
 
@@ -362,7 +362,7 @@ class Client(KeyValueClient):
         A change has all events of one revision, so you see a transaction as a whole.  The watch begins with revision
         ``since``, or with the next change.  At least one correct replica vouches for each change, and none is
         left out; the watch survives lost connections and view changes.  With ``previous`` each event has the entry
-        that the event replaced, unless that entry was very large.  ``start`` and ``end`` narrow the keys as in `range`.
+        that it replaced, unless that entry was very large.  ``start`` and ``end`` narrow the keys as in `range`.
         With ``progress``, about once a second a change without events tells how far only other keys have changed.
 
         To miss nothing and repeat nothing, resume after the revision that you read or handled last:
@@ -482,7 +482,7 @@ class Client(KeyValueClient):
         ttl: float | timedelta = 10,
         wait: float | timedelta | None = None,
     ) -> AbstractAsyncContextManager[Lock]:
-        """The lock ``name`` for an ``async with`` block; waiters get the lock first come, first served.
+        """The lock ``name`` for an ``async with`` block; waiters get it first come, first served.
 
         Also an election: the holder leads, and `holder` returns the leader's ``value``.
 

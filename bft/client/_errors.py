@@ -23,14 +23,14 @@ class NotAuthorised(BftError):
 
 
 class UpgradeRefused(BftError):
-    """The replicas refuse to order an upgrade; the upgrade was not executed."""
+    """The replicas refuse to order an upgrade; it was not executed."""
 
     def __init__(self) -> None:
         super().__init__("the replicas do not know that version of execution, or this client may not upgrade")
 
 
 class ResultLost(BftError):
-    """The operation executed, but the replicas no longer have the result. Do not submit the operation again."""
+    """The operation executed, but the replicas no longer have the result. Do not submit it again."""
 
 
 class LeaseLost(BftError):
@@ -45,7 +45,7 @@ class LockHeld(BftError):
 
 
 class NoReceipt(VerificationFailed):
-    """The operation executed and `result` is right, but the replies do not prove the result to a third party."""
+    """The operation executed and `result` is right, but the replies do not prove it to a third party."""
 
     def __init__(self, text: str, result: Any) -> None:
         super().__init__(text)

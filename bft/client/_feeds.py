@@ -11,7 +11,7 @@ from bft.service.events import EventsGone, Offset, ServiceEvent, Subscription, d
 
 
 class Change(NamedTuple):
-    """All events of one revision, applied atomically. To resume after the change, watch since ``revision + 1``."""
+    """All events of one revision, applied atomically. To resume after it, watch since ``revision + 1``."""
 
     revision: int
     events: tuple[kv.Event, ...]

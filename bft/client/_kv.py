@@ -80,7 +80,7 @@ class KeyValueClient(ABC):
     ) -> ProvenEntry:
         """The entry of ``key`` at a stable checkpoint, with a proof that third parties can verify too.
 
-        One replica answers, and another replica if the proof does not hold.  A faulty replica may choose an old
+        One replica answers, and another one if the proof does not hold.  A faulty replica may choose an old
         checkpoint: ``max_age`` limits the age in seconds, by the local clock.  Raises NoProof when no replica has such
         a proof, as before the first checkpoint.
 
@@ -107,9 +107,9 @@ class KeyValueClient(ABC):
     ) -> int:
         """Write ``value`` and return the revision, which is one more than the store's revision before.
 
-        With ``ttl`` the key is removed after so many seconds, unless written again.  The key never expires early, but
-        may stay longer, after an outage for example.  With ``lease``, a `Lease` or its number, the key is removed when
-        that lease ends.
+        With ``ttl`` the key is removed after that many seconds, unless it is written again.  It never expires early,
+        but may stay longer, after an outage for example.  With ``lease``, a `Lease` or its number, the key is removed
+        when that lease ends.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> await client.put(b"lease", b"worker 7", ttl=30) > revision
@@ -145,7 +145,7 @@ class KeyValueClient(ABC):
         return read(kv.decode_get, await self.query(operation, ordered=ordered, timeout=timeout))
 
     async def delete(self, key: bytes | str, *, timeout: float | timedelta | None = None) -> DeleteResult:
-        """Remove ``key``; return whether the key existed, and the store's revision.
+        """Remove ``key``; return whether it existed, and the store's revision.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.delete(b"greeting")).deleted, (await client.delete(b"greeting")).deleted
@@ -161,9 +161,9 @@ class KeyValueClient(ABC):
         prefix: bytes | str | None = None,
         timeout: float | timedelta | None = None,
     ) -> DeleteRangeResult:
-        """Remove the keys with start <= key < end (None: to the last key); with ``prefix``, only keys with the prefix.
+        """Remove the keys with start <= key < end (None: to the last key); with ``prefix``, only keys with that prefix.
 
-        One operation removes some thousand keys.  If there are more, go on from the result's ``next``.
+        One operation removes a few thousand keys.  If there are more, go on from the result's ``next``.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -192,7 +192,7 @@ class KeyValueClient(ABC):
 
         With ``prefix``, only keys with that prefix.  If there are more entries, the result's ``next`` is the next
         page's ``start``; `scan` reads all pages.  With ``revision``, the entries as they were at that revision: raises
-        Compacted if the history does not reach back so far.  With ``count``, the result's ``count`` is the number of
+        Compacted if the history does not reach back that far.  With ``count``, the result's ``count`` is the number of
         keys in the whole range.  With ``keys_only``, the entries have empty values.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
@@ -234,7 +234,7 @@ class KeyValueClient(ABC):
     ) -> AsyncGenerator[tuple[bytes, Entry], None]:
         """All entries of a range, read in pages of at most ``limit`` entries.
 
-        Each page shows a later moment than the page before, or all show ``revision``.  ``timeout`` is for one page.
+        Each page shows a later moment than the one before, or all show ``revision``.  ``timeout`` is for one page.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")

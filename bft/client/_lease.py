@@ -40,16 +40,16 @@ class Lease:
 
     @property
     def remaining(self) -> float:
-        """For how many seconds the lease is sure to last without a renewal; 0 if the lease is lost."""
+        """For how many seconds the lease is sure to last without a renewal; 0 if it is lost."""
         return max(self._until - _now(), 0.0)
 
     def check(self) -> None:
-        """Raise LeaseLost if the lease may have expired. Reads the clock, and so is right also after a pause."""
+        """Raise LeaseLost if the lease may have expired. Reads the clock, and so is right even after a pause."""
         if not self.remaining:
             raise LeaseLost(f"lease {self.id} {self._trouble}")
 
     async def begin(self) -> None:
-        """Get the lease, and renew the lease until `end`. Raises the errors of `Client.call`."""
+        """Get the lease, and renew it until `end`. Raises the errors of `Client.call`."""
         sent = _now()
         self.id = kv.decode_lease_new((await self._client.call(kv.encode_lease_new(self.ttl))).value).lease
         self._until = self._lasts_until(sent)

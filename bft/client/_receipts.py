@@ -21,7 +21,7 @@ Order: TypeAlias = Callable[[RequestKind, bytes, float | timedelta | None, Vouch
 
 
 class WithReceipt(NamedTuple, Generic[T]):
-    """A result, and the proof of the result for third parties.  False if the result is, as after a failed `cas`."""
+    """A result, and its proof for third parties.  False if the result is false, as after a failed `cas`."""
 
     result: T  #: as without a receipt
     receipt: Receipt  #: `receipt.save(path)` for `bft receipt verify`
@@ -117,7 +117,7 @@ class ReceiptClient:
     txn = _proving(KeyValueClient.txn)
 
     async def last(self, action: Callable[[KeyValueClient], Awaitable[T]]) -> WithReceipt[T]:
-        """Give ``action`` a client for one call after the other; return its result and the receipt of its last call.
+        """Give ``action`` a client for one call after another; return its result and the receipt of its last call.
 
         >>> status, receipt = await client.with_receipt.last(lambda proving: proving.store_status())
         """

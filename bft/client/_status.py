@@ -15,7 +15,7 @@ class ReplicaStatus:
 
 @dataclass(frozen=True, slots=True)
 class ClientStatus:
-    """The state of a client, and the client's knowledge of the cluster."""
+    """The state of a client, and what it knows about the cluster."""
 
     cluster: str
     client: str  #: name in the client's certificate

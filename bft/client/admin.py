@@ -118,7 +118,7 @@ class Admin:
         return time_ns, [proposal for proposal in found if proposal is not None]
 
     async def proposal(self, digest: bytes) -> PendingCommand | None:
-        """A proposal as it stands now; None if the cluster has forgotten the proposal.
+        """A proposal as it stands now; None if the cluster has forgotten it.
 
         >>> await admin.proposal(bytes(32)) is None
         True

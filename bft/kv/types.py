@@ -192,7 +192,7 @@ class CasResult(_Result, frozen=True):
 
 
 class TxnResult(_Result, frozen=True):
-    """The branch that a transaction took, the results of the branch's operations, and the store's revision.
+    """The branch that a transaction took, the results of its operations, and the store's revision.
 
     The result is false unless `succeeded`, that is, if the transaction took the branch `otherwise`.
     """

@@ -43,7 +43,7 @@ class EventsGone(BftError):
 
 
 class ServiceEvent(NamedTuple):
-    """An event that a service emitted.  To resume after the event, subscribe with ``offset + 1``."""
+    """An event that a service emitted.  To resume after it, subscribe with ``offset + 1``."""
 
     offset: Offset  #: of this event alone
     topic: bytes

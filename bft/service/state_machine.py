@@ -1,6 +1,6 @@
 """The interface between a replicated service and the framework: `StateMachine` and the contexts.
 
-A service is a deterministic function over `ctx.store`.  The service may depend only on the context and the operation,
+A service is a deterministic function over `ctx.store`.  It may depend only on the context and the operation,
 keeps nothing between calls except in the store, and reads no clock, randomness or file.
 """
 
@@ -112,9 +112,9 @@ class ReadContext(Struct, frozen=True, kw_only=True):
 
     store: ReadStore
     #: The agreed clock, a service's only clock: increases with every batch, and advances as time passes at correct
-    #: replicas.  The clock measures durations and is no calendar, because outages of the cluster do not count.
+    #: replicas.  The clock measures durations and is not a calendar, because outages of the cluster do not count.
     time_ns: int
-    seq: int  #: of the batch, so shared by several operations; a restored cluster counts anew
+    seq: int  #: of the batch, so shared by several operations; a restored cluster starts counting again
     #: In a cluster that was restored from a backup: offsets that the old cluster may have given out after the
     #: backup.  A client may remember such an offset, which never existed in the restored cluster.
     lost_offsets: range
@@ -149,7 +149,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
 
 
 class Context(ReadContext, frozen=True, kw_only=True):
-    """Everything that an ordered operation may depend on besides the operation's bytes.  Valid during `apply` only."""
+    """Everything that an ordered operation may depend on besides its own bytes.  Valid during `apply` only."""
 
     store: ReadWriteStore
     #: Of this operation and its first event: from 1, ascending in the agreed order, never reused.  A plain int, which
@@ -165,7 +165,7 @@ class Context(ReadContext, frozen=True, kw_only=True):
 
 
 class StateMachine(ABC):
-    """A service: a deterministic function over `ctx.store`; created once a process.
+    """A service: a deterministic function over `ctx.store`; created once per process.
 
     The constructor gets the cluster's `[service_options]` as keyword arguments, the same at every replica.
     """
@@ -185,8 +185,8 @@ class StateMachine(ABC):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         """Execute one ordered operation and return the result, at most 2 MiB.
 
-        A client may send any bytes as `operation`: treat the bytes as hostile.  Raise `ApplicationError` to refuse the
-        operation.  Anything else that is raised, also a `BaseException`, is a bug of the service: the writes are rolled
+        A client may send any bytes as `operation`: treat them as hostile.  Raise `ApplicationError` to refuse the
+        operation.  Any other exception, even a `BaseException`, is a bug of the service: the writes are rolled
         back as well, the client gets `internal`, and the replica logs the exception.  An operation that
         recurses more than 500 calls deep is refused with `too_deep`.  `MemoryError` depends on the host, not on the
         operation, and stops the replica.
@@ -200,7 +200,7 @@ class StateMachine(ABC):
         """Write the changes that time alone causes; `ctx.client` is empty.
 
         Called at the beginning of each batch while something is due.  No tenant pays for the work, and every request
-        waits for the work: do a few milliseconds of work at most, and leave the rest for the next call.
+        waits for it: do a few milliseconds of work at most, and leave the rest for the next call.
         """
 
     def postpone_due(self, ctx: Context) -> bool:

@@ -1,6 +1,6 @@
 """What the built-in key-value store needs beyond `StateMachine`: watches, a history, and speed.
 
-This is no public interface.  Any other service gets the defaults.
+This is not a public interface.  Any other service gets the defaults.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

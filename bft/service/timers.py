@@ -46,7 +46,7 @@ class Timer(Method, Generic[P]):
     def schedule(self, ctx: Context, at_ns: int, /, *arguments: P.args, **named: P.kwargs) -> None:
         """Have the method called once the agreed clock (`ctx.time_ns`) has reached `at_ns`.
 
-        A timer cannot be cancelled: let the method look whether there is still something to do.  Equal calls of one
+        A timer cannot be cancelled: let the method check whether there is still something to do.  Equal calls of one
         client for the same time are one.
         """
         encoded = self.arguments.encode(ctx, self.bound(*arguments, **named))

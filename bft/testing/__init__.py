@@ -1,4 +1,4 @@
-"""Tools with which the author of a service tests the service without a cluster."""
+"""Tools for testing a service without a cluster."""
 
 from bft.testing.determinism import NotDeterministic, check_determinism
 from bft.testing.harness import ServiceHarness

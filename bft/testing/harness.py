@@ -23,7 +23,7 @@ _IDLE_BATCH_GAP_NS: Final = SECOND // 40  # as in an idle cluster
 
 
 class ServiceHarness:
-    """Runs a service without a cluster: one operation after the other, each in a batch of its own.
+    """Runs a service without a cluster: one operation after another, each in a batch of its own.
 
     >>> from bft.kv import KeyValue, decode_get, encode_get, encode_put
     >>> harness = ServiceHarness(KeyValue())

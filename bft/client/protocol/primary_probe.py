@@ -1,7 +1,7 @@
 """Chooses the requests that a client sends to all replicas at once, so that the backups can measure the primary.
 
 A primary may delay a request that no backup knows of, until the client retransmits.  When the backups know the request
-too, the backups measure the delay, and replace a primary that is slow without a reason (`slow_primary` in `bft.core`).
+too, they measure the delay, and replace a primary that is slow without a reason (`slow_primary` in `bft.core`).
 A request to all costs n - 1 messages more each way, so only a random sample goes to all: few requests while all is
 well, more while requests take longer than before.  Of many concurrent requests about one is enough, so
 an overloaded cluster gets no more load than before.

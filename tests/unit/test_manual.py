@@ -1,9 +1,12 @@
-"""The manual names only what exists: pages, sections, commands, options and targets of make."""
+"""The manual names only what exists: pages, sections, commands, options, targets of make and code."""
 
+import ast
 import re
 import shlex
 from collections.abc import Iterator
 from functools import cache
+from importlib.util import find_spec
+from itertools import pairwise
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
@@ -17,6 +20,7 @@ from bft.cli.main import bft
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
+CELL_WORDS_MAX = 60
 
 
 def name_of(page: Path) -> str:
@@ -147,3 +151,62 @@ def test_no_page_for_users_names_a_commit(page):
     prose = " ".join(token.content for token in tokens(page) if token.type in ("text", "code_inline"))
     hashes = re.findall(r"(?<![\w-])(?=\d*[a-f])(?=[a-f]*\d)(?:[0-9a-f]{7}|[0-9a-f]{40})\b", prose)
     assert set(hashes) - {"ed25519"} == set()
+
+
+@every_page
+def test_no_table_cell_is_a_paragraph(page):
+    cells = [text.content for opening, text in pairwise(tokens(page)) if opening.type == "td_open"]
+    assert [cell for cell in cells if len(cell.split()) > CELL_WORDS_MAX] == []
+
+
+@cache
+def definitions() -> set[str]:
+    """Each class, function, constant and field of `bft`, and each member of a class also as `Class.member`."""
+    found: set[str] = set()
+    for file in (ROOT / "bft").rglob("*.py"):
+        for statement in ast.parse(file.read_text()).body:
+            found.update(defined_by(statement))
+            if isinstance(statement, ast.ClassDef):
+                for member in (name for part in statement.body for name in defined_by(part)):
+                    found.update((member, f"{statement.name}.{member}"))
+    return found
+
+
+def defined_by(statement: ast.stmt) -> list[str]:
+    match statement:
+        case ast.ClassDef(name=name) | ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
+            return [name]
+        case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
+            return [name]
+    return []
+
+
+def unknown_names(spans: list[str]) -> Iterator[str]:
+    """The spans that name no file or definition. A bare file is in `bft/core`, or beside the last file with a path."""
+    folder = ROOT / "bft/core"
+    for span in spans:
+        if span.startswith("bft/"):
+            path = ROOT / span
+            folder = path if path.is_dir() else path.parent
+            exists = path.exists()
+        elif span.endswith(".py"):
+            exists = (folder / span).exists() or (ROOT / "bft/core" / span).exists()
+        elif re.fullmatch(r"bft[._][\w.]+", span):
+            exists = find_spec(span) is not None
+        else:
+            exists = not re.fullmatch(r"[A-Z]\w+(\.\w+)?|\w*_\w+", span) or span in definitions()
+        if not exists:
+            yield span
+
+
+@pytest.mark.parametrize("page", [DOCS / "internals/code.md", DOCS / "consensus.md"], ids=name_of)
+def test_every_file_class_and_method_that_a_guide_to_the_code_cites_exists(page):
+    spans = [token.content for token in tokens(page) if token.type == "code_inline"]
+    assert list(unknown_names(spans)) == []
+
+
+@pytest.mark.parametrize(
+    "span", ["bft/core/gone.py", "gone.py", "bft.core.gone", "Gone", "_on_gone", "Replica.gone", "Ordering.recover"]
+)
+def test_a_wrong_name_of_code_is_noticed(span):
+    assert list(unknown_names([span])) == [span]

@@ -107,6 +107,12 @@ def test_no_page_links_to_a_page_that_the_site_does_not_have():
     assert outside == []
 
 
+def test_every_drawing_is_on_a_page_with_an_alt_text():
+    images = [(page, token) for page in PAGES for token in tokens(page) if token.type == "image" and token.content]
+    shown = {(page.parent / str(token.attrGet("src"))).resolve() for page, token in images}
+    assert set((DOCS / "drawings").iterdir()) - shown == set()
+
+
 def test_the_index_lists_every_page():
     index = DOCS / "index.md"
     assert set(DOCS.rglob("*.md")) - {index} - {file for file, _ in links(index)} == set()

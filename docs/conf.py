@@ -12,6 +12,9 @@ project = "bft"
 release = __version__
 html_title = f"bft {release}"
 html_theme = "furo"
+html_static_path = ["_static"]
+html_css_files = ["site.css"]
+html_js_files = ["copy.js"]
 html_show_copyright = False
 html_copy_source = False
 html_use_index = False
@@ -40,7 +43,25 @@ def add_navigation(_app: Any, page: str, source: list[str]) -> None:
             caption = section.partition("\n")[0]
             rows = re.findall(r"^\| \[(.+?)\]\((.+?)\.md\)", section, re.MULTILINE)
             entries = "".join(f"{title} <{path}>\n" for title, path in rows)
-            source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n"
+            if entries:
+                source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n"
+
+
+def show_examples(_app: Any, page: str, source: list[str]) -> None:
+    """An example that a table links to is listed below the table, folded, and the page's links to it lead there."""
+    labels = {}
+    for table in re.findall(r"(?:^\|.*\n)+", source[0], re.MULTILINE):
+        listings = ""
+        for path in dict.fromkeys(re.findall(r"\]\((\.\./examples/[\w/]+\.\w+)\)", table)):
+            name = path.removeprefix("../examples/")
+            labels[path] = label = re.sub(r"\W", "-", f"{page}-{name}")
+            listings += (
+                f'\n<details class="example"><summary>{name}</summary>\n\n({label})=\n'
+                f"```{{literalinclude}} {path}\n:language: {name.rpartition('.')[2]}\n```\n\n</details>\n"
+            )
+        source[0] = source[0].replace(table, table + listings)
+    for path, label in labels.items():
+        source[0] = source[0].replace(f"]({path})", f"](#{label})")
 
 
 def show_verbatim(_app: Any, _context: Any, lines: list[str]) -> None:
@@ -63,6 +84,7 @@ def tidy_docstring(_app: Any, _kind: str, _name: str, value: object, _options: A
 def setup(app: Any) -> None:
     """Sphinx calls this function after loading the extensions."""
     app.connect("source-read", add_navigation)
+    app.connect("source-read", show_examples)
     app.connect("autodoc-process-docstring", tidy_docstring)
     app.connect("sphinx-click-process-description", show_verbatim)
     app.connect("sphinx-click-process-epilog", show_verbatim)

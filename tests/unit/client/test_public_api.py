@@ -34,6 +34,13 @@ def test_the_documentation_lists_exactly_the_public_names():
     assert sorted(re.findall(r"`(\w+)`", table)) == sorted(PUBLIC)
 
 
+def test_the_reference_has_every_public_name_and_every_method_of_a_client():
+    page = (ROOT / "docs" / "reference" / "api.md").read_text()
+    listed = set(re.findall(r"^\.\. auto\w+:: bft\.(?:[a-z_]+\.)*([\w.]+)$", page, re.MULTILINE))
+    methods = {f"Client.{name}" for name in dir(bft.Client) if not name.startswith("_")}
+    assert {*PUBLIC, *methods} - listed == set()
+
+
 def test_no_page_uses_a_name_that_is_not_public():
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "docs").rglob("*.py")]
     texts = [page.read_text() for page in pages if page.name != "CHANGELOG.md"]

@@ -10,10 +10,12 @@ import contextlib
 import fcntl
 import os
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,10 +27,12 @@ REPLICA_MODULE: Final = "bft.node"
 # In a user's shell BFT_CLUSTER names the cluster for clients; a replica would mistake the variable for a setting.
 # The passphrase or PIN of a member's keys must not outlive the command in a process that faces the network.
 _NOT_INHERITED: Final = SECRET_VARIABLES | {"BFT_CLUSTER"}
-# The child calls `setsid`, because the `posix_spawn` of some Pythons (conda-forge's) cannot start a session.
-_IN_A_NEW_SESSION: Final = "import os, sys; os.setsid(); os.execv(sys.executable, [sys.executable, *sys.argv[1:]])"
+# A child inherits the signals that `start` blocks.  It unblocks them itself, because `preexec_fn` is unsafe in threads.
+_UNBLOCKED: Final = (
+    "import os, signal, sys; signal.pthread_sigmask(signal.SIG_SETMASK, ()); "
+    "os.execv(sys.executable, [sys.executable, *sys.argv[1:]])"
+)
 _POLL_S: Final = 0.02
-_RECOGNISED_S: Final = 5.0
 _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _TAIL_BYTES: Final = 64 * 1024
 
@@ -173,71 +177,36 @@ def tail(log: Path, lines: int, *, since: int = 0) -> list[str]:
 def _spawn(
     directory: Path, log: Path, module: str, arguments: Sequence[str], settings: Mapping[str, str]
 ) -> ReplicaProcess:
-    with _without_inheritable_files():
-        pid = os.posix_spawn(
-            sys.executable,
-            [sys.executable, "-I", "-S", "-c", _IN_A_NEW_SESSION, "-P", "-m", module, str(directory), *arguments],
-            {**replica_environment(), **settings},
-            file_actions=[
-                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-                (os.POSIX_SPAWN_OPEN, 1, str(log), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
-                (os.POSIX_SPAWN_DUP2, 1, 2),
-            ],
-            setsigmask=[],
+    with open(log, "ab", opener=partial(os.open, mode=0o600)) as output:
+        child = subprocess.Popen(  # noqa: S603 - our own interpreter, and no shell
+            [sys.executable, "-I", "-S", "-c", _UNBLOCKED, "-P", "-m", module, str(directory), *arguments],
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            env={**replica_environment(), **settings},
+            start_new_session=True,
         )
-    return _recognisable(pid, directory)
-
-
-@contextlib.contextmanager
-def _without_inheritable_files() -> Iterator[None]:
-    """Keep a replica from inheriting open files, such as the lock of a calling script.
-
-    `posix_spawn` cannot close the files instead, because `posix_spawn` refuses numbers above the limit of open files.
-    """
-    inherited = []
-    for entry in Path("/proc/self/fd").iterdir():
-        descriptor = int(entry.name)
-        with contextlib.suppress(OSError):  # the listing's own descriptor is closed again
-            if descriptor > 2 and os.get_inheritable(descriptor):
-                os.set_inheritable(descriptor, False)
-                inherited.append(descriptor)
-    try:
-        yield
-    finally:
-        for descriptor in inherited:
-            with contextlib.suppress(OSError):  # closed meanwhile, in another thread
-                os.set_inheritable(descriptor, True)
-
-
-def _recognisable(pid: int, directory: Path) -> ReplicaProcess:
-    """The new process, once the session exists and `is_replica` holds; both take a moment after the start."""
-    stat = _stat(pid)
-    process = ReplicaProcess(pid, stat.started if stat else 0)
-    deadline = time.monotonic() + _RECOGNISED_S
-    while time.monotonic() < deadline:
-        stat = _stat(pid)
-        if stat is None or not stat.alive or (stat.session == pid and is_replica(process, directory)):
-            break
-        time.sleep(0.001)
-    return process
+    # The process outlives this object.  Otherwise `subprocess` would warn of that, and reap it before `exit_code` does.
+    child.returncode = 0
+    stat = _stat(child.pid)
+    return ReplicaProcess(child.pid, stat.started if stat else 0)
 
 
 class _Stat(NamedTuple):
     alive: bool
     stopped: bool
-    session: int
     started: int
 
 
 def _stat(pid: int) -> _Stat | None:
-    """State, session and start time of a process; proc(5)."""
+    """State and start time of a process; proc(5)."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except OSError:
         return None
     fields = text.rpartition(")")[2].split()  # the process's name may contain blanks and parentheses
     is_alive = fields[0] not in "ZXx" or int(fields[17]) > 1  # the state is the first thread's, which may end first
-    return _Stat(alive=is_alive, stopped=fields[0] in "Tt", session=int(fields[3]), started=int(fields[19]))
+    return _Stat(alive=is_alive, stopped=fields[0] in "Tt", started=int(fields[19]))
 
 
 def _lives(process: ReplicaProcess, directory: Path) -> bool:

@@ -74,17 +74,14 @@ def test_a_started_process_has_a_session_of_its_own(directory):
     assert os.getsid(pid) == pid != os.getsid(0)
 
 
-def test_a_process_gets_its_session_from_a_python_whose_posix_spawn_has_no_setsid(directory, monkeypatch):
-    posix_spawn = os.posix_spawn
+def test_a_started_process_blocks_no_signal(directory):
+    pid = start(directory).process.pid
+    assert "SigBlk:\t0000000000000000\n" in Path(f"/proc/{pid}/status").read_text()
 
-    def as_in_conda(*arguments, **options):
-        if options.get("setsid"):
-            raise NotImplementedError("posix_spawn: setsid unavailable on this platform")
-        return posix_spawn(*arguments, **options)
 
-    monkeypatch.setattr(os, "posix_spawn", as_in_conda)
-    pid = launcher.start(directory, "sleeper").process.pid
-    assert os.getsid(pid) == pid
+def test_only_the_owner_may_read_the_log(directory):
+    start(directory)
+    assert (directory / launcher.LOG_FILE).stat().st_mode & 0o777 == 0o600
 
 
 def test_a_started_process_imports_nothing_from_the_current_directory(directory, monkeypatch):
@@ -188,6 +185,13 @@ def test_the_exit_code_of_a_process_that_ended_is_known(directory):
             break
         time.sleep(0.02)
     assert code == 4
+
+
+def test_running_another_program_does_not_lose_the_exit_code(directory):
+    process = start(directory, "--fail").process
+    os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+    subprocess.run([sys.executable, "-c", ""], check=True)
+    assert launcher.exit_code(process) == 4
 
 
 def test_a_process_runs_until_its_exit_code_is_known(directory):

@@ -4,12 +4,10 @@ A block's name contains the block's hash, so a name never gets another meaning. 
 share the blocks that they have in common.
 """
 
+from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict
 from collections.abc import Callable
-from itertools import islice
-from typing import Any, Final, NoReturn, Protocol
-
-from sortedcontainers import SortedDict
+from typing import Final, NoReturn, Protocol
 
 from bft.state.nodes import Node, decode_node
 
@@ -44,29 +42,32 @@ class BlockStore(Protocol):
 
 
 class MemoryBlockStore:
-    """A `BlockStore` without a disk."""
+    """A `BlockStore` without a disk, for the simulator and tests: adding or deleting a block shifts a list of names."""
 
     def __init__(self) -> None:
-        self._blocks: Any = SortedDict()
+        self._blocks: dict[bytes, bytes] = {}
+        self._names: list[bytes] = []  # sorted
 
     def get(self, name: bytes) -> bytes | None:
-        content: bytes | None = self._blocks.get(name)
-        return content
+        return self._blocks.get(name)
 
     def put(self, name: bytes, content: bytes) -> None:
+        if name not in self._blocks:
+            insort(self._names, name)
         self._blocks[name] = content
 
     def delete(self, name: bytes) -> None:
-        self._blocks.pop(name, None)
+        if self._blocks.pop(name, None) is not None:
+            del self._names[bisect_left(self._names, name)]
 
     def names(self, after: bytes, limit: int) -> list[bytes]:
-        names = self._blocks.irange(after, inclusive=(False, True))
-        return list(islice((name for name in names if name != REMNANTS), limit))
+        start = bisect_right(self._names, after)
+        return [name for name in self._names[start : start + limit + 1] if name != REMNANTS][:limit]
 
     def copy(self) -> "MemoryBlockStore":
         """The blocks as a disk would keep them if the process ended now."""
         other = MemoryBlockStore()
-        other._blocks = self._blocks.copy()
+        other._blocks, other._names = self._blocks.copy(), self._names.copy()
         return other
 
 

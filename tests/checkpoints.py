@@ -10,7 +10,7 @@ def content_at(state: ReplicatedState, seq: int) -> dict[bytes, bytes]:
 
 
 def blocks_at(state: ReplicatedState, seq: int) -> list[bytes]:
-    """For `ReplicatedState.restore`."""
+    """For `Checkpoints.restore`."""
     return list(_held(state, seq).export())
 
 
@@ -20,6 +20,6 @@ def restored_blocks(backup: list[bytes], *, now_ns: int) -> list[bytes]:
 
 
 def _held(state: ReplicatedState, seq: int) -> Snapshot:
-    snapshot = state.snapshot_at(seq)
+    snapshot = state.checkpoints.snapshot_at(seq)
     assert snapshot is not None
     return snapshot

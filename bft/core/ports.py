@@ -167,8 +167,8 @@ class Executor(Protocol):
         ...
 
 
-class TransferableState(Protocol):
-    """The Merkle trees of the executor's checkpoints, as sent and received by state transfer. TOCS'02 §5.2"""
+class HeldCheckpoints(Protocol):
+    """The Merkle trees of the executor's checkpoints, as sent by state transfer. TOCS'02 §5.2"""
 
     def release_below(self, seq: Seq, *, keep: frozenset[Seq]) -> None:
         """Release the checkpoints below ``seq``, except the checkpoints in ``keep``."""
@@ -177,6 +177,10 @@ class TransferableState(Protocol):
     def read_nodes(self, seq: Seq, names: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
         """Nodes of the tree of checkpoint ``seq``; None when the checkpoint is not held."""
         ...
+
+
+class IncomingState(Protocol):
+    """The Merkle tree of a peer's checkpoint, as received by state transfer. TOCS'02 §5.2"""
 
     def begin_sync(self, seq: Seq, root: Digest) -> None:
         """Collect the state with ``root``, reusing equal local nodes and nodes collected for an earlier root."""
@@ -222,3 +226,13 @@ class TransferableState(Protocol):
     def sync_progress(self) -> tuple[int, int]:
         """(nodes received, nodes known to be wanted)."""
         ...
+
+
+class TransferableState(Protocol):
+    """The executor's state, with both sides of state transfer."""
+
+    @property
+    def checkpoints(self) -> HeldCheckpoints: ...
+
+    @property
+    def fetch(self) -> IncomingState: ...

@@ -129,8 +129,8 @@ class Replica:
         self._suspicion = Suspicion(context, current, self._pending)
         self._slow_primary = SlowPrimaryDetector(context, self._pending)
         self._equivocation = EquivocationDetector(context)
-        self._catch_up = CatchUp(context, state)
-        self._state_server = StateServer(context, state)
+        self._catch_up = CatchUp(context, state.fetch)
+        self._state_server = StateServer(context, state.checkpoints)
         self._retransmission = Retransmission(
             context,
             current,
@@ -856,7 +856,7 @@ class Replica:
         self._readable_from = max(self._readable_from, self.last_executed)
         self._executed_before_repair = max(self._executed_before_repair, self.last_executed)
         self._execution.replace(seq)
-        found = self._state.differences(_DIFFERENCES_REPORTED)
+        found = self._state.fetch.differences(_DIFFERENCES_REPORTED)
         # At another checkpoint, the writes of the batches in between would differ as well.
         differences = tuple(effects.Difference(*each) for each in found) if seq == self._repair.seq else ()
         self._context.note(effects.Repaired(seq, differences))

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from bft.core import effects
 from bft.core.context import ReplicaContext
 from bft.core.effects import Rejection
-from bft.core.ports import TransferableState
+from bft.core.ports import HeldCheckpoints, IncomingState
 from bft.protocol.messages import (
     Batches,
     CertifiedBatch,
@@ -89,7 +89,7 @@ class TransferSource:
 class CatchUp:
     """The side that asks."""
 
-    def __init__(self, context: ReplicaContext, state: TransferableState) -> None:
+    def __init__(self, context: ReplicaContext, state: IncomingState) -> None:
         self._context = context
         self._state = state
         others = [peer for peer in range(context.quorums.n) if peer != context.id]
@@ -464,9 +464,9 @@ class CatchUp:
 class StateServer:
     """The side that answers, out of checkpoints that the state still holds."""
 
-    def __init__(self, context: ReplicaContext, state: TransferableState) -> None:
+    def __init__(self, context: ReplicaContext, checkpoints: HeldCheckpoints) -> None:
         self._context = context
-        self._state = state
+        self._checkpoints = checkpoints
         # By reader, with one entry for all backups: the checkpoint that is read, and the lease's end, monotonic.
         self._leases: dict[int, tuple[Seq, int]] = {}
         self._replaced_ns: dict[Seq, int] = {}  # since when each checkpoint is kept below the stable one, monotonic
@@ -486,7 +486,7 @@ class StateServer:
 
     def _answer(self, reader: int, message: FetchState) -> StateChunk:
         names = message.names[: self._context.parameters.transfer_nodes_max]
-        nodes = self._state.read_nodes(message.seq, names, self._context.parameters.transfer_bytes_max)
+        nodes = self._checkpoints.read_nodes(message.seq, names, self._context.parameters.transfer_bytes_max)
         if nodes:
             self._leases[reader] = (message.seq, self._context.now_ns + _SERVE_LEASE_NS)
         return StateChunk(message.seq, tuple(nodes or ()))
@@ -500,7 +500,7 @@ class StateServer:
             keep.add(stable - stable % milestones(self._context.parameters))
         self._replaced_ns = {seq: self._replaced_ns.get(seq, now_ns) for seq in sorted(keep) if seq < stable}
         young = [seq for seq, since_ns in self._replaced_ns.items() if now_ns < since_ns + _SERVE_AGE_MAX_NS]
-        self._state.release_below(stable, keep=frozenset(young))
+        self._checkpoints.release_below(stable, keep=frozenset(young))
 
 
 def milestones(parameters: Parameters) -> int:

@@ -123,7 +123,7 @@ class BatchExecutor:
             self._flush()
             self.state.commit_records()
             self.sessions.recorded_bytes = 0
-        self.state.hash_ahead(-seq % self._parameters.checkpoint_interval)
+        self.state.checkpoints.hash_ahead(-seq % self._parameters.checkpoint_interval)
         disk_costs = tuple(self._disk_costs or ())
         executed = tuple(compress(batch.requests, outcomes))
         return ExecutedBatch(executed, (*filter(None, outcomes),), (*surpluses,), operations, convicted, disk_costs)
@@ -266,7 +266,7 @@ class BatchExecutor:
         """Root of the state after ``last_executed``, held for state transfer until released."""
         self._flush()
         self.sessions.recorded_bytes = self._logged_bytes = 0
-        root = self.state.checkpoint(self.last_executed)
+        root = self.state.checkpoints.take(self.last_executed)
         self.journal.on_checkpoint(self.last_executed, root, clock_ns=self.time_ns)
         return root
 
@@ -292,7 +292,7 @@ class BatchExecutor:
         self.convictions.load(self.state.records)
         self.admin_commands.load()
         self.journal.load(self.state.records)
-        self.journal.on_checkpoint(seq, self.state.root_at(seq) or b"", clock_ns=self.time_ns if seq else 0)
+        self.journal.on_checkpoint(seq, self.state.checkpoints.root_at(seq) or b"", clock_ns=self.time_ns if seq else 0)
         begins = self._parameters.begins
         if seq == begins.seq and begins.previous:  # before the first batch, so at every replica alike
             self.convictions.renumber(begins.previous, self.state.records)

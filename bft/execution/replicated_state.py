@@ -1,18 +1,19 @@
-"""The replicated state for the protocol core: execute, take checkpoints, send nodes, adopt another state."""
+"""The replicated state for the protocol core: runs the service, and has the parts that keep and fetch its state."""
 
 import struct
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from functools import partial
-from hashlib import sha256
 from itertools import accumulate, chain, islice
 from operator import call
 from typing import Any, Final, NamedTuple, Self
 
 from bft.execution.activity import Activity, Occasion
 from bft.execution.call_stack import DEPTH_MAX, UncountedStore, uncounted, within_depth
+from bft.execution.checkpoints import Checkpoints
 from bft.execution.event_log import EventLog
+from bft.execution.state_fetch import StateFetch
 from bft.execution.trace import Write
 from bft.governance.policy import Policy
 from bft.governance.settings import decode_settings, encode_settings
@@ -26,15 +27,12 @@ from bft.service.results import encode_error, encode_ok
 from bft.service.state_machine import OPERATION_WORK_MAX, ReadView
 from bft.service.store_hooks import Changes, Poll, StoreHooks
 from bft.service.typed import DESCRIBE
-from bft.state.blocks import BlockStore, StateDamage
+from bft.state.blocks import StateDamage
 from bft.state.keyspace import KeySpace
-from bft.state.nodes import HASH_BYTES
 from bft.state.quotas import Limits, Usage
-from bft.state.scrub import Scrub
 from bft.state.snapshot import Snapshot
 from bft.state.store import Store, application_key, system_key
 from bft.state.system_records import SystemRecord, SystemRecords
-from bft.state.transfer import StateSync, answer_for
 from bft.state.working_tree import WorkingTree
 
 RESULT_BYTES_MAX: Final = 2 << 20
@@ -117,7 +115,7 @@ def _read_position(record: bytes | None) -> tuple[_Position, Versions]:
 
 
 class ReplicatedState:
-    """A service, the service's store, the checkpoints that peers may still ask for, and at most one state transfer.
+    """Runs a service on its store.  `checkpoints` keeps earlier states of that store, and `fetch` brings a peer's.
 
     Everything that can influence a later result is in the store, hence under the root.  So a replica that restarted, or
     adopted a peer's state, continues exactly as the other replicas do.
@@ -158,7 +156,8 @@ class ReplicatedState:
         self._due_ns: int | None = None
         self._due_is_stale = True
         self._timer_pause = 0, 0  # see `_TIMER_PAUSE`
-        self._sync: tuple[int, StateSync] | None = None
+        self.checkpoints: Final = Checkpoints(self._store, self._record_position, self._adopt)
+        self.fetch = StateFetch(self._store, self._adopt)
 
     def _lend_store(self) -> None:
         """Prepare what the service may call."""
@@ -348,7 +347,7 @@ class ReplicatedState:
 
     def next_offset_at(self, seq: int) -> int:
         """As `next_offset`, at the checkpoint `seq`; as at the beginning if that is not held."""
-        snapshot = self.snapshot_at(seq)
+        snapshot = self.checkpoints.snapshot_at(seq)
         record = None if snapshot is None else snapshot.get(SystemRecord.POSITION.tree_key())
         return _read_position(record)[0].operations + 1
 
@@ -716,21 +715,7 @@ class ReplicatedState:
             self._raise_unless_service_failed(bug)
             return None
 
-    # --- checkpoints ------------------------------------------------------------------------------------------------
-
-    def checkpoint(self, seq: int) -> bytes:
-        """Return the root of the state now; the state stays readable as checkpoint `seq` until released.
-
-        Later roots depend on the call, so all replicas take the same checkpoints.
-        """
-        self._record_position()
-        self._store.pinned[seq] = snapshot = self._store.checkpoint()
-        return snapshot.root
-
-    def hash_ahead(self, batches_left: int) -> None:
-        """Do a batch's share of the work for the next checkpoint, which is `batches_left` batches away."""
-        self._store.hash_ahead(batches_left)
-        self.collect_garbage()
+    # --- what a checkpoint holds ------------------------------------------------------------------------------------
 
     def root(self) -> bytes:
         """Return a hash of the state now, which right after a checkpoint is its root.  Nothing depends on the call."""
@@ -738,7 +723,7 @@ class ReplicatedState:
         return self._store.digest()
 
     def commit_records(self) -> None:
-        """Give the system records to the tree early.  As with `checkpoint`, all replicas call at the same points."""
+        """Give the system records to the tree early.  As with a checkpoint, all replicas call at the same points."""
         self._record_position()
         self._store.commit_system()
 
@@ -747,162 +732,10 @@ class ReplicatedState:
         self.records.put(SystemRecord.POSITION, _position_record(position, self.versions))
         self.records.put(SystemRecord.LONG_KEYS, bytes_of(self._store.long_keys) if self._store.long_keys else None)
 
-    def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
-        """Forget the checkpoints before `seq`, except the checkpoints in `keep`."""
-        pinned = self._store.pinned
-        self._store.pinned = {held: snapshot for held, snapshot in pinned.items() if held >= seq or held in keep}
-
-    def root_at(self, seq: int) -> bytes | None:
-        snapshot = self.snapshot_at(seq)
-        return None if snapshot is None else snapshot.root
-
-    def snapshot_at(self, seq: int) -> Snapshot | None:
-        """Return the held checkpoint `seq`, whose keys have prefixes (`bft.state.store`); readable until released."""
-        return self._store.pinned.get(seq)
-
-    def read_nodes(self, seq: int, names: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
-        """Return (name, block) for nodes of checkpoint `seq`, in the order asked, up to about `bytes_max` in all.
-
-        At least one node if any of `names` exists; unknown names are left out; None if the checkpoint is not held.  A
-        peer chooses `names`, so a name may be any bytes.  The caller limits the number of names.
-        """
-        snapshot = self.snapshot_at(seq)
-        if snapshot is None:
-            return None
-        nodes: list[tuple[bytes, bytes]] = []
-        size = 0
-        for name in names:
-            block = answer_for(snapshot, name)
-            if block is None:
-                continue
-            size += len(name) + len(block)
-            if nodes and size > bytes_max:
-                break
-            nodes.append((name, block))
-        return nodes
-
-    def restore(self, seq: int, exported: Iterable[bytes]) -> bytes:
-        """Adopt the blocks of a `Snapshot.export` as checkpoint `seq`, and return the root for the caller to compare.
-
-        Raises ValueError, and changes nothing, if the blocks are not of a snapshot.
-        """
-        snapshot = Snapshot.from_export(self._store.blocks, exported)
-        self._adopt(seq, snapshot)
-        return snapshot.root
-
-    # --- the blocks ---------------------------------------------------------------------------------------------------
-
-    def keep_blocks_in(self, blocks: BlockStore) -> None:
-        """Use `blocks` instead of memory.  To be called before anything is executed, hashed or adopted."""
-        self._store.blocks.store = blocks
-        self._store.remnants.load()
-
-    def save(self, seq: int) -> bytes:
-        """Return the name of the held checkpoint `seq`, for `open`.  The blocks are kept until the next `save`."""
-        self._store.saved = snapshot = self._store.pinned[seq]
-        return snapshot.name
-
-    def open(self, seq: int, name: bytes) -> bytes:
-        """Adopt a saved checkpoint, and return the root for the caller to compare.  Raises ValueError as `restore`."""
-        snapshot = Snapshot(self._store.blocks, name)
-        self._adopt(seq, snapshot)
-        self._store.saved = snapshot
-        return snapshot.root
-
-    def open_salvaged(self, seq: int, name: bytes) -> bytes | None:
-        """As `open`, after damaged blocks were dropped; None if the checkpoint lacks a block."""
-        is_complete = Snapshot(self._store.blocks, name).is_complete()
-        if not is_complete:
-            self._store.remnants.add(name)
-        self._store.remnants.distrust()
-        return self.open(seq, name) if is_complete else None
-
     def require_intact(self) -> None:
         """Raise again what interrupted a read or a write of the blocks, in case a caller has caught the error."""
         if self._store.blocks.failure is not None:
             raise self._store.blocks.failure
-
-    def collect_garbage(self) -> bool:
-        """Delete some unused blocks; return whether a state transfer may have left more."""
-        return self._store.collect_garbage()
-
-    def scrub(self) -> Scrub:
-        """Begin to look for damaged blocks."""
-        return self._store.scrub()
-
-    # --- fetching another state ---------------------------------------------------------------------------------------
-
-    @property
-    def is_syncing(self) -> bool:
-        return self._sync is not None
-
-    def begin_sync(self, seq: int, root: bytes) -> None:
-        """Start to fetch checkpoint `seq` with the certified `root`; the local state is unchanged meanwhile.
-
-        During a sync the call changes the target and keeps the nodes that were received.
-        """
-        if self._sync is None:
-            self._store.retire()
-        self._sync = seq, StateSync(root, self._store.remnants) if self._sync is None else self._sync[1].towards(root)
-
-    def begin_repair(self, seq: int, root: bytes) -> bytes:
-        """As `begin_sync`, for a wrong local state; return the root of the local state, zeros without a state.
-
-        Forgets the checkpoints from `seq` on, because they may be wrong too.
-        """
-        store = self._store
-        store.retire()
-        store.remnants.distrust()
-        store.suspect = store.pinned.get(seq, store.latest)
-        store.pinned = {at: snapshot for at, snapshot in store.pinned.items() if at < seq}
-        self._sync = seq, StateSync(root, store.remnants)
-        return bytes(HASH_BYTES) if store.suspect is None else store.suspect.root
-
-    def differences(self, limit: int) -> list[tuple[bytes, bytes | None, bytes | None]]:
-        """Right after a repair, return the first keys whose value was wrong, with SHA-256 of the wrong and right value.
-
-        Returns nothing if there was no local state, and on a second call.
-        """
-        suspect, self._store.suspect, repaired = self._store.suspect, None, self._store.latest
-        if suspect is None or repaired is None:
-            return []
-        keys = {
-            *islice(repaired.keys_differing_in(suspect), limit),
-            *islice(suspect.keys_differing_in(repaired), limit),
-        }
-        return [(key, _digest(suspect.get(key)), _digest(repaired.get(key))) for key in sorted(keys)[:limit]]
-
-    def missing_nodes(self, limit: int, bytes_max: int) -> dict[bytes, int]:
-        """See `StateSync.missing`."""
-        return {} if self._sync is None else self._sync[1].missing(limit, bytes_max)
-
-    def wants_node(self, name: bytes) -> bool:
-        return self._sync is not None and self._sync[1].wants(name)
-
-    def accept_node(self, name: bytes, block: bytes) -> bool:
-        """Take a node from a peer; False, and nothing changed, if the node's hash does not match the root."""
-        return self._sync is not None and self._sync[1].accept(name, block)
-
-    def requeue_nodes(self, names: Iterable[bytes]) -> None:
-        if self._sync is not None:
-            self._sync[1].requeue(names)
-
-    def sync_complete(self) -> bool:
-        return self._sync is not None and self._sync[1].complete
-
-    def sync_progress(self) -> tuple[int, int]:
-        """Return how many nodes were received and how many are known to be missing; (0, 0) without a sync."""
-        return (0, 0) if self._sync is None else self._sync[1].progress
-
-    def finish_sync(self) -> None:
-        """Adopt the fetched state, pinned as a checkpoint; RuntimeError unless `sync_complete`."""
-        if self._sync is None:
-            raise RuntimeError("no state is being fetched")
-        seq, sync = self._sync
-        fetched = sync.result()
-        self._store.retire()
-        self._adopt(seq, fetched)
-        self._sync = None
 
     def _adopt(self, seq: int, snapshot: Snapshot) -> None:
         position, versions = _read_position(snapshot.get(SystemRecord.POSITION.tree_key()))
@@ -929,10 +762,6 @@ class ReplicatedState:
 def _free_work(operation: bytes) -> int:
     """Return the work of an operation that does not count against the request: enough for a plain write."""
     return _FREE_WORK + (len(operation) >> 1)
-
-
-def _digest(value: bytes | None) -> bytes | None:
-    return None if value is None else sha256(value).digest()
 
 
 def _checked_time(due_ns: int | None) -> int | None:

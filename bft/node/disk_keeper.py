@@ -69,7 +69,7 @@ class DiskKeeper:
         """Otherwise only further batches would turn the unused blocks into gaps."""
         while True:
             unsaved = store.blocks.unsaved_bytes
-            self._state.collect_garbage()
+            self._state.checkpoints.collect_garbage()
             if store.blocks.unsaved_bytes == unsaved:
                 break
             await asyncio.sleep(0)

@@ -330,7 +330,7 @@ class Node:
 
     def _advance_epoch(self) -> None:
         stable = self.core.stable
-        if (state := self._state.snapshot_at(stable.seq)) is not None:
+        if (state := self._state.checkpoints.snapshot_at(stable.seq)) is not None:
             epochs = self._epochs.extended((make_epoch_proof(stable, state),))
             frame = encode_frame(EpochProofs(epochs.since(self.config.cluster.epoch)))
             for connection in self.rounds.connections.of_clients:

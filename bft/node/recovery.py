@@ -19,7 +19,7 @@ def recover(
     """
     store, saved, genesis_root = data.snapshots, recovered.saved, config.cluster.genesis_root
     if store is not None:
-        state.keep_blocks_in(store.blocks)
+        state.checkpoints.keep_blocks_in(store.blocks)
     if store is not None and saved is not None:
         is_lost = not _open(store, saved, state)
         rounds.recover(recovered.records, saved.certificate, is_salvaged=saved.is_salvaged, is_lost=is_lost)
@@ -37,7 +37,9 @@ def recover(
 def _open(store: SnapshotStore, saved: Saved, state: ReplicatedState) -> bool:
     """Adopt the saved state; False if the state lacks blocks."""
     try:
-        root = (state.open_salvaged if saved.is_salvaged else state.open)(saved.certificate.seq, saved.name)
+        root = (state.checkpoints.open_salvaged if saved.is_salvaged else state.checkpoints.open)(
+            saved.certificate.seq, saved.name
+        )
     except ValueError as error:
         raise ForeignDataError(
             f"{store.path}: the saved state is what was written, but this version cannot read it ({error}): "
@@ -57,6 +59,6 @@ def _begin_restored(config: ReplicaConfig, state: ReplicatedState, genesis_root:
 def _restore(config: ReplicaConfig, state: ReplicatedState) -> bytes:
     """Adopt the state in the genesis file, and return the root."""
     try:
-        return state.restore(0, read_genesis(config.genesis))
+        return state.checkpoints.restore(0, read_genesis(config.genesis))
     except ValueError as error:
         raise DataDirectoryError(f"{config.genesis}: the file is damaged: {error}: copy it again") from error

@@ -28,10 +28,10 @@ class Scrubber:
             await self._collect_garbage(until=time.monotonic() + _PASS_INTERVAL_S)
             if self._store is not None:
                 self._store.blocks.reread_part()
-            scrub = self._state.scrub()
+            scrub = self._state.checkpoints.scrub()
             while not scrub.done:
                 began, unheld = time.monotonic(), scrub.unheld
-                self._state.collect_garbage()
+                self._state.checkpoints.collect_garbage()
                 scrub.advance(1)
                 while not scrub.done and time.monotonic() < began + _SLICE_S:
                     scrub.advance(1)
@@ -41,6 +41,6 @@ class Scrubber:
 
     async def _collect_garbage(self, *, until: float) -> None:
         while (began := time.monotonic()) < until:
-            has_more = self._state.collect_garbage()
+            has_more = self._state.checkpoints.collect_garbage()
             pause_s = _PAUSE_FACTOR_AFTER_GARBAGE * (time.monotonic() - began) if has_more else _GARBAGE_INTERVAL_S
             await asyncio.sleep(min(pause_s, until - began))

@@ -179,7 +179,7 @@ def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
         raise JournalDiffers(f"the replay differs from the journal in {where}", entry.seq, details)
     if run.misses_certified_state:
         certified = run.epochs.config_at(run.seq + 1).parameters.begins.root
-        raise _state_differs(run, run.seq, (certified, run.state.root_at(run.seq) or b""), approved)
+        raise _state_differs(run, run.seq, (certified, run.state.checkpoints.root_at(run.seq) or b""), approved)
 
 
 def _forgeries(recorded: JournalBatch, config: ClusterConfig) -> Iterator[str]:

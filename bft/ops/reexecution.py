@@ -39,12 +39,12 @@ class Reexecution:
         self.state.interrupts = (KeyboardInterrupt,)
         self.state.on_bug = self._on_bug
         self.state.set_policy(self.config.policy)
-        self.state.keep_blocks_in(blocks.store)
+        self.state.checkpoints.keep_blocks_in(blocks.store)
         with self._needing_newer_code(after=seq):
             if base is None:
                 self.state.set_initial_versions(self.config.versions)
             else:
-                self.state.open(seq, base.name)
+                self.state.checkpoints.open(seq, base.name)
             self._executor = self._new_executor()
 
     @property
@@ -59,7 +59,7 @@ class Reexecution:
     @property
     def misses_certified_state(self) -> bool:
         """Whether an epoch-change proof has another state after the last batch."""
-        return self.seq in self._begins and self._begins[self.seq] != self.state.root_at(self.seq)
+        return self.seq in self._begins and self._begins[self.seq] != self.state.checkpoints.root_at(self.seq)
 
     def execute(self, batch: Batch) -> tuple[bytes, bytes]:
         """Execute the next batch, and return its entry and its record for the journal."""
@@ -72,14 +72,14 @@ class Reexecution:
         self.seq += 1
         if self.seq % config.parameters.checkpoint_interval == 0:
             self._executor.checkpoint()
-            self.state.release_below(self.seq)
+            self.state.checkpoints.release_below(self.seq)
         return self._written
 
     def finish(self) -> Snapshot | None:
         """The state after the last batch.  No batch may follow, because a checkpoint changes later roots."""
-        if self.seq > self.first and self.state.snapshot_at(self.seq) is None:
+        if self.seq > self.first and self.state.checkpoints.snapshot_at(self.seq) is None:
             self._executor.checkpoint()
-        return self.state.snapshot_at(self.seq)
+        return self.state.checkpoints.snapshot_at(self.seq)
 
     def _new_executor(self) -> BatchExecutor:
         executor = BatchExecutor(self.config.parameters, CertificateAdmission(self.config), self.state)

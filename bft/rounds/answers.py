@@ -175,7 +175,9 @@ class Answers:
     def _proof(self, connection: Connection, key: bytes) -> bytes:
         """A proof of the key at the latest stable checkpoint; empty if there is no such state or the key is private."""
         stable, name = self._core.stable, connection.remote.subject.name
-        state = self._state.snapshot_at(stable.seq) if stable.checkpoints else None  # an epoch begins without votes
+        state = (
+            self._state.checkpoints.snapshot_at(stable.seq) if stable.checkpoints else None
+        )  # an epoch begins without votes
         if state is None or state.root != stable.root or not self._state.provable(key, client_name=name):
             return b""
         return self._process.prove(stable, state, key)

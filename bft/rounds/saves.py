@@ -96,18 +96,18 @@ class Saves:
         self._wanted = {seq for seq in self._wanted if seq > stable.seq}
         if is_wanted and (state := self._certified_state()) is not None:
             self._journal.on_certified(state)  # first, because no replay repeats the batches before a saved state
-            self._disk.save(stable, self._state.save(stable.seq))
+            self._disk.save(stable, self._state.checkpoints.save(stable.seq))
             if self._written is None:
                 self._wal_bytes = self._disk.wal_bytes
             self._written = stable.seq
 
     def _certified_state(self) -> Snapshot | None:
-        state = self._state.snapshot_at(self._stable.seq)
+        state = self._state.checkpoints.snapshot_at(self._stable.seq)
         return state if state is not None and state.root == self._stable.root else None
 
     def commit_if_due(self, now_ns: int) -> int | None:
         """At the end of a round: begin a commit if one is due; otherwise return when one will be, monotonic."""
-        if self._commit is not None or (self._written is None and not self._state.is_syncing):
+        if self._commit is not None or (self._written is None and not self._state.fetch.is_syncing):
             return None
         if now_ns < self._next_ns and (self._written is None or self._is_disk_full):
             return self._next_ns

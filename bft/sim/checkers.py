@@ -368,7 +368,7 @@ class Checker(Observer):
     def _is_at(self, host: Host, seq: Seq) -> bool:
         """Whether the replica reached `seq` by execution, or by a state transfer forward to a certified checkpoint."""
         if self._position[host.id] < seq in self._proven.stable:
-            root = host.state.root_at(seq)  # None: the same step went on and released the checkpoint
+            root = host.state.checkpoints.root_at(seq)  # None: the same step went on and released the checkpoint
             self._proven.same_root(seq, self._proven.roots[seq] if root is None else root)
             self._position[host.id] = seq
             self._resume_log(host, seq)

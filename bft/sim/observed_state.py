@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import random
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Self
 
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.state_fetch import StateFetch
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions
 from bft.invariants import invariant
@@ -20,7 +21,8 @@ from bft.sim.symbolic import Padded
 from bft.state.blocks import Blocks, MemoryBlockStore
 from bft.state.remnants import Remnants
 from bft.state.scrub import Scrub
-from bft.state.snapshot import named_blocks
+from bft.state.snapshot import Snapshot, named_blocks
+from bft.state.store import Store
 from bft.state.transfer import TOP
 
 UPGRADED = Versions(1, 2)  # the versions after a simulated upgrade
@@ -31,6 +33,37 @@ class _NextKeyValue(KeyValue):
     """A version 2 of the service that exists only in the simulator.  The version in force is part of every root."""
 
     version = UPGRADED.service
+
+
+class _CheckedFetch(StateFetch):
+    """Checks after each state transfer which blocks are left."""
+
+    def __init__(
+        self, store: Store, adopt: Callable[[int, Snapshot], None], copy_blocks: Callable[[], MemoryBlockStore]
+    ) -> None:
+        super().__init__(store, adopt)
+        self._copy_blocks = copy_blocks
+        self._fetched: set[bytes] = set()  # in this life of the replica
+
+    def accept_node(self, name: bytes, block: bytes) -> bool:
+        is_accepted = super().accept_node(name, block)
+        if is_accepted and name != TOP:
+            self._fetched.add(name)
+        return is_accepted
+
+    def finish_sync(self) -> None:
+        """Check on a copy that the sweep alone leaves the kept snapshots whole, and no other fetched block."""
+        super().finish_sync()
+        kept, blocks = self._store.kept(), Blocks(self._copy_blocks())
+        remnants = Remnants(blocks, lambda: [snapshot.name for snapshot in kept])
+        remnants.load()
+        remnants.outdated_until = sys.maxsize
+        while remnants.sweep():
+            pass
+        held = {name for snapshot in kept for name, _ in named_blocks(snapshot.export())}
+        stored = set(blocks.store.names(b"", sys.maxsize))
+        invariant(held <= stored, "the sweep deletes a block of a kept snapshot")
+        invariant(stored & self._fetched <= held, "a fetched block stays on disk, though no snapshot has the block")
 
 
 class ObservedState(ReplicatedState):
@@ -45,8 +78,8 @@ class ObservedState(ReplicatedState):
         self._has_ballast = has_ballast
         self._scrub: Scrub | None = None
         self._blocks = MemoryBlockStore()
-        self._fetched: set[bytes] = set()  # in this life of the replica
-        self.keep_blocks_in(self._blocks)
+        self.fetch = _CheckedFetch(self._store, self._adopt, self._copy_blocks)
+        self.checkpoints.keep_blocks_in(self._blocks)
         if policy.rules:
             self.set_policy(policy)
         self.set_initial_versions(FIRST)
@@ -98,43 +131,28 @@ class ObservedState(ReplicatedState):
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work
 
-    def accept_node(self, name: bytes, block: bytes) -> bool:
-        is_accepted = super().accept_node(name, block)
-        if is_accepted and name != TOP:
-            self._fetched.add(name)
-        return is_accepted
-
-    def finish_sync(self) -> None:
-        """Check on a copy that the sweep alone leaves the kept snapshots whole, and no other fetched block."""
-        super().finish_sync()
-        kept, blocks = self._store.kept(), Blocks(self._blocks.copy())
-        remnants = Remnants(blocks, lambda: [snapshot.name for snapshot in kept])
-        remnants.load()
-        remnants.outdated_until = sys.maxsize
-        while remnants.sweep():
-            pass
-        held = {name for snapshot in kept for name, _ in named_blocks(snapshot.export())}
-        stored = set(blocks.store.names(b"", sys.maxsize))
-        invariant(held <= stored, "the sweep deletes a block of a kept snapshot")
-        invariant(stored & self._fetched <= held, "a fetched block stays on disk, though no snapshot has the block")
-
     def scrub_slice(self, bytes_max: int) -> None:
         """Continue the scrub and collect garbage, as `bft.node.scrub` does.  Raises StateDamage."""
         if self._scrub is None or self._scrub.done:
-            self._scrub = self.scrub()
+            self._scrub = self.checkpoints.scrub()
         self._scrub.advance(bytes_max)
-        self.collect_garbage()
+        self.checkpoints.collect_garbage()
+
+    def _copy_blocks(self) -> MemoryBlockStore:
+        return self._blocks.copy()
 
     def on_disk(self, name: bytes, *, is_salvaged: bool = False) -> SavedState:
         """The disk's content after a commit, with this snapshot as the saved state."""
-        return SavedState(name, self._blocks.copy(), is_salvaged)
+        return SavedState(name, self._copy_blocks(), is_salvaged)
 
     def open_saved(self, seq: Seq, saved: SavedState) -> bool:
         """Begin with the disk's content; False if the state is lost."""
         self._blocks = saved.blocks.copy()
-        self.keep_blocks_in(self._blocks)
+        self.checkpoints.keep_blocks_in(self._blocks)
         self.damaged = saved.is_salvaged
-        return (self.open_salvaged if saved.is_salvaged else self.open)(seq, saved.name) is not None
+        return (self.checkpoints.open_salvaged if saved.is_salvaged else self.checkpoints.open)(
+            seq, saved.name
+        ) is not None
 
     def corrupt(self, chance: random.Random) -> None:
         """Corrupt a value of the service, or add a key if the service has none, in every checkpoint held."""

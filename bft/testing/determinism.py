@@ -220,7 +220,7 @@ def _run_incarnation(
     bugs: list[BaseException] = []
     state.on_bug = bugs.append
     if held is not None:
-        state.restore(0, held)
+        state.checkpoints.restore(0, held)
     else:
         for client, roles in senders.items():
             for role in roles:
@@ -240,9 +240,9 @@ def _run_incarnation(
         if bugs:
             sys.exit(f"{_named(number, step)}, fails with `internal`:\n{''.join(format_exception(bugs[0]))}")
         trail.append(
-            (sha256(result).digest(), state.checkpoint(0), refusal)
+            (sha256(result).digest(), state.checkpoints.take(0), refusal)
         )  # any step may be the last before a restart
-    snapshot = state.snapshot_at(0)
+    snapshot = state.checkpoints.snapshot_at(0)
     if snapshot is None:
         return trail, result, [], []
     return trail, result, list(snapshot.export()), list(snapshot.items())

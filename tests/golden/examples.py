@@ -293,7 +293,7 @@ def _load(h: History, seq: int, blocks: Iterable[bytes]) -> dict[str, object]:
     """The state as a replica finds it that has only the blocks."""
     executor = executor_of(h.config)
     state, commands = executor.state, executor.admin_commands
-    state.restore(seq, blocks)
+    state.checkpoints.restore(seq, blocks)
     executor.adopt(seq)
 
     def value_of(result: bytes) -> bytes:
@@ -404,8 +404,8 @@ def _of_an_own_service() -> Snapshot:
     state.pass_time(seq=1, time_ns=START_NS)
     state.upgrade(UpgradeCommand(FIRST, "c0de" * 10))
     state.finish_batch()
-    state.checkpoint(1)
-    snapshot = state.snapshot_at(1)
+    state.checkpoints.take(1)
+    snapshot = state.checkpoints.snapshot_at(1)
     assert snapshot is not None
     return snapshot
 

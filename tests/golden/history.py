@@ -146,7 +146,7 @@ class History:
 
     @property
     def snapshot(self) -> Snapshot:
-        snapshot = self.executor.state.snapshot_at(self.certificate.seq)
+        snapshot = self.executor.state.checkpoints.snapshot_at(self.certificate.seq)
         assert snapshot is not None
         return snapshot
 

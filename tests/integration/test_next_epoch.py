@@ -73,7 +73,7 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
     endings = [asyncio.ensure_future(ending(node)) for node in nodes]
     await decide(tmp_path, CommandKind.MEMBERS, keeping(tmp_path, 0, 1, 2))
     await until(lambda: all(node.core.is_over for node in nodes) and nodes[0].core.stable.seq == 16)
-    state = nodes[0]._state.snapshot_at(16)
+    state = nodes[0]._state.checkpoints.snapshot_at(16)
     assert state is not None
     for node in nodes:
         node._follow(pack((make_epoch_proof(nodes[0].core.stable, state),)))

@@ -33,7 +33,7 @@ async def test_sources_that_lie_or_are_silent_are_left_and_what_they_sent_truly_
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, transfer_nodes_max=4)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
-        served = nodes[0]._state.read_nodes
+        served = nodes[0]._state.checkpoints.read_nodes
         calls = []
 
         def lie(seq, names, bytes_max):
@@ -41,8 +41,8 @@ async def test_sources_that_lie_or_are_silent_are_left_and_what_they_sent_truly_
             true = served(seq, names, bytes_max) or []
             return true if len(calls) < 3 else [(name, block + b"x") for name, block in true]
 
-        monkeypatch.setattr(nodes[0]._state, "read_nodes", lie)
-        monkeypatch.setattr(nodes[1]._state, "read_nodes", lambda *_: None)
+        monkeypatch.setattr(nodes[0]._state.checkpoints, "read_nodes", lie)
+        monkeypatch.setattr(nodes[1]._state.checkpoints, "read_nodes", lambda *_: None)
         said: list[tuple[int, ...]] = []
         certificate, state = await reader(tmp_path, cluster, said).read()
         assert open_certificate(certificate, cluster).seq == 8
@@ -56,13 +56,13 @@ async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
-        served = nodes[0]._state.read_nodes
+        served = nodes[0]._state.checkpoints.read_nodes
 
         def drip(seq, names, bytes_max):
             time.sleep(0.05)
             return served(seq, names[:1], bytes_max)
 
-        monkeypatch.setattr(nodes[0]._state, "read_nodes", drip)
+        monkeypatch.setattr(nodes[0]._state.checkpoints, "read_nodes", drip)
         monkeypatch.setattr(state_reader, "_TIME_SLICE_S", 0.5)
         said: list[tuple[int, ...]] = []
         _, state = await reader(tmp_path, cluster, said).read()
@@ -75,9 +75,11 @@ async def test_a_backup_ends_though_each_replica_gives_its_checkpoint_up_again_a
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, transfer_nodes_max=1)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
-        served, has_it = nodes[0]._state.read_nodes, cycle((True, False))
+        served, has_it = nodes[0]._state.checkpoints.read_nodes, cycle((True, False))
         for node in nodes:
-            monkeypatch.setattr(node._state, "read_nodes", lambda *asked: served(*asked) if next(has_it) else None)
+            monkeypatch.setattr(
+                node._state.checkpoints, "read_nodes", lambda *asked: served(*asked) if next(has_it) else None
+            )
         said: list[tuple[int, ...]] = []
         _, state = await reader(tmp_path, cluster, said).read()
         assert state.root == nodes[0].core.stable.root

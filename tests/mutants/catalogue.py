@@ -447,7 +447,7 @@ MUTANTS = (
     ),
     Mutant(
         "state nodes are believed",
-        "bft/execution/replicated_state.py",
+        "bft/execution/state_fetch.py",
         "return self._sync is not None and self._sync[1].accept(name, block)",
         "return self._sync is not None and (self._sync[1].accept(name, block) or True)",
     ),

@@ -358,10 +358,10 @@ class Run:
         """The twin restarts from a checkpoint with nothing but the state, and so counts size and quotas anew."""
         old = self.twin
         for each in (self.client, old):
-            each.state.checkpoint(each.seq)
+            each.state.checkpoints.take(each.seq)
         self.twin = Client(**old.options)
         self.twin.seq, self.twin.time_ns = old.seq, old.time_ns
-        self.twin.state.restore(old.seq, blocks_at(old.state, old.seq))
+        self.twin.state.checkpoints.restore(old.seq, blocks_at(old.state, old.seq))
         assert self.twin.state.store_bytes == self.client.state.store_bytes
         assert self.twin.state.quotas == self.client.state.quotas
 

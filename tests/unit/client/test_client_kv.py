@@ -104,8 +104,8 @@ async def test_a_replica_whose_true_proof_lacks_the_long_value_is_passed_over(sd
     state.records.put(SystemRecord.WALL_CLOCK, TIME_NS.to_bytes(8))
 
     def proof_at(seq: int, refers_to) -> StateProof:
-        state.checkpoint(seq)
-        snapshot = state.snapshot_at(seq)
+        state.checkpoints.take(seq)
+        snapshot = state.checkpoints.snapshot_at(seq)
         return StateProof.of(CLUSTER, certificate(0, 1, 2, state=snapshot), snapshot, kv.stored_key(b"k"), refers_to)
 
     await sdk.put(b"k", LONG.upper())

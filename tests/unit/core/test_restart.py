@@ -76,7 +76,7 @@ def test_a_primary_that_recovers_from_a_snapshot_alone_proposes_behind_it() -> N
     (root,) = [c.root for c in sent(primary.effects, Checkpoint)]
     saved = blocks_at(state_of(primary), 4)
     primary.replica = primary._new_replica()
-    state_of(primary).restore(4, saved)
+    state_of(primary).checkpoints.restore(4, saved)
     votes = tuple(primary.checkpoint(r, seq=4, root=root) for r in (0, 2, 3))
     primary.replica.recover([], CheckpointCertificate(votes))
     primary.step(Start())

@@ -173,7 +173,7 @@ def test_a_distant_laggard_gets_a_state_beside_a_peer_that_sends_no_nodes() -> N
 def states_kept(donor: Donor) -> int:
     """How many checkpoints the replica still holds the state of."""
     application: Any = donor.executor.state
-    return sum(application.root_at(seq) is not None for seq in range(donor.replica.last_executed + 1))
+    return sum(application.checkpoints.root_at(seq) is not None for seq in range(donor.replica.last_executed + 1))
 
 
 def test_a_peer_that_claims_for_ever_to_be_behind_costs_the_others_one_more_checkpoint() -> None:

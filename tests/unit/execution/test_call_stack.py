@@ -77,12 +77,12 @@ def test_a_service_gets_nearly_the_promised_depth_and_no_more() -> None:
 def test_the_boundary_is_the_same_whether_the_store_has_to_load_its_blocks_or_not() -> None:
     warm = ReplicatedState(Nested())
     apply(warm, b"fill")
-    warm.checkpoint(1)
+    warm.checkpoints.take(1)
     blocks = blocks_at(warm, 1)
 
     def in_cold_store(operation: bytes) -> bytes:
         cold = ReplicatedState(Nested())
-        cold.restore(1, blocks)
+        cold.checkpoints.restore(1, blocks)
         cold._store.blocks.clear_cache()
         return cold.query(operation, client=b"c", client_name="ada")
 

@@ -32,8 +32,8 @@ def data(harness: ServiceHarness, since: int = 1) -> list[bytes]:
 
 
 def checkpoint(state: ReplicatedState):
-    state.checkpoint(1)
-    return state.snapshot_at(1)
+    state.checkpoints.take(1)
+    return state.checkpoints.snapshot_at(1)
 
 
 def test_each_event_has_a_offset_that_no_other_event_or_operation_has():
@@ -91,23 +91,23 @@ def test_events_are_under_the_root():
     states = [ReplicatedState(Emitter()) for _ in range(2)]
     run(states[0], b"emit a=1")
     run(states[1], b"emit a=2")
-    assert states[0].checkpoint(1) != states[1].checkpoint(1)
+    assert states[0].checkpoints.take(1) != states[1].checkpoints.take(1)
 
 
 def test_a_replica_that_adopts_a_state_has_its_events_and_removes_them_at_the_same_time():
     state, other = ReplicatedState(Emitter()), ReplicatedState(Emitter())
     run(state, b"emit a=1 b=2")
-    other.restore(1, checkpoint(state).export())
+    other.checkpoints.restore(1, checkpoint(state).export())
     assert (ask(other), other.due_ns) == (ask(state), state.due_ns)
     for each in (state, other):
         each.pass_time(seq=2, time_ns=2 * KEPT_S * SECOND)
-    assert (ask(other), other.checkpoint(2)) == (3, state.checkpoint(2))
+    assert (ask(other), other.checkpoints.take(2)) == (3, state.checkpoints.take(2))
 
 
 def test_a_restored_cluster_has_the_events_of_the_backup_and_tells_a_subscriber_that_was_ahead():
     state, restored = ReplicatedState(Emitter()), ReplicatedState(Emitter())
     run(state, b"emit a=1 b=2")
-    restored.restore(0, restored_state(checkpoint(state), now_ns=1_800_000_000 * SECOND).export())
+    restored.checkpoints.restore(0, restored_state(checkpoint(state), now_ns=1_800_000_000 * SECOND).export())
     first = restored.next_offset
     run(restored, b"emit c=3")
     assert ask(restored, 2) == (((2, b"b", b"2"), (first, b"c", b"3")), first + 1)

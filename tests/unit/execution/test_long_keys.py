@@ -38,7 +38,7 @@ def restarted(client: Client) -> Client:
     """Another replica, which has nothing in memory."""
     other = Client(**client.options)
     other.seq, other.time_ns = client.seq, client.time_ns
-    other.state.restore(client.seq, blocks_at(client.state, client.seq))
+    other.state.checkpoints.restore(client.seq, blocks_at(client.state, client.seq))
     return other
 
 
@@ -46,7 +46,7 @@ def restarted(client: Client) -> Client:
 def saved() -> dict[int, Client]:
     clients = {padding: filled(padding) for padding in (10, 3990)}
     for client in clients.values():
-        client.state.checkpoint(client.seq)
+        client.state.checkpoints.take(client.seq)
     return clients
 
 
@@ -107,7 +107,7 @@ def test_a_tree_that_stays_high_without_its_long_keys_is_still_more_work(short, 
 
 def test_the_work_depends_on_no_cache_no_hashing_no_query_and_no_restart():
     running = filled(3990)
-    running.state.checkpoint(running.seq)
+    running.state.checkpoints.take(running.seq)
     other, chance = restarted(running), random.Random(2)
     for _ in range(8):
         keys = [group(chance.randrange(8)) for _ in range(6)]  # few, so that keys become hot
@@ -116,7 +116,7 @@ def test_the_work_depends_on_no_cache_no_hashing_no_query_and_no_restart():
         for operations in requests:
             other.answer(ALL_OVER["range"])
             other.state.root()
-            other.state.scrub()
+            other.state.checkpoints.scrub()
             assert running.request(operations) == other.request(operations)
     assert running.state.root() == other.state.root()
 

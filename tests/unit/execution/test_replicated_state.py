@@ -83,17 +83,17 @@ def bench() -> Bench:
 
 
 def transfer(source: ReplicatedState, target: ReplicatedState, seq: int) -> None:
-    root = source.root_at(seq)
+    root = source.checkpoints.root_at(seq)
     assert root is not None
-    target.begin_sync(seq, root)
-    while names := list(target.missing_nodes(50, 1 << 20)):
-        nodes = source.read_nodes(seq, names, 4096)
+    target.fetch.begin_sync(seq, root)
+    while names := list(target.fetch.missing_nodes(50, 1 << 20)):
+        nodes = source.checkpoints.read_nodes(seq, names, 4096)
         assert nodes
         for name, block in nodes:
-            assert target.accept_node(name, block)
-        target.requeue_nodes(names)
-    assert target.sync_complete()
-    target.finish_sync()
+            assert target.fetch.accept_node(name, block)
+        target.fetch.requeue_nodes(names)
+    assert target.fetch.sync_complete()
+    target.fetch.finish_sync()
 
 
 # --- contexts -------------------------------------------------------------------------------------
@@ -300,7 +300,7 @@ def test_a_result_that_is_too_large_rolls_back(bench):
 def test_a_raising_operation_leaves_every_value_as_it_was(bench, error):
     for i in range(20):
         bench.put(b"key-%d" % i, b"old")
-    before = content_at(bench.state, 0) if bench.state.checkpoint(0) else {}
+    before = content_at(bench.state, 0) if bench.state.checkpoints.take(0) else {}
 
     def fail(ctx):
         ctx.store.put(b"key-1", b"new")
@@ -314,7 +314,7 @@ def test_a_raising_operation_leaves_every_value_as_it_was(bench, error):
         raise error
 
     bench.run(fail, seq=20)
-    bench.state.checkpoint(1)
+    bench.state.checkpoints.take(1)
     after = content_at(bench.state, 1)
     assert {k: v for k, v in after.items() if k[:1] == b"a"} == {k: v for k, v in before.items() if k[:1] == b"a"}
 
@@ -430,7 +430,7 @@ def test_keys_that_come_and_go_are_not_remembered_when_nobody_asks_for_a_range(b
     for i in range(100):
         bench.put(b"%d" % i, b"v")
         bench.run(lambda ctx, i=i: b"%d" % ctx.store.delete(b"%d" % i))
-    bench.state.checkpoint(1)
+    bench.state.checkpoints.take(1)
     space = bench.state._store.application
     assert (len(space._ordered), len(space._changed), space.size) == (0, 0, 0)
     assert len(bench.state._store.blocks.store.names(b"", 10)) == 1
@@ -464,7 +464,7 @@ def test_system_records_are_part_of_the_root(bench):
     for state in (changed, undone):
         state.records.put(SystemRecord.SESSION, b"x", b"session")
     undone.records.put(SystemRecord.SESSION, None, b"session")
-    assert changed.checkpoint(1) != bench.state.checkpoint(1) == undone.checkpoint(1)
+    assert changed.checkpoints.take(1) != bench.state.checkpoints.take(1) == undone.checkpoints.take(1)
 
 
 # --- checkpoints ----------------------------------------------------------------------------------
@@ -472,44 +472,44 @@ def test_system_records_are_part_of_the_root(bench):
 
 def test_a_checkpoint_stays_as_it_was_until_released(bench):
     bench.put(b"k", b"1")
-    root = bench.state.checkpoint(10)
+    root = bench.state.checkpoints.take(10)
     bench.put(b"k", b"2")
-    bench.state.checkpoint(20)
-    assert bench.state.root_at(10) == root
+    bench.state.checkpoints.take(20)
+    assert bench.state.checkpoints.root_at(10) == root
     assert content_at(bench.state, 10)[application_key(b"k")] == b"1"
-    bench.state.release_below(20)
-    assert bench.state.root_at(10) is None
-    assert bench.state.root_at(20) is not None
+    bench.state.checkpoints.release_below(20)
+    assert bench.state.checkpoints.root_at(10) is None
+    assert bench.state.checkpoints.root_at(20) is not None
 
 
 def test_a_release_spares_the_checkpoints_to_keep(bench):
     for seq in (10, 20, 30):
-        bench.state.checkpoint(seq)
-    bench.state.release_below(30, keep=frozenset({10}))
-    assert [bench.state.root_at(seq) is not None for seq in (10, 20, 30)] == [True, False, True]
+        bench.state.checkpoints.take(seq)
+    bench.state.checkpoints.release_below(30, keep=frozenset({10}))
+    assert [bench.state.checkpoints.root_at(seq) is not None for seq in (10, 20, 30)] == [True, False, True]
 
 
 def test_nodes_of_a_checkpoint_that_is_not_held_cannot_be_read(bench):
-    assert bench.state.read_nodes(10, [TOP], 1000) is None
+    assert bench.state.checkpoints.read_nodes(10, [TOP], 1000) is None
 
 
 def test_reading_nodes_honours_the_limit_but_yields_at_least_one(bench):
     for i in range(50):
         bench.put(b"key-%d" % i, bytes(200))
-    bench.state.checkpoint(10)
-    ((_, top),) = bench.state.read_nodes(10, [TOP], 1)
+    bench.state.checkpoints.take(10)
+    ((_, top),) = bench.state.checkpoints.read_nodes(10, [TOP], 1)
     first, second, *_ = names_in(top)
     names = [b"\xff", TOP, first, bytes(len(first)), second, b"\x00" * 99]
-    assert [name for name, _ in bench.state.read_nodes(10, names, 1)] == [TOP]
-    assert [name for name, _ in bench.state.read_nodes(10, names, 10_000)] == [TOP, first, second]
-    assert bench.state.read_nodes(10, [b"\xff"], 1000) == []
+    assert [name for name, _ in bench.state.checkpoints.read_nodes(10, names, 1)] == [TOP]
+    assert [name for name, _ in bench.state.checkpoints.read_nodes(10, names, 10_000)] == [TOP, first, second]
+    assert bench.state.checkpoints.read_nodes(10, [b"\xff"], 1000) == []
 
 
 def test_a_key_is_provable_against_a_checkpoint(bench):
     bench.put(b"k", b"v")
     bench.put(b"l", b"w")
-    root = bench.state.checkpoint(10)
-    proof = prove(bench.state.snapshot_at(10), application_key(b"k"))
+    root = bench.state.checkpoints.take(10)
+    proof = prove(bench.state.checkpoints.snapshot_at(10), application_key(b"k"))
     assert verify_proof(root, application_key(b"k"), proof) == b"v"
 
 
@@ -517,10 +517,12 @@ def test_a_snapshot_restores_the_same_state(bench):
     for i in range(30):
         bench.put(b"key-%d" % i, b"v")
     bench.state.records.put(SystemRecord.SESSION, b"x", b"session")
-    root = bench.state.checkpoint(10)
+    root = bench.state.checkpoints.take(10)
     other = Bench()
     other.put(b"left over", b"v")
-    assert other.state.restore(10, blocks_at(bench.state, 10)) == root == other.state.root_at(10)
+    assert (
+        other.state.checkpoints.restore(10, blocks_at(bench.state, 10)) == root == other.state.checkpoints.root_at(10)
+    )
     assert other.state.records.get(SystemRecord.SESSION, b"session") == b"x"
     assert other.ask(lambda ctx: b"".join(k for k, _ in ctx.store.range(limit=2))) == Ok(b"key-0key-1")
 
@@ -528,9 +530,9 @@ def test_a_snapshot_restores_the_same_state(bench):
 def test_a_snapshot_with_a_key_of_no_space_is_refused_and_changes_nothing(bench):
     bench.put(b"k", b"v")
     with pytest.raises(ValueError, match="no key space"):
-        bench.state.restore(10, snapshot_of({b"zkey": b"v"}).export())
+        bench.state.checkpoints.restore(10, snapshot_of({b"zkey": b"v"}).export())
     assert bench.ask(lambda ctx: ctx.store.get(b"k")) == Ok(b"v")
-    assert bench.state.root_at(10) is None
+    assert bench.state.checkpoints.root_at(10) is None
 
 
 # --- state transfer -------------------------------------------------------------------------------
@@ -540,36 +542,36 @@ def test_a_snapshot_with_a_key_of_no_space_is_refused_and_changes_nothing(bench)
 def test_a_replica_that_adopted_a_state_goes_on_exactly_as_the_others(bench, how):
     bench.put(b"k", b"v")
     bench.run(lambda ctx: b"", seq=5, time_ns=777)
-    bench.state.checkpoint(10)
+    bench.state.checkpoints.take(10)
     late = Bench()
     late.put(b"stale", b"v")
     if how == "transfer":
         transfer(bench.state, late.state, 10)
     else:
-        late.state.restore(10, blocks_at(bench.state, 10))
+        late.state.checkpoints.restore(10, blocks_at(bench.state, 10))
     for replica in (bench, late):
         replica.ask(lambda ctx: b"%d %d" % (ctx.seq, ctx.time_ns))
         replica.run(lambda ctx: ctx.store.put(b"r", b"%d" % ctx.offset) or b"", seq=11)
     asked = [replica.service.contexts[-2] for replica in (bench, late)]
     assert (asked[0].seq, asked[0].time_ns) == (asked[1].seq, asked[1].time_ns) == (5, 777)
-    assert late.state.checkpoint(20) == bench.state.checkpoint(20)
+    assert late.state.checkpoints.take(20) == bench.state.checkpoints.take(20)
 
 
 def test_the_old_state_stays_readable_during_a_sync(bench):
     late = Bench()
     late.put(b"old", b"state")
     bench.put(b"k", b"v")
-    late.state.begin_sync(10, bench.state.checkpoint(10))
+    late.state.fetch.begin_sync(10, bench.state.checkpoints.take(10))
     assert late.ask(lambda ctx: ctx.store.get(b"old")) == Ok(b"state")
-    assert late.state.sync_progress() == (0, 1)
+    assert late.state.fetch.sync_progress() == (0, 1)
 
 
 def test_an_incomplete_state_is_not_adopted(bench):
     bench.put(b"k", b"v")
     late = Bench()
-    late.state.begin_sync(10, bench.state.checkpoint(10))
+    late.state.fetch.begin_sync(10, bench.state.checkpoints.take(10))
     with pytest.raises(RuntimeError, match="not complete"):
-        late.state.finish_sync()
+        late.state.fetch.finish_sync()
 
 
 def test_a_repair_names_and_mends_the_wrong_value(bench):
@@ -577,11 +579,11 @@ def test_a_repair_names_and_mends_the_wrong_value(bench):
     for i in range(20):
         bench.put(b"%d" % i, b"v")
         diverged.put(b"%d" % i, b"w" if i == 7 else b"v")
-    root, wrong = bench.state.checkpoint(10), diverged.state.checkpoint(10)
+    root, wrong = bench.state.checkpoints.take(10), diverged.state.checkpoints.take(10)
     key = application_key(b"7")
-    assert diverged.state.begin_repair(10, root) == wrong
+    assert diverged.state.fetch.begin_repair(10, root) == wrong
     transfer(bench.state, diverged.state, 10)
-    assert diverged.state.differences(9) == [(key, sha256(b"w").digest(), sha256(b"v").digest())]
+    assert diverged.state.fetch.differences(9) == [(key, sha256(b"w").digest(), sha256(b"v").digest())]
     assert diverged.ask(lambda ctx: ctx.store.get(b"7")) == Ok(b"v")
 
 
@@ -589,12 +591,12 @@ def test_a_repair_replaces_a_block_that_changed_before_its_checksum_was_made(ben
     diverged = Bench()
     bench.put(b"k", LONG)
     diverged.put(b"k", LONG)
-    root = bench.state.checkpoint(10)
-    assert diverged.state.checkpoint(10) == root
+    root = bench.state.checkpoints.take(10)
+    assert diverged.state.checkpoints.take(10) == root
     blocks = diverged.state._store.blocks
     (record,) = [name for name in blocks.store.names(b"", 10) if is_record(blocks.read(name))]
     blocks.write(record, blocks.read(record)[:-1] + b"?")
-    diverged.state.begin_repair(10, root)
+    diverged.state.fetch.begin_repair(10, root)
     transfer(bench.state, diverged.state, 10)
     assert diverged.ask(lambda ctx: ctx.store.get(b"k")) == Ok(LONG)
 
@@ -602,8 +604,8 @@ def test_a_repair_replaces_a_block_that_changed_before_its_checksum_was_made(ben
 @pytest.mark.parametrize("way", ["run", "ask"])
 def test_damage_is_no_result_of_an_operation_or_a_query(bench, way):
     bench.put(b"k", LONG)
-    bench.state.checkpoint(10)
-    bench.state.scrub()  # empties the caches
+    bench.state.checkpoints.take(10)
+    bench.state.checkpoints.scrub()  # empties the caches
     blocks = bench.state._store.blocks.store
     (record,) = [name for name in blocks.names(b"", 10) if is_record(blocks.get(name))]
     blocks.delete(record)
@@ -629,37 +631,41 @@ def test_the_blocks_that_a_sync_has_received_are_no_garbage(bench):
     for i in range(300):
         bench.put(b"key-%d" % i, LONG)
     late = Bench()
-    late.state.checkpoint(0)
-    late.state.begin_sync(10, bench.state.checkpoint(10))
-    while not late.state.sync_complete():
-        for name, block in bench.state.read_nodes(10, list(late.state.missing_nodes(50, 1 << 20)), 1 << 20):
-            late.state.accept_node(name, block)
-        late.state.scrub().advance(1 << 30)
-        late.state.collect_garbage()
-    late.state.finish_sync()
+    late.state.checkpoints.take(0)
+    late.state.fetch.begin_sync(10, bench.state.checkpoints.take(10))
+    while not late.state.fetch.sync_complete():
+        for name, block in bench.state.checkpoints.read_nodes(
+            10, list(late.state.fetch.missing_nodes(50, 1 << 20)), 1 << 20
+        ):
+            late.state.fetch.accept_node(name, block)
+        late.state.checkpoints.scrub().advance(1 << 30)
+        late.state.checkpoints.collect_garbage()
+    late.state.fetch.finish_sync()
     assert blocks_at(late.state, 10) == blocks_at(bench.state, 10)
 
 
 def test_no_checkpoint_of_a_state_under_repair_is_given_to_others(bench):
     for seq in (10, 20, 30):
         bench.put(b"%d" % seq, b"v")
-        bench.state.checkpoint(seq)
-    bench.state.begin_repair(20, bytes(32))
-    assert [bench.state.root_at(seq) is None for seq in (10, 20, 30)] == [False, True, True]
+        bench.state.checkpoints.take(seq)
+    bench.state.fetch.begin_repair(20, bytes(32))
+    assert [bench.state.checkpoints.root_at(seq) is None for seq in (10, 20, 30)] == [False, True, True]
 
 
 def test_a_sync_that_gets_a_newer_target_adopts_that(bench):
     for i in range(100):
         bench.put(b"key-%d" % i, b"v")
     late = Bench()
-    late.state.begin_sync(10, bench.state.checkpoint(10))
-    for name, block in bench.state.read_nodes(10, list(late.state.missing_nodes(5, 1 << 20)), 1 << 20):
-        late.state.accept_node(name, block)
+    late.state.fetch.begin_sync(10, bench.state.checkpoints.take(10))
+    for name, block in bench.state.checkpoints.read_nodes(
+        10, list(late.state.fetch.missing_nodes(5, 1 << 20)), 1 << 20
+    ):
+        late.state.fetch.accept_node(name, block)
     bench.put(b"key-3", b"changed")
-    bench.state.checkpoint(20)
+    bench.state.checkpoints.take(20)
     transfer(bench.state, late.state, 20)
-    assert late.state.root_at(20) == bench.state.root_at(20)
-    assert late.state.root_at(10) is None
+    assert late.state.checkpoints.root_at(20) == bench.state.checkpoints.root_at(20)
+    assert late.state.checkpoints.root_at(10) is None
 
 
 # --- determinism ----------------------------------------------------------------------------------
@@ -676,8 +682,8 @@ for seq in range(1, 400):
     operation = rng.choice(operations)
     results.append(state.apply(operation, client=bytes(32), client_name="ada", seq=seq, time_ns=seq))
     if seq % 50 == 0:
-        results.append(state.checkpoint(seq))
-        results += state.snapshot_at(seq).export()
+        results.append(state.checkpoints.take(seq))
+        results += state.checkpoints.snapshot_at(seq).export()
 print(b"".join(results).hex())
 """
 
@@ -719,9 +725,9 @@ def test_few_large_values_do_not_all_wait_for_the_checkpoint(monkeypatch):
     state = ReplicatedState(KeyValue())
     for number in range(20):
         state.apply(encode_put(b"%d" % number, bytes(1 << 20)), client=b"", client_name="", seq=1, time_ns=1)
-        state.hash_ahead(20 - number)
+        state.checkpoints.hash_ahead(20 - number)
     written = written_blocks(state, monkeypatch)
-    state.checkpoint(1)
+    state.checkpoints.take(1)
     assert 0 < sum(map(len, written)) < 1 << 20
 
 
@@ -732,9 +738,9 @@ def test_a_checkpoint_has_few_nodes_left_to_hash_and_the_root_that_it_would_have
             for each in (state, late):
                 operation = encode_put(b"%d/%d" % (batch, number), bytes(400))
                 each.apply(operation, client=b"", client_name="", seq=batch, time_ns=batch)
-        state.hash_ahead(31 - batch)
+        state.checkpoints.hash_ahead(31 - batch)
     written, written_late = written_blocks(state, monkeypatch), written_blocks(late, monkeypatch)
-    assert state.checkpoint(31) == late.checkpoint(31)
+    assert state.checkpoints.take(31) == late.checkpoints.take(31)
     assert len(written) < 300
     assert len(written_late) > 600
 
@@ -744,5 +750,5 @@ def test_few_keys_that_change_all_the_time_wait_for_the_checkpoint(bench, monkey
     for batch in range(1, 32):
         for number in range(200):
             bench.put(b"%d" % number, b"%d" % batch)
-        bench.state.hash_ahead(33 - batch)
+        bench.state.checkpoints.hash_ahead(33 - batch)
     assert not written

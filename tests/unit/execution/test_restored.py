@@ -11,9 +11,9 @@ NOW_NS = 1_800_000_000 * SECOND
 
 
 def restored(client: Client, *, now_ns: int = NOW_NS) -> Client:
-    client.state.checkpoint(client.seq)
+    client.state.checkpoints.take(client.seq)
     following = Client()
-    following.state.restore(0, restored_blocks(blocks_at(client.state, client.seq), now_ns=now_ns))
+    following.state.checkpoints.restore(0, restored_blocks(blocks_at(client.state, client.seq), now_ns=now_ns))
     return following
 
 

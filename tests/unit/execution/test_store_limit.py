@@ -85,11 +85,11 @@ def test_a_store_with_a_raised_limit_no_longer_counts_as_full(full):
 def test_a_replica_that_loads_a_state_knows_whether_the_store_was_full_then(full):
     states = []
     for seq in (1, 2):
-        full.state.checkpoint(seq)
+        full.state.checkpoints.take(seq)
         states.append(blocks_at(full.state, seq))
         assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
     for blocks, is_full in zip(states, (False, True), strict=True):
-        full.state.restore(3, blocks)
+        full.state.checkpoints.restore(3, blocks)
         assert kv.decode_status(full.query(kv.encode_status()).value).is_full == is_full
 
 
@@ -130,18 +130,18 @@ def test_a_limit_below_the_present_size_loses_nothing_and_refuses_only_growth(fu
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
 def test_the_limit_that_was_set_goes_with_the_state(full, limit, way):
     full.limit_store(limit)
-    full.state.checkpoint(1)
+    full.state.checkpoints.take(1)
     blocks = blocks_at(full.state, 1)
     other = ReplicatedState(kv.KeyValue())
     other.set_policy(Policy([("store-limit", 7)]))
-    other.restore(1, restored_blocks(blocks, now_ns=0) if way == "restore" else blocks)
+    other.checkpoints.restore(1, restored_blocks(blocks, now_ns=0) if way == "restore" else blocks)
     assert other.store_bytes_max == limit
 
 
 def test_a_replica_that_goes_back_to_a_checkpoint_before_the_command_has_the_limit_of_that_checkpoint(full):
     before = full.state.store_bytes_max
-    full.state.checkpoint(1)
+    full.state.checkpoints.take(1)
     blocks = blocks_at(full.state, 1)
     full.limit_store(1 << 20)
-    full.state.restore(1, blocks)
+    full.state.checkpoints.restore(1, blocks)
     assert full.state.store_bytes_max == before

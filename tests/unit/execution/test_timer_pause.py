@@ -50,6 +50,6 @@ def test_the_pause_begins_anew_after_a_success() -> None:
 def test_a_replica_that_takes_over_the_state_takes_over_the_pause() -> None:
     state, other = ReplicatedState(Alarm()), ReplicatedState(Alarm())
     pauses_s(state, 3)
-    state.checkpoint(1)
-    other.restore(1, blocks_at(state, 1))
+    state.checkpoints.take(1)
+    other.checkpoints.restore(1, blocks_at(state, 1))
     assert (other.due_ns, pauses_s(other, 1)) == (state.due_ns, [8])

@@ -38,7 +38,7 @@ class Replica:
         self.seq = 0
         while before:
             before = before[len(self.execute(before[:OPERATIONS_MAX])) :]
-        self.state.checkpoint(self.seq)
+        self.state.checkpoints.take(self.seq)
 
     def execute(self, operations: list[bytes]) -> list[bytes]:
         self.seq += 1
@@ -52,7 +52,7 @@ class Replica:
         """CPU time of one request and of the checkpoint after it."""
         began = time.process_time()
         self.execute(operations)
-        self.state.checkpoint(self.seq)
+        self.state.checkpoints.take(self.seq)
         return time.process_time() - began
 
 
@@ -202,7 +202,7 @@ def test_an_operation_of_any_service_that_does_too_much_is_refused_and_changes_n
     replica = Replica(Service(ENDLESS[name]))
     results = replica.execute([b""])
     assert decode_result(results[0]) == NotOk("too_much_work", "one operation reads or writes too much: divide it")
-    replica.state.checkpoint(1)
+    replica.state.checkpoints.take(1)
     assert not any(key.startswith(application_key(b"")) for key in content_at(replica.state, 1))
 
 

@@ -304,7 +304,7 @@ class Cluster:
     def _loaded(self, seq: int, blocks: list[bytes]) -> BatchExecutor:
         state = ReplicatedState(self._service())
         state.known_versions = self.state.known_versions
-        state.restore(seq, blocks)
+        state.checkpoints.restore(seq, blocks)
         executor = self._executor(state)
         executor.adopt(seq)
         return executor

@@ -101,9 +101,9 @@ def test_the_usage_is_what_a_replica_counts_that_fetches_the_state(seed):
         refused += isinstance(client.call(kv.encode_txn([], parts)), NotOk)
     assert refused
     present = len(client.range().items)
-    client.state.checkpoint(client.seq)
+    client.state.checkpoints.take(client.seq)
     other = ReplicatedState(kv.KeyValue())
-    other.restore(client.seq, blocks_at(client.state, client.seq))
+    other.checkpoints.restore(client.seq, blocks_at(client.state, client.seq))
     assert other.quotas == client.state.quotas
     assert other.quotas[0][1].keys == present
     assert other.store_bytes == client.state.store_bytes

@@ -73,7 +73,7 @@ def following(stage: Stage, *, me: int = 1, state: Any = None, **begins: Any) ->
     """The same replica in the next epoch, or another one with a state of its own."""
     held = stage.executor.state
     assert isinstance(held, ReplicatedState)
-    root = held.root_at(4) or b""
+    root = held.checkpoints.root_at(4) or b""
     then = Stage(n=4, me=me, begins=Beginning(4, root, **begins))
     then.replica = Replica(
         id=me,

@@ -127,11 +127,11 @@ def test_a_replica_that_goes_back_to_a_checkpoint_before_the_change_has_the_firs
     cluster.register("north/ada")
     cluster.executor.checkpoint()
     seq = cluster.executor.last_executed
-    snapshot = cluster.state.snapshot_at(seq)
+    snapshot = cluster.state.checkpoints.snapshot_at(seq)
     assert snapshot is not None
     blocks = list(snapshot.export())
     cluster.agree(SETTINGS, CHANGE)
-    cluster.state.restore(seq, blocks)
+    cluster.state.checkpoints.restore(seq, blocks)
     cluster.executor.adopt(seq)
     assert (timeouts_s(cluster), granted(cluster, range(1, 111))) == ((2, 2), 110)
 

@@ -157,22 +157,22 @@ def test_every_way_to_take_over_a_state_takes_over_its_versions(versions: Versio
     stage = stage_at(versions)
     stage.order(2, operation(1))
     state = state_of(stage)
-    root = state.checkpoint(8)
+    root = state.checkpoints.take(8)
     blocks = blocks_at(state, 8)
     for adopted in (blocks, restored_blocks(blocks, now_ns=1)):
         other = ReplicatedState(Teller())
-        other.restore(8, adopted)
+        other.checkpoints.restore(8, adopted)
         assert other.versions == versions
     other = ReplicatedState(Teller())
-    assert other.restore(8, blocks) == root == other.root()
+    assert other.checkpoints.restore(8, blocks) == root == other.root()
 
 
 def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() -> None:
     ahead = ReplicatedState(Teller())
     ahead.versions = BEYOND
-    ahead.checkpoint(8)
+    ahead.checkpoints.take(8)
     with pytest.raises(UnknownVersion):
-        ReplicatedState(Teller()).restore(8, blocks_at(ahead, 8))
+        ReplicatedState(Teller()).checkpoints.restore(8, blocks_at(ahead, 8))
 
 
 def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_administrators_session() -> None:
@@ -209,9 +209,9 @@ def test_no_replica_helps_to_an_upgrade_that_does_not_name_its_code(old: Stage, 
 def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
     state_of(old).code = CODE
     assert sent(old.order(2, with_code(1, NEXT, CODE)), Prepare)
-    state_of(old).checkpoint(8)
+    state_of(old).checkpoints.take(8)
     other = ReplicatedState(Teller())
-    other.restore(8, blocks_at(state_of(old), 8))
+    other.checkpoints.restore(8, blocks_at(state_of(old), 8))
     assert other.approved_code == CODE
 
 

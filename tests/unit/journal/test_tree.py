@@ -19,7 +19,7 @@ from tests.unit.journal.written import Written
 def continued(written: Written, snapshot, seq: int) -> tuple[BatchExecutor, list[bytes]]:
     """Another executor that begins with the state, and its new entries."""
     state, leaves = ReplicatedState(Emitter()), []
-    state.restore(seq, snapshot.export())
+    state.checkpoints.restore(seq, snapshot.export())
     executor = BatchExecutor(written.parameters, SymbolicAdmission(), state)
     executor.journal.on_entry = lambda _edge, entry, _record: leaves.append(entry)
     executor.adopt(seq)

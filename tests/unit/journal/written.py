@@ -50,7 +50,7 @@ class Written:
         executed = self.executor.execute(Batch((self.executor.last_executed + 1) * SECOND, requests))
         if (seq := self.executor.last_executed) % INTERVAL == 0:
             self.executor.checkpoint()
-            self.states[seq] = self.executor.state.snapshot_at(seq)
+            self.states[seq] = self.executor.state.checkpoints.snapshot_at(seq)
             if self.is_stable:
                 self.kept.on_certified(self.executor.journal.edge)
         return executed

@@ -96,7 +96,7 @@ class Client:
 
     def records(self) -> dict[bytes, bytes]:
         """All that the service has in the store (`bft.kv.records`)."""
-        self.state.checkpoint(self.seq)
+        self.state.checkpoints.take(self.seq)
         prefix, content = application_key(b""), content_at(self.state, self.seq)
         return {key.removeprefix(prefix): value for key, value in content.items() if key.startswith(prefix)}
 

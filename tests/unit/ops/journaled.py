@@ -76,7 +76,7 @@ class Journaled(Recording):
         """Change the threshold to 2."""
         self.agree(CommandKind.MEMBERS, Change(2).encode())
         end = self.until_checkpoint()
-        ended = self.state.snapshot_at(end)
+        ended = self.state.checkpoints.snapshot_at(end)
         assert ended is not None
         self.epochs = self.epochs.extended([make_epoch_proof(self.checkpoints[end][0], ended)])
         self.next_epoch()

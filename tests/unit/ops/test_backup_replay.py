@@ -146,7 +146,7 @@ def test_the_replay_reaches_the_replicas_state_across_new_settings_a_roll_call_a
     cluster.now_ns += 60 * 10**9  # within the call only by the new timeout
     cluster.ready(proposal, "r2")
     end = cluster.until_checkpoint()
-    ended = cluster.state.snapshot_at(end)
+    ended = cluster.state.checkpoints.snapshot_at(end)
     assert ended is not None
     proof = make_epoch_proof(cluster.checkpoints[end][0], ended)
     cluster.next_epoch()

@@ -195,9 +195,9 @@ def test_a_backup_of_another_history_is_refused(tmp_path):
 def test_a_backup_with_the_true_journal_and_another_state_convicts_nobody_and_restores_nothing(without, tmp_path):
     cluster = putting(7)
     forged = ReplicatedState(kv.KeyValue())
-    forged.restore(8, cluster.checkpoints[8][1])
+    forged.checkpoints.restore(8, cluster.checkpoints[8][1])
     forged.apply(kv.encode_put("k", "forged"), client=b"", client_name="north/ada", seq=8, time_ns=1)
-    cluster.checkpoints[8] = certified(CONFIG, forged.checkpoint(8), 3, 8), blocks_at(forged, 8)
+    cluster.checkpoints[8] = certified(CONFIG, forged.checkpoints.take(8), 3, 8), blocks_at(forged, 8)
     cluster.execute()
     archive, file = cluster.archive(tmp_path / "a", without=without), cluster.backup(tmp_path / "b", 8)
     assert "different states after batch 8" in bft("journal", "replay", archive, "--backup", file, code=8)

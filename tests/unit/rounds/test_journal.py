@@ -26,7 +26,9 @@ def at_checkpoint(*, is_stable: bool = True) -> Machine:
     for name in ("ada", "bob"):
         machine.session(machine.client(name))
     for peer in (0, 2) if is_stable else ():
-        machine.inbound[peer].say(machine.registry.mint(Checkpoint(2, machine.state.root_at(2) or b"", peer)))
+        machine.inbound[peer].say(
+            machine.registry.mint(Checkpoint(2, machine.state.checkpoints.root_at(2) or b"", peer))
+        )
     machine.run()
     return machine
 

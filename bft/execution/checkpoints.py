@@ -1,0 +1,117 @@
+"""The checkpoints of the replicated state: taken, held for peers and proofs, saved, and adopted."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from bft.state.blocks import BlockStore
+from bft.state.scrub import Scrub
+from bft.state.snapshot import Snapshot
+from bft.state.store import Store
+from bft.state.transfer import answer_for
+
+
+class Checkpoints:
+    """The checkpoints that peers may still ask for, and the blocks that they consist of.
+
+    `record_position` writes into the store what execution keeps only in memory, and `adopt` makes execution continue
+    from a snapshot, which it holds as a checkpoint.  As with `ReplicatedState`, every method may raise StateDamage.
+    """
+
+    def __init__(
+        self, store: Store, record_position: Callable[[], None], adopt: Callable[[int, Snapshot], None]
+    ) -> None:
+        self._store: Final = store
+        self._record_position: Final = record_position
+        self._adopt: Final = adopt
+
+    def take(self, seq: int) -> bytes:
+        """Return the root of the state now; the state stays readable as checkpoint `seq` until released.
+
+        Later roots depend on the call, so all replicas take the same checkpoints.
+        """
+        self._record_position()
+        self._store.pinned[seq] = snapshot = self._store.checkpoint()
+        return snapshot.root
+
+    def hash_ahead(self, batches_left: int) -> None:
+        """Do a batch's share of the work for the next checkpoint, which is `batches_left` batches away."""
+        self._store.hash_ahead(batches_left)
+        self.collect_garbage()
+
+    def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
+        """Forget the checkpoints before `seq`, except the checkpoints in `keep`."""
+        pinned = self._store.pinned
+        self._store.pinned = {held: snapshot for held, snapshot in pinned.items() if held >= seq or held in keep}
+
+    def root_at(self, seq: int) -> bytes | None:
+        snapshot = self.snapshot_at(seq)
+        return None if snapshot is None else snapshot.root
+
+    def snapshot_at(self, seq: int) -> Snapshot | None:
+        """Return the held checkpoint `seq`, whose keys have prefixes (`bft.state.store`); readable until released."""
+        return self._store.pinned.get(seq)
+
+    def read_nodes(self, seq: int, names: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
+        """Return (name, block) for nodes of checkpoint `seq`, in the order asked, up to about `bytes_max` in all.
+
+        At least one node if any of `names` exists; unknown names are left out; None if the checkpoint is not held.  A
+        peer chooses `names`, so a name may be any bytes.  The caller limits the number of names.
+        """
+        snapshot = self.snapshot_at(seq)
+        if snapshot is None:
+            return None
+        nodes: list[tuple[bytes, bytes]] = []
+        size = 0
+        for name in names:
+            block = answer_for(snapshot, name)
+            if block is None:
+                continue
+            size += len(name) + len(block)
+            if nodes and size > bytes_max:
+                break
+            nodes.append((name, block))
+        return nodes
+
+    def restore(self, seq: int, exported: Iterable[bytes]) -> bytes:
+        """Adopt the blocks of a `Snapshot.export` as checkpoint `seq`, and return the root for the caller to compare.
+
+        Raises ValueError, and changes nothing, if the blocks are not of a snapshot.
+        """
+        snapshot = Snapshot.from_export(self._store.blocks, exported)
+        self._adopt(seq, snapshot)
+        return snapshot.root
+
+    # --- the blocks
+
+    def keep_blocks_in(self, blocks: BlockStore) -> None:
+        """Use `blocks` instead of memory.  To be called before anything is executed, hashed or adopted."""
+        self._store.blocks.store = blocks
+        self._store.remnants.load()
+
+    def save(self, seq: int) -> bytes:
+        """Return the name of the held checkpoint `seq`, for `open`.  The blocks are kept until the next `save`."""
+        self._store.saved = snapshot = self._store.pinned[seq]
+        return snapshot.name
+
+    def open(self, seq: int, name: bytes) -> bytes:
+        """Adopt a saved checkpoint, and return the root for the caller to compare.  Raises ValueError as `restore`."""
+        snapshot = Snapshot(self._store.blocks, name)
+        self._adopt(seq, snapshot)
+        self._store.saved = snapshot
+        return snapshot.root
+
+    def open_salvaged(self, seq: int, name: bytes) -> bytes | None:
+        """As `open`, after damaged blocks were dropped; None if the checkpoint lacks a block."""
+        is_complete = Snapshot(self._store.blocks, name).is_complete()
+        if not is_complete:
+            self._store.remnants.add(name)
+        self._store.remnants.distrust()
+        return self.open(seq, name) if is_complete else None
+
+    def collect_garbage(self) -> bool:
+        """Delete some unused blocks; return whether a state transfer may have left more."""
+        return self._store.collect_garbage()
+
+    def scrub(self) -> Scrub:
+        """Begin to look for damaged blocks."""
+        return self._store.scrub()

@@ -2,10 +2,11 @@
 
 import asyncio
 import time
-from typing import Any, Final
+from typing import Final
 
 import structlog
 
+from bft.config.status import Defragmenting
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import DiskRoom
 from bft.scheduling.disk_guard import DiskUse, room_of, should_defragment
@@ -36,7 +37,7 @@ class DiskKeeper:
         """Begin a defragmentation soon, unless one is under way."""
         self._is_asked = self._data.snapshots is not None
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> Defragmenting:
         """For the status."""
         return {"is_running": self._is_asked, "failure": self._failure}
 

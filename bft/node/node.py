@@ -305,7 +305,7 @@ class Node:
 
     def status(self) -> dict[str, Any]:
         """The replica's status document, for administrators."""
-        return self._status.document()
+        return dict(self._status.document())
 
     def examine(self, question: Examine, name: str, member: str) -> dict[str, Any]:
         has_replica = any(replica.member == member for replica in self.config.cluster.replicas)

@@ -16,11 +16,12 @@ from itertools import dropwhile
 from pathlib import Path, PurePath
 from traceback import format_exception_only, walk_stack, walk_tb
 from types import FrameType
-from typing import Any, Final, NamedTuple, get_args
+from typing import Final, NamedTuple, get_args
 
 import structlog
 from msgspec.structs import replace
 
+from bft.config.status import Failures
 from bft.errors import ServiceError
 from bft.execution.activity import Activity, Occasion
 from bft.execution.replicated_state import ReplicatedState
@@ -107,7 +108,7 @@ class ServiceWatch:
             text = format_exception_only(bug)[-1].strip()[:_TEXT_MAX]
             _log.error("the service failed", error=text, where=where, during=during)
 
-    def failures(self) -> list[dict[str, Any]]:
+    def failures(self) -> list[Failures]:
         """For the status.  It has no exception's text, which may show stored data."""
         now = time.monotonic()
         latest = {each: self._latest.get(each, ("", now)) for each in get_args(Occasion)}

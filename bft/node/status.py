@@ -7,13 +7,22 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
-from typing import Any, Final
+from typing import Final, cast
 
 from bft import __version__
 from bft.codec import encode_body
 from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ReplicaConfig
 from bft.config.runtime import Runtime
+from bft.config.status import (
+    CERTIFICATES_MAX,
+    CertificateEnd,
+    JournalExtent,
+    OpenProposal,
+    QuotaUse,
+    Refusals,
+    ReplicaStatus,
+)
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.journal.segments import NotKept
@@ -31,7 +40,6 @@ from bft.rounds.rounds import Rounds
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
-_CERTIFICATES_MAX: Final = 16  # of a member
 _WAITS_MAX: Final = 16  # tenants; so many that ten tenants with long queues do not hide another tenant
 
 
@@ -41,11 +49,11 @@ def longest_waits_ms(waits_ns: dict[str, int]) -> dict[str, int]:
     return {tenant: wait_ns // MS for tenant, wait_ns in longest}
 
 
-def first_to_expire(clients: Iterable[Remote]) -> list[dict[str, Any]]:
+def first_to_expire(clients: Iterable[Remote]) -> list[CertificateEnd]:
     """The names whose certificates end first, a few of each member, so that no member hides another's."""
     of_members: defaultdict[str, dict[str, int]] = defaultdict(dict)
     for client in sorted(clients, key=lambda each: each.not_after):
-        if len(ends := of_members[client.subject.member]) < _CERTIFICATES_MAX:
+        if len(ends := of_members[client.subject.member]) < CERTIFICATES_MAX:
             ends.setdefault(client.subject.name, max(0, client.not_after // SECOND))
     return [{"name": name, "not_after": end} for ends in of_members.values() for name, end in ends.items()]
 
@@ -75,12 +83,13 @@ class StatusReport:
     watch: ServiceWatch
     started_ns: int = field(default_factory=time.monotonic_ns)
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> ReplicaStatus:
         """The status as JSON: numbers, texts, lists and objects."""
         core, counters, config = self.core, self.observations.counters, self.config
         state, log, rounds, network = self.executor.state, self.data.wal, self.rounds, self.network
         gate, connections = rounds.gate, rounds.connections
         revocations = self.executor.admin_commands.revocations.encoded
+        refused = {port: dict(listener.refused) for port, listener in network.listeners.items()}
         file_bytes, used_bytes, _ = (0, 0, 0) if self.data.snapshots is None else self.data.snapshots.blocks.sizes
         return {
             "id": core.id,
@@ -88,7 +97,7 @@ class StatusReport:
             "epoch": config.cluster.epoch,
             "version": __version__,
             "execution": {"active": str(state.versions), "known": str(state.known_versions)},
-            "runtime": None if self.runtime is None else self.runtime._asdict(),
+            "runtime": None if self.runtime is None else {"python": self.runtime.python, "code": self.runtime.code},
             "approved_code": state.approved_code,
             "service_failures": self.watch.failures(),
             "pid": os.getpid(),
@@ -120,7 +129,7 @@ class StatusReport:
             "invalid_frames": dict(gate.invalid),
             "redundant_votes": gate.redundant,
             "received_frames": dict(gate.received),
-            "refused_connections": {port: dict(listener.refused) for port, listener in network.listeners.items()},
+            "refused_connections": cast("Refusals", refused),
             "closed_connections": dict(network.closed_for_cause),
             "evidence": [
                 {"accused": evidence.accused, "frame": encode_body(evidence)[1].hex()} for evidence in core.evidence
@@ -176,8 +185,7 @@ class StatusReport:
             tuple(evidence.accused for evidence in self.core.evidence),
         )
 
-    def _journal(self) -> dict[str, Any]:
-        """How far back the replica's journal reaches; `first` and `since` are 0 if it keeps nothing."""
+    def _journal(self) -> JournalExtent:
         journal = self.rounds.journal
         kept, interval = journal.kept, journal.kept.segments.interval
         firsts = kept.files.firsts[: bisect_right(kept.files.firsts, kept.certified.size)]
@@ -209,7 +217,7 @@ class StatusReport:
             "tenants": {each.name: _account(each) for each in tenants[:_WAITS_MAX]},
         }
 
-    def _proposals(self) -> list[dict[str, Any]]:
+    def _proposals(self) -> list[OpenProposal]:
         """The open proposals, without their commands: the admin port has no login, and a policy names keys."""
         return [
             {
@@ -223,7 +231,7 @@ class StatusReport:
             if proposal.is_open(self.executor.time_ns)
         ]
 
-    def _quotas(self) -> list[dict[str, Any]]:
+    def _quotas(self) -> list[QuotaUse]:
         """Usage and limit of each quota: bytes and keys under some prefixes, and limits of the service."""
         under_prefixes = [
             (prefix.decode(errors="backslashreplace"), unit, used, limit)

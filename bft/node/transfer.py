@@ -4,6 +4,7 @@ from typing import Final
 
 import structlog
 
+from bft.config.status import TransferFigures
 from bft.core.effects import CatchingUp
 
 _LOG_INTERVAL_NS: Final = 1_000_000_000
@@ -26,13 +27,13 @@ class TransferProgress:
             self._logged_ns = now_ns
             _log.info("state received" if ends else "catching up", **_figures(progress, now_ns))
 
-    def document(self, now_ns: int) -> dict[str, int | float] | None:
+    def document(self, now_ns: int) -> TransferFigures | None:
         """For the status while there is a transfer; None before the first answer."""
         latest = self._latest
         return None if latest is None or not latest.nodes_wanted else _figures(latest, now_ns)
 
 
-def _figures(progress: CatchingUp, now_ns: int) -> dict[str, int | float]:
+def _figures(progress: CatchingUp, now_ns: int) -> TransferFigures:
     seconds = (now_ns - progress.since_ns) / 1e9
     return {
         "seq": progress.seq,

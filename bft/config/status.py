@@ -1,0 +1,216 @@
+"""The type of a replica's status document, which `bft.node.status` writes and `bft.ops.replica_status` reads."""
+
+from typing import Annotated, Final, NotRequired, TypeAlias, TypedDict
+
+from msgspec import Meta
+
+from bft.config.members import AUTHORITIES_MAX, MEMBERS_MAX
+from bft.governance.pending_commands import PER_MEMBER_MAX
+from bft.protocol.samples import SAMPLES_MAX, Sample
+
+CERTIFICATES_MAX: Final = 16  # of a member
+_QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
+_NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no blanks, so that a faulty replica cannot pass a sentence off as a name
+
+Name: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}\Z")]
+ClientName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}(/{_NAME})?\Z")]
+Counters: TypeAlias = Annotated[dict[str, int], Meta(max_length=100)]
+Revocation: TypeAlias = Annotated[list[str], Meta(max_length=2)]  # the CA's key, and the hash of its list
+
+
+class Execution(TypedDict):
+    """Versions of execution, such as "1.2"."""
+
+    active: str
+    known: str
+
+
+class Software(TypedDict):
+    """See `Runtime`."""
+
+    python: str
+    code: str
+
+
+class Failures(TypedDict):
+    """The service's bugs on one kind of occasion."""
+
+    occasion: Name
+    count: int
+    latest: str
+    age_s: int
+
+
+class StableRoot(TypedDict):
+    """The stable checkpoint."""
+
+    seq: int
+    root: str
+
+
+class StoreSize(TypedDict):
+    """The size of the service's data, and its limit."""
+
+    bytes: int
+    bytes_max: int
+
+
+class QuotaUse(TypedDict):
+    """One unit of a quota, or a limit of the service."""
+
+    scope: str
+    unit: str
+    used: int
+    limit: int
+
+
+class OpenProposal(TypedDict):
+    """An admin command that waits for approvals."""
+
+    digest: str
+    kind: str
+    proposer: str
+    approvals: Annotated[list[str], Meta(max_length=MEMBERS_MAX)]
+    until: int
+
+
+class TransferFigures(TypedDict):
+    """How far a state transfer has come."""
+
+    seq: NotRequired[int]
+    nodes_received: int
+    nodes_wanted: NotRequired[int]
+    bytes_received: int
+    seconds: NotRequired[float]
+    bytes_per_s: float
+
+
+class Refusals(TypedDict, total=False):
+    """The refused connections of each port, by reason."""
+
+    peer: Counters | None
+    client: Counters | None
+
+
+class Accusation(TypedDict):
+    """Evidence, as a frame in hexadecimal."""
+
+    accused: int
+    frame: str
+
+
+class PeerLink(TypedDict):
+    """The connection to another replica."""
+
+    id: int
+    connected: bool
+    error: str
+    dropped_frames: NotRequired[int]
+
+
+class CertificateEnd(TypedDict):
+    """When the certificate of a connected client expires."""
+
+    name: ClientName
+    not_after: int
+
+
+class Defragmenting(TypedDict):
+    """The defragmentation that an administrator asked for."""
+
+    is_running: bool
+    failure: str
+
+
+class JournalExtent(TypedDict):
+    """How far back the replica's journal reaches; `first` and `since` are 0 if it keeps nothing."""
+
+    first: int
+    last: int
+    missing: int
+    signed: int
+    bytes: int
+    bytes_max: int
+    bytes_allowed: int
+    fetched_segments: int
+    damaged_segments: int
+    since: float
+    is_full: bool
+    failure: str
+
+
+class Identity(TypedDict):
+    """The process that answers."""
+
+    id: int
+    epoch: int
+    pid: int
+    cluster: Name
+
+
+class Condition(TypedDict):
+    """The parts that commands use."""
+
+    id: int
+    pid: int
+    execution: Execution
+    runtime: Software | None
+    approved_code: str
+    service_failures: Annotated[list[Failures], Meta(max_length=8)]
+    time: float
+    view: int
+    primary: int
+    active: bool
+    last_executed: int
+    stable_checkpoint: StableRoot
+    state_root: str
+    store: StoreSize
+    quotas: Annotated[list[QuotaUse], Meta(max_length=_QUOTAS_MAX)]
+    proposals: Annotated[list[OpenProposal], Meta(max_length=MEMBERS_MAX * PER_MEMBER_MAX)]
+    transferring: bool
+    transfer: TransferFigures | None
+    recovery_state: str
+    executed_operations: int
+    view_changes: int
+    rejections: Counters
+    invalid_frames: Counters
+    refused_connections: Refusals
+    closed_connections: Counters
+    convictions: Counters  # by replica
+    revocations: Annotated[list[Revocation], Meta(max_length=MEMBERS_MAX * AUTHORITIES_MAX)]
+    certificates: Annotated[list[CertificateEnd], Meta(max_length=MEMBERS_MAX * CERTIFICATES_MAX)]
+    queues: Counters
+    waits_ms: Counters
+    request_timeout_ms: int
+    timeout_min_ms: int
+    disk: Counters
+    defragmentation: Defragmenting
+    journal: JournalExtent
+    snapshot_seq: int
+    phase_us: Counters
+    history: Annotated[list[Sample], Meta(max_length=SAMPLES_MAX)]
+    peers: list[PeerLink]  # at most one for each replica
+    evidence: list[Accusation]  # likewise
+
+
+class ReplicaStatus(Identity, Condition):
+    """The whole document, with the parts that are only for metrics and for people."""
+
+    version: str
+    uptime_s: float
+    durability: str
+    scrubs: int
+    repairing: bool
+    divergences: int
+    executed_requests: int
+    executed_batches: int
+    queries: int
+    redundant_votes: int
+    received_frames: dict[str, int]
+    clients: int
+    accounts: dict[str, dict[str, dict[str, int]]]
+    traffic: dict[str, dict[str, int]]
+    signatures: dict[str, int]
+    rounds: int
+    frames: int
+    wal: dict[str, float]

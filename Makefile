@@ -26,7 +26,7 @@ READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 DOCS_BIN := .venv-docs/bin
 
-.PHONY: help setup demo docs test test-install test-pythons check format golden sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec sumdb bench lock clean
+.PHONY: help setup demo docs test test-install test-pythons check check-macos format golden sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec sumdb bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -58,6 +58,9 @@ check: $(READY) ## Formatting, lint, types, import contracts, and that the mutan
 	@$(BIN)/lint-imports > .venv/lint-imports.log || { cat .venv/lint-imports.log; exit 1; }
 	@$(PY) -m pytest -q tests/mutants/test_catalogue.py > .venv/mutants.log || { cat .venv/mutants.log; exit 1; }
 	@echo 'check: clean'
+
+check-macos: $(READY) ## Check the types as if on macOS: the SDK and the client commands may use nothing that only Linux has
+	@$(PY) -m mypy --no-error-summary --platform darwin --cache-dir .mypy_cache/darwin bft crypto
 
 format: $(READY) ## Format the code and apply the safe lint fixes
 	@$(BIN)/ruff check --quiet --fix-only .

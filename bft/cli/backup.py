@@ -67,13 +67,13 @@ def backup() -> None:
 def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) -> None:
     """Copy the data of the cluster or of the replica in DIR to a file.
 
-    From a cluster: the state at the latest stable checkpoint, which takes the right to read all keys. A checkpoint is
-    taken every 128 batches (checkpoint_interval). With --fresh the cluster executes requests without effect until the
-    next checkpoint is due.
+    From a cluster: the state at the latest stable checkpoint, which requires the right to read all keys. A checkpoint
+    is taken every 128 batches (checkpoint_interval). With --fresh the cluster executes requests without effect until
+    the next checkpoint is due.
 
     From a replica's directory: the saved checkpoint, and the later batches that the replica has committed or prepared.
-    That takes no right and no quorum, and the replica may run or not. Without --fresh, a member that lacks the
-    right gets this backup of its own replica, if that is in DIR.
+    That needs neither rights nor a quorum, and works whether or not the replica is running. Without --fresh, a member
+    that lacks the right gets this backup of its own replica, if that is in DIR.
 
     Everything in the file has a quorum's signatures, so no replica can forge a backup.
     """
@@ -113,7 +113,7 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 @_until_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def verify(files: tuple[Path, ...], cluster: Path, archive: Path | None, until: "Moment | None", as_json: bool) -> None:
-    """Check backups offline, with only the public keys in cluster.toml, and say what a restore from them would have.
+    """Check backups offline, with only the public keys in cluster.toml, and say what they would restore.
 
     The batches after the latest checkpoint are executed on a copy of the state in TMPDIR, so a service of your own has
     to be installed for them. Exits with 8 when a FILE holds anything that no quorum signed.
@@ -217,15 +217,15 @@ def restore(
 ) -> None:
     """Make a new cluster in DIR that begins with the latest state that the backups prove.
 
-    Each FILE is a backup, a member's card (*.card), or a member's list of revoked certificates (*.crl). A list that
-    lies beside its card counts without being named.
+    Each FILE is a backup, a member's card (*.card), or a member's list of revoked certificates (*.crl). A list that is
+    next to its card is used automatically.
 
     With --archive the batches after the backups come from an archive (`bft journal sync`), up to its end or to --until,
     and have to give the results that it records. An archive that reaches back to the beginning needs no backup.
 
     Without cards the new cluster has a single member, with a new CA and new keys, as after `bft cluster init`. Several
-    members restore together as they founded: each makes DIR and a card with `bft member init DIR --keep OLD`, gives
-    this command with the same files, and compares the fingerprint.
+    members restore together as they founded: each makes DIR and a card with `bft member init DIR --keep OLD`, runs this
+    command with the same files, and compares the fingerprint.
 
     All keys and values, the policy and the agreed time are kept. Writes after the backup are lost, so revisions and
     offsets jump ahead: a client that resumes from a lost one is told to read again.

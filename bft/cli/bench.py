@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from bft.cli.options import PATH, Real
+from bft.cli.options import PATH, Real, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import EnvironmentFailure, ExitCode
 
@@ -49,14 +49,16 @@ _OPTIONS: Final = (
         show_default=True,
         help="Number of replicas, all on this machine.",
     ),
-    click.option("--cluster", metavar="DIR", type=PATH, help="Measure a cluster that runs already, on any machines."),
+    click.option(
+        "--cluster", metavar="DIR", type=PATH, help="Measure a cluster that is already running, on any machines."
+    ),
     click.option("--clients", type=click.IntRange(1, 32), help="How many sessions.  [default: 4, or --identities]"),
     click.option(
         "--identities",
         type=click.IntRange(1, 32),
         default=1,
         show_default=True,
-        help="Certificates of the clients, each of another tenant.",
+        help="How many client certificates to use, each for a different tenant.",
     ),
     click.option(
         "--concurrency",
@@ -84,7 +86,7 @@ _OPTIONS: Final = (
         "full_history_mib",
         metavar="MIB",
         type=click.IntRange(1, 1024),
-        help="Limit the history to so many MiB, and fill it before the warm-up: then each put also removes one.",
+        help="Limit the history to this many MiB, and fill it before the warm-up: then each put also removes one.",
     ),
     click.option("--duration", type=Real(1, 600), default=10.0, show_default=True, help="Seconds measured."),
     click.option(
@@ -95,7 +97,7 @@ _OPTIONS: Final = (
         type=click.Choice(["fsync", "os", "memory"]),
         default="fsync",
         show_default=True,
-        help="How safely a replica stores a vote before sending the vote.",
+        help="How safely a replica stores a vote before sending it.",
     ),
     click.option(
         "--behaviour",
@@ -188,6 +190,7 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
     The load is a closed loop: each answer starts the next operation. A run that was not safe shows no figures and exits
     with 8.
     """
+    require_linux()
     from bft_bench import show
 
     options = _options_of(**load)
@@ -225,6 +228,7 @@ def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) 
     Low and high concurrency, slow disks and links, an equivocating primary, a large store. Exits with 8 and without a
     table when any run was not safe.
     """
+    require_linux()
     from bft_bench.suite import SuiteOptions, markdown, measure
 
     options = SuiteOptions(tuple(dict.fromkeys(systems)), turns, keys)
@@ -264,10 +268,11 @@ def compare(
 ) -> int:
     """Say whether build B differs from build A.
 
-    A and B are checkouts of the project; a checkout with a .venv runs in that .venv. The other options are the options
-    of `bft bench run`. In each round both clusters are up and work in turns of 0.4 s, --duration seconds each. For two
+    A and B are checkouts of the project; a checkout with a .venv runs in that .venv. The other options are those of
+    `bft bench run`. In each round both clusters are up and work in turns of 0.4 s, --duration seconds each. For two
     equal builds the result is "no difference" in 19 of 20 comparisons.
     """
+    require_linux()
     from bft_bench import compare as comparing
     from bft_bench.turns import check
 
@@ -324,6 +329,7 @@ def scale(
     Writes the keys and then random keys, in bundles of 64. The files of all members are in the temporary directory
     (TMPDIR). Exits with 8 when a key does not hold what was written.
     """
+    require_linux()
     from bft_bench.scale import ROWS, ScaleOptions, measure
     from bft_bench.show import rate
 
@@ -350,6 +356,7 @@ def gateway(*, keys: int, value_size: int, turns: int, out: Path | None, as_json
 
     The same client code drives both systems, which work in turns. Exits with 8 when an answer is wrong.
     """
+    require_linux()
     try:
         from bft_bench.gateway import COLUMNS, GatewayOptions, measure, rows
     except ModuleNotFoundError as error:

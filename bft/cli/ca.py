@@ -88,12 +88,12 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     "--host", "hosts", multiple=True, help="A gateway's address or host name. Omit for a client's certificate."
 )
 @click.option("--days", type=click.IntRange(1, 825), default=90, show_default=True, help="Days of validity.")
-@click.option("--out", type=PATH, default=Path(), help="Directory for the files. Default: the current.")
+@click.option("--out", type=PATH, default=Path(), help="Directory for the files. Default: the current directory.")
 @click.option("--public-key", metavar="PEM", type=PATH, help="Certify a key that stays with its holder; makes no key.")
 def gateway(
     directory: Path, name: str, *, hosts: tuple[str, ...], days: int, out: Path, public_key: Path | None
 ) -> None:
-    """Make a key and a certificate for a gateway that other machines reach, or for a gateway's client.
+    """Make a key and a certificate for a gateway that other machines reach, or for one of its clients.
 
     With --host the command also writes NAME-ca.crt, which the clients have to trust. Any one such file verifies all
     gateways of this CA, also after a renewal.
@@ -134,8 +134,8 @@ def gateway(
 def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
     """Renew the certificates of clients; the keys stay the same.
 
-    An old certificate stays valid until its expiry, so no client is interrupted. If the files were moved to
-    another machine, the new certificate is written to DIR/NAME.crt: copy the file there, as client.crt.
+    An old certificate stays valid until it expires, so no client is interrupted. If the files were moved to another
+    machine, the new certificate is written to DIR/NAME.crt: copy it there, as client.crt.
     """
     from bft.ops.certificates import CertificateRegistry
 
@@ -168,9 +168,9 @@ def revoke(
 ) -> None:
     """Revoke every certificate that was issued to the named clients of your member.
 
-    The CA signs a new revocation list, DIR/ca/revoked.crl, and sends the list to the cluster. Without NAME the command
-    sends the latest list again. The key of a replica is pinned and cannot be revoked: replace the replica with `bft
-    cluster reconfigure --replace`.
+    The CA signs a new revocation list, DIR/ca/revoked.crl, and sends it to the cluster. Without NAME the command sends
+    the latest list again. A replica's key is pinned and cannot be revoked: replace the replica with `bft cluster
+    reconfigure --replace`.
     """
     from bft.cli.output import print_json
     from bft.ops.revocation import revoke_certificates

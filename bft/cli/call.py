@@ -45,7 +45,7 @@ def _bytes_options(command: F) -> F:
 )
 @_bytes_options
 def call(**options: Any) -> None:
-    """Have the cluster's service execute an operation, and print the result. Exits with 1 if the service refuses.
+    """Call an operation of the cluster's service, and print the result. Exits with 1 if the service refuses.
 
     A typed service takes an operation's name and its arguments; a list or a record is written as JSON, and so is the
     result. Without OPERATION the command lists the operations. Any other service takes OPERATION as bytes, and its
@@ -58,7 +58,7 @@ def call(**options: Any) -> None:
 @click.command(cls=OperandCommand, epilog=examples("bft query balance member=north --cluster mycluster"))
 @_bytes_options
 def query(**options: Any) -> None:
-    """Have the cluster's service answer a read, given and printed as with `bft call`.
+    """Read from the cluster's service. Arguments and output are the same as for `bft call`.
 
     The answer includes every call that has returned. A query cannot write. It is ordered if the replicas do not agree
     in time, and for --receipt.
@@ -134,17 +134,17 @@ def _printable_json(value: bytes) -> str:
     "--offset",
     type=click.IntRange(1, (1 << 64) - 1),
     metavar="OFFSET",
-    help="Begin with the event of this offset. Default: with the next event.",
+    help="Begin with the event at this offset. Default: with the next event.",
 )
-@click.option("--count", type=click.IntRange(1), help="End after this many events.")
+@click.option("--count", type=click.IntRange(1), help="Stop after this many events.")
 @client_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per event.")
 def subscribe(prefix: str, *, offset: int | None, count: int | None, as_json: bool, **where: Any) -> None:
-    """Print every event whose topic begins with PREFIX, once at least one correct replica vouches for the event.
+    """Print every event whose topic begins with PREFIX, once at least one correct replica vouches for it.
 
     Runs until Ctrl-C. Each event is a line of offset, topic and data, separated by tabs. To resume without loss or
-    repetition, give --offset the offset after the last offset that you handled. Exits with 1 if the events from
-    OFFSET on are no longer kept, or if the service does not let you see the topics.
+    repetition, give --offset the offset after the last one that you handled. Exits with 1 if the events from OFFSET on
+    are no longer kept, or if the service does not let you see the topics.
     """
     from itertools import islice
 

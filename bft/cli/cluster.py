@@ -1,5 +1,7 @@
 """`bft cluster`: create, start, watch and stop the replicas of a cluster."""
 
+import json
+import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -11,12 +13,15 @@ from bft.cli.hints import current_hints
 from bft.cli.options import (
     PATH,
     REPLICAS,
+    IntoDirectory,
     Real,
     anyway_option,
     cluster_directory,
     key_options,
     key_protection,
+    new_directory,
     place_options,
+    require_linux,
     settings_options,
 )
 from bft.cli.output import Group, examples, print_table, show_members, show_transfer
@@ -51,12 +56,13 @@ def cluster() -> None:
 
 
 @cluster.command(
+    cls=IntoDirectory,
     epilog=examples(
         "bft cluster init mycluster",
         "bft cluster init prod -n 4 --host 10.0.0.1 --host 10.0.0.2 --host 10.0.0.3 --host 10.0.0.4 --listen 0.0.0.0",
-    )
+    ),
 )
-@click.argument("directory", metavar="DIR", type=PATH)
+@new_directory
 @click.option(
     "--replicas",
     "-n",
@@ -91,9 +97,9 @@ def init(
 ) -> None:
     """Create the cluster of a single organisation in DIR: CA, keys, certificates, configuration.
 
-    DIR must be new or empty. Each DIR/replica-N has everything that replica N needs: move the directory to the
-    replica's machine. DIR/ca and DIR/administrator.key stay on this machine. Several organisations use `bft member
-    init` and `bft cluster found` instead, so that none holds another's key.
+    DIR must be new or empty. Each DIR/replica-N has everything that replica N needs: move it to that replica's machine.
+    DIR/ca and DIR/administrator.key stay on this machine. Several organisations use `bft member init` and `bft cluster
+    found` instead, so that none holds another's key.
     """
     from bft.config import short_id
     from bft.governance.policy import Policy
@@ -109,11 +115,15 @@ def init(
     click.echo(next_step(directory))
 
 
-@cluster.command(epilog=examples("bft cluster found north cards/*.card --name trade --policy policy.toml"))
-@click.argument("directory", metavar="DIR", type=PATH)
+@cluster.command(
+    cls=IntoDirectory, epilog=examples("bft cluster found north cards/*.card --name trade --policy policy.toml")
+)
+@new_directory
 @click.argument("cards", metavar="CARD...", type=PATH, nargs=-1, required=True)
 @click.option("--name", default="consortium", show_default=True, help="First part of the cluster's id.")
-@click.option("--threshold", type=click.IntRange(1), help="Members that approve a change. Default: more than half.")
+@click.option(
+    "--threshold", type=click.IntRange(1), help="How many members must approve a change. Default: more than half."
+)
 @click.option(
     "--policy",
     metavar="FILE",
@@ -133,8 +143,8 @@ def init(
 def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, execution: str, **terms: Any) -> None:
     """Make DIR/cluster.toml from the cards of all members, yours included.
 
-    DIR is your directory from `bft member init`, or a new directory if you are no member. Every member gives the same
-    cards and options, and gets the same file. Compare the fingerprint with all members before you start a replica.
+    DIR is your directory from `bft member init`, or a new directory if you are not a member. Every member gives the
+    same cards and options, and gets the same file. Compare the fingerprint with all members before you start a replica.
     """
     from bft.config.cards import Card
     from bft.config.policy import load_policy
@@ -172,6 +182,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     If some replicas are on other machines, wait only until the replicas in DIR answer. Replicas that already run are
     left alone. Each replica is a process that logs to DIR/replica-N/replica.log.
     """
+    require_linux()
     from bft.config import short_id
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
@@ -213,9 +224,10 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
     """Restart the replicas that `up` started in DIR, one at a time and the primary last.
 
     Each restart waits until the previous replica votes again. The command stops when a replica does not come back or
-    gives other results than the others, or when the cluster could not do without the next replica; the remaining
+    gives results that differ from the others', or when the cluster could not do without the next replica; the remaining
     replicas keep running. After an interrupt, `bft cluster up` starts any replica that is down.
     """
+    require_linux()
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped
     from bft.ops.rolling_restart import restart_rolling, restart_together
@@ -241,12 +253,14 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the cluster.")
 def resume(directory: Path, *, identity: str, accept_results: bool, timeout: float) -> None:
-    """End the halt of a cluster whose replicas have come to differ, once the service is corrected.
+    """Resume a cluster that halted because its replicas diverged, once the service is corrected.
 
     Waits until a quorum of replicas has the same state, and then has your member's replicas vote for that state. Every
-    member runs the command. If the correction does not help, nothing is spent: correct the service again, and repeat.
+    member runs the command. If the correction does not help, nothing is lost: correct the service again, and repeat.
     For replicas that `up` did not start, use `bft replica accept-results`, restart them, and leave the option out.
     """
+    if accept_results:
+        require_linux()
     from bft.ops import halt
     from bft.ops.lifecycle import ReplicaStopped
     from bft.ops.observation import open_present
@@ -270,6 +284,7 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 
     Exits with 1 if a replica that was started in another way still answers on this machine.
     """
+    require_linux()
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import shut_down
 
@@ -290,11 +305,11 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 @as_observer
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status(directory: Path, identity: str | None, as_json: bool) -> int:
-    """Show each replica, whether the cluster makes progress, and how many more faults the cluster tolerates.
+    """Show each replica, whether the cluster makes progress, and how many more faults it tolerates.
 
-    Each row of the table is a replica's own, unverified report; "journal" is the age of the oldest batch that the
-    replica keeps. Names the tenants whose requests have waited longer than the request timeout. Exits with 7 when the
-    cluster makes no progress.
+    Each row of the table is a replica's own, unverified report; "journal" is the age of the oldest batch it keeps. Also
+    names the tenants whose requests have waited longer than the request timeout. Exits with 7 when the cluster makes no
+    progress.
     """
     from bft.cli.output import print_json, print_table
     from bft.ops.health import cluster_status
@@ -327,11 +342,11 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
 def kubernetes(directory: Path, **options: Any) -> None:
     """Print the Kubernetes objects that run the replicas in DIR as JSON, private keys included.
 
-    Create the cluster with `--host bft-0 --host bft-1 ...`: the hosts become the names of the Services. A member of
-    several gives --public, and points its public host at the load balancer. Applying the objects again restarts no
-    replica. The output includes a new replica that waits to be added.
+    Create the cluster with `--host bft-0 --host bft-1 ...`: the hosts become the names of the Services. In a
+    consortium, give --public and point your public host at the load balancer. Applying the objects again does not
+    restart any replica. The output includes a new replica that waits to be added.
 
-    A pod with an empty volume waits ten minutes, and then takes the volume for lost. If the replica has never run,
+    A pod with an empty volume waits ten minutes, and then assumes that its data was lost. If the replica has never run,
     say so meanwhile: `kubectl exec POD --container prepare -- touch /replica/first-start`. Before that, the pod of a
     restored cluster waits for its first state: `kubectl cp replica-N/genesis POD:/volume/genesis.new --container
     prepare`.
@@ -391,16 +406,42 @@ def _reach(journal: dict[str, Any] | None) -> str:
     type=click.IntRange(0),
     default=20,
     show_default=True,
-    help="Latest lines of each replica to begin with.",
+    help="How many of each replica's latest lines to print first.",
 )
 @click.option("--follow", "-f", is_flag=True, help="Print new lines as they come, until Ctrl-C.")
-def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None:
-    """Print the logs of the replicas in DIR."""
+@click.option("--json", "as_json", is_flag=True, help="Print JSON on a terminal too.")
+def logs(directory: Path, replica: int | None, lines: int, follow: bool, as_json: bool) -> None:
+    """Print the logs of the replicas in DIR.
+
+    A terminal gets text, with times in UTC. A pipe or file gets one JSON object per line.
+    """
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import read_logs
 
     for number, line in read_logs(ClusterDirectory.open(directory), replica, lines=lines, follow=follow):
-        click.echo(f"{number} | {plain(line)}")
+        record = _log_record(line) | {"replica": number}
+        click.echo(_log_text(record) if sys.stdout.isatty() and not as_json else json.dumps(record))
+
+
+def _log_record(line: str) -> dict[str, Any]:
+    """The fields of a line.  A line that is no JSON object, such as the message of a crash, becomes the event."""
+    try:
+        record = json.loads(line)
+    except (ValueError, RecursionError):
+        record = None
+    return record if isinstance(record, dict) else {"event": line}
+
+
+def _log_text(record: dict[str, Any]) -> str:
+    """Replica, time, level, event and the other fields in one line, with any traceback below it."""
+    fields = {key: value if isinstance(value, str) else json.dumps(value) for key, value in record.items()}
+    replica, moment, level, event, traceback = (
+        fields.pop(key, "") for key in ("replica", "timestamp", "level", "event", "exception")
+    )
+    head = f"{moment[:23].replace('T', ' ')} {level:7} " if moment or level else ""
+    rest = "".join(f"  {key}={value}" for key, value in fields.items())
+    lines = (f"{head}{event}{rest}", *(f"    {line}" for line in traceback.splitlines()))
+    return "\n".join(f"{replica} | {plain(line)}" for line in lines)
 
 
 @cluster.command(
@@ -445,7 +486,9 @@ def dashboard(directory: Path, listen: str, port: int | None, identity: str | No
 )
 @cluster_directory
 @click.option("--replicas", "-n", type=REPLICAS, help="Add or remove replicas until the cluster has this number.")
-@click.option("--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Replace this replica by a new one.")
+@click.option(
+    "--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Replace this replica with a new one."
+)
 @click.option("--move", "moved", metavar="ID", type=click.IntRange(0), help="Give this replica another address.")
 @click.option(
     "--remove",
@@ -479,12 +522,13 @@ def reconfigure(
     """Add, replace, move or remove your replicas in the running cluster, one at a time and without downtime.
 
     Clients notice nothing, and find the current replicas automatically. A new replica gets the state first, and then
-    the cluster adds the replica. For a replica on another machine, the command says how to start the replica there, and
-    waits. Where several members decide, the command waits for the approval of each change. After an interrupt, run the
-    command again.
+    the cluster adds it. For a replica on another machine, the command says how to start it there, and waits. Where
+    several members decide, the command waits for the approval of each change. After an interrupt, run the command
+    again.
 
     Before a replica leaves, the command waits until enough others have fetched its journal, unless you give --anyway.
     """
+    require_linux()
     if sum(each is not None for each in (replicas, replaced, moved, removed)) + cancel != 1:
         raise click.UsageError("give one of --replicas, --replace, --move, --remove and --cancel")
     if moved is not None and not (hosts or base_port):
@@ -518,14 +562,14 @@ def reconfigure(
     metavar="N",
     type=click.IntRange(0),
     multiple=True,
-    help="Do not wait for replica N, which may be faulty. Replica N stops until it gets the new version.",
+    help="Do not wait for replica N, which may be faulty. It stops until it gets the new version.",
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the replicas.")
 def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout: float, reason: str) -> None:
-    """Switch all replicas in DIR to the newest version of execution that the replicas know, at the same batch.
+    """Switch all replicas in DIR to the newest version of execution that they know, at the same batch.
 
-    Run the command after the new version is installed everywhere: until then new replicas execute as the old replicas
-    do. The cluster keeps serving meanwhile. There is no way back to the old version.
+    Run the command after the new version is installed everywhere: until then new replicas execute as the old ones do.
+    The cluster keeps serving meanwhile. There is no way back to the old version.
 
     For a service of your own the upgrade names the digest of the code that the replicas run. The command also has the
     members approve a patch that changes the code and not the version.

@@ -88,12 +88,11 @@ def etcd(
 ) -> None:
     """Serve etcd's v3 API, for programs that were written for etcd.
 
-    An etcd client trusts any server that answers. So run a gateway beside each client: the gateway checks that enough
+    An etcd client trusts any server that answers, so run a gateway beside each client. The gateway checks that enough
     replicas agree. Any number of gateways may work side by side. docs/coding/etcd.md lists the differences from etcd.
 
-    A program that reaches the address has the rights of the gateway's identity. So an address that other machines
-    reach needs a certificate, and then each client needs a certificate too, which you name with --admit;
-    `bft ca gateway` makes both kinds.
+    Any program that can reach the gateway acts with its identity. If other machines can reach it, the gateway therefore
+    needs a certificate, and so does each client, which you name with --admit. `bft ca gateway` makes both kinds.
 
     To take over the keys and leases of a running etcd, see `bft etcd import --help`.
     """

@@ -36,10 +36,9 @@ def http(
     POST an operation to /call or /query, and the body of the response is the result. With ?receipt=file the body is
     the receipt. GET /subscribe sends the service's events. docs/coding/http.md has the details.
 
-    A program trusts the gateway, and the gateway checks that enough replicas agree. So run a gateway beside each
-    program. A program that reaches the address has the rights of the gateway's identity. So an address that other
-    machines reach needs a certificate, and then each client needs a certificate too, which you name with --admit;
-    `bft ca gateway` makes both kinds.
+    A program trusts the gateway, and the gateway checks that enough replicas agree, so run one beside each program. Any
+    program that can reach the gateway acts with its identity. If other machines can reach it, the gateway therefore
+    needs a certificate, and so does each client, which you name with --admit. `bft ca gateway` makes both kinds.
     """
     credentials = credentials_for(directory, listen, certificate, key, admitted, http2=False)
     with needing_extra("http"):

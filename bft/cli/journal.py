@@ -52,7 +52,7 @@ for _command in (show, export, replay):
 @_cluster("The cluster's directory, or cluster.toml.")
 @as_administrator
 @click.option("--from", "replica", metavar="REPLICA", type=PATH, help="Read a replica's directory, not the cluster.")
-@click.option("--follow", is_flag=True, help="Go on until SIGTERM or Ctrl-C, also through outages.")
+@click.option("--follow", is_flag=True, help="Keep running until SIGTERM or Ctrl-C, also through outages.")
 @click.option("--fresh", is_flag=True, help="First drive the cluster to its next checkpoint.")
 @click.option("--repair", is_flag=True, help="Check the whole archive, and replace what is damaged.")
 @click.option("--without", metavar="N", type=click.IntRange(0), multiple=True, help="Do not ask replica N.")
@@ -69,7 +69,7 @@ def sync(
     without: tuple[int, ...],
     timeout: float,
 ) -> int:
-    """Add to the archive in DIR what it lacks of the journal.
+    """Bring the archive in DIR up to date with the journal.
 
     Every batch is proven by a checkpoint that f + 1 replicas signed. The
     policy must name the identity in `read_journal`; while access control is
@@ -144,11 +144,10 @@ class _Follower:
 @_cluster("The cluster's first cluster.toml. Default: the archive's own copy.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def verify(*, archive: Path, cluster: Path | None, as_json: bool) -> int:
-    """Verify the archive in DIR offline, and say until when it is complete.
+    """Verify the archive in DIR offline, and say up to what time it is complete.
 
-    DIR may also be a copy of the archive's folder `public`, or a proof of two
-    histories. Exits with 8 if anything was changed or the replicas signed two
-    histories, and with 13 if all holds but the archive has a gap.
+    DIR may also be a copy of the archive's folder `public`, or a proof of two histories. Exits with 8 if anything was
+    changed or the replicas signed two histories, and with 13 if everything verifies but the archive has a gap.
     """
     from bft.ops.journal_archive import trusted_epochs, verify_archive
     from bft.proofs.journal_roots import signers_of

@@ -50,10 +50,10 @@ def _open(directory: Path, cluster: Path | None) -> "Archive":
 @moment_option("--since", help="Begin with this batch, or at this time (UTC).")
 @_until
 @click.option("--client", metavar="NAME", help="Only this client's operations; `north/*` are all clients of north.")
-@click.option("--key", help="Only operations that name this key; a final `*` stands for any rest.")
-@click.option("--topic", metavar="PREFIX", help="Only what emitted an event whose topic begins so.")
+@click.option("--key", help="Only operations that name this key; a final `*` matches any ending.")
+@click.option("--topic", metavar="PREFIX", help="Only operations that emitted an event whose topic has this prefix.")
 @click.option("--all", "everything", is_flag=True, help="Also ordered queries, new sessions and the like.")
-@click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def show(directory: Path, cluster: Path | None, as_json: bool, **filters: Any) -> int:
     """Print what the cluster executed: calls with their results and events, and admin commands.
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from bft.cli.calls import as_bytes, as_line, client_options, entry_document, operation_options, operation_result
-from bft.cli.options import PATH, OperandCommand, Real, check_output_path
+from bft.cli.options import PATH, OperandCommand, Real, check_output_path, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ApplicationError, ExitCode
 from bft.ops.escaping import field
@@ -136,7 +136,7 @@ def get(
     as_json: bool,
     **where: Any,
 ) -> int:
-    """Print the value of KEY; exits with 1 if KEY does not exist.
+    """Print the value of KEY; exits with 1 if it does not exist.
 
     The value is printed unchanged, with a line feed if stdout is a terminal. For a stale read, stderr says how old the
     answer is.
@@ -181,7 +181,7 @@ def get(
 @click.option("--prefix", is_flag=True, help="Remove all keys that begin with KEY.")
 @operation_options
 def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
-    """Remove KEY; exits with 1 if KEY does not exist."""
+    """Remove KEY; exits with 1 if it does not exist."""
     if prefix:
         return _delete_all(as_bytes(key), where, as_json=as_json)
     with operation_result(where, lambda client: client.delete(as_bytes(key))) as result:
@@ -332,11 +332,11 @@ def cas(
         return ExitCode.OK if result.swapped else ExitCode.FAILED
 
 
-@kv.command(short_help="Give up the history before REVISION.", epilog=examples("bft kv compact 17 --cluster mycluster"))
+@kv.command(short_help="Discard the history before REVISION.", epilog=examples("bft kv compact 17 --cluster mycluster"))
 @click.argument("revision", type=_REVISION)
 @operation_options
 def compact(revision: int, *, as_json: bool, **where: Any) -> None:
-    """Give up the history before REVISION; reads at an earlier revision then fail.
+    """Discard the history before REVISION; reads at an earlier revision then fail.
 
     Unless you may write all keys, only the clients of your tenant lose the history. The cluster also removes old
     history by itself.
@@ -400,9 +400,9 @@ def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
     ),
 )
 def lease() -> None:
-    """Grant, renew and revoke leases: the keys of a lease are deleted when the lease ends.
+    """Grant, renew and revoke leases: the keys of a lease are deleted when it ends.
 
-    A lease expires unless a client renews the lease in time.
+    A lease expires unless a client renews it in time.
     """
 
 
@@ -413,7 +413,7 @@ lease.command_class = OperandCommand
 @click.argument("ttl", metavar="SECONDS", type=Real(1e-9, 1e9))
 @operation_options
 def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
-    """Grant a lease that lasts for SECONDS, and print the lease's number."""
+    """Grant a lease that lasts for SECONDS, and print its number."""
     from bft import kv
 
     with operation_result(where, lambda client: client.call(kv.encode_lease_new(ttl))) as result:
@@ -445,7 +445,7 @@ def renew(number: int, *, as_json: bool, **where: Any) -> None:
 def revoke(number: int, *, as_json: bool, **where: Any) -> None:
     """End LEASE, and return when all attached keys are removed.
 
-    Thousands of keys take several operations. In between, the cluster removes keys by itself, which are not counted.
+    Thousands of keys take several operations. Keys that the cluster removes by itself in the meantime are not counted.
     """
     from bft import kv
 
@@ -476,7 +476,7 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
 @click.argument("number", metavar="LEASE", type=_LEASE)
 @operation_options
 def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
-    """Print how long LEASE lasts at least, and the first 1000 attached keys."""
+    """Print the minimum time that LEASE has left, and the first 1000 attached keys."""
     from bft import kv
 
     # Ordered, because only a batch moves the agreed clock: on an idle cluster a fast read would promise too much time.
@@ -531,8 +531,9 @@ def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None,
     Exits as COMMAND does. COMMAND and all its descendants are killed before another client can get the lock: when the
     cluster is unreachable for too long, and when `bft kv lock` is killed or stopped. COMMAND cannot read from the
     terminal. BFT_LOCK_TOKEN is a fencing token, which grows from holder to holder, so that a guarded system can refuse
-    late requests of a former holder.
+    late requests from a former holder.
     """
+    require_linux()
     import asyncio
 
     from bft.cli.lock_guard import SIGNAL_BASE
@@ -629,7 +630,7 @@ def txn(
 ) -> int:
     """Check conditions and execute the --then or the --else operations, atomically; exits with 1 if a condition fails.
 
-    Every option may be repeated. Words are split as in a shell, so quote a value that has blanks. A terminal gets a
+    Every option may be repeated. Words are split as in a shell, so quote a value that has spaces. A terminal gets a
     table; a pipe or file gets lines of operation, tab and result.
 
     With `prefix` as the last word, a condition must hold for all keys that begin with KEY; with `end=END`, for all keys
@@ -788,15 +789,15 @@ def _shown(part: Any) -> str:
     metavar="REVISION",
     help="Begin with the events of this revision. Default: with the next change.",
 )
-@click.option("--count", type=click.IntRange(1), help="End after this many revisions.")
+@click.option("--count", type=click.IntRange(1), help="Stop after this many revisions.")
 @client_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per revision.")
 def watch(prefix: str, *, key: str | None, since: int | None, count: int | None, as_json: bool, **where: Any) -> None:
-    """Print every change of the keys that begin with PREFIX, once at least one correct replica vouches for the change.
+    """Print every change of the keys that begin with PREFIX, once at least one correct replica vouches for it.
 
     Runs until Ctrl-C. Each event is a line of revision, kind, key and value, separated by tabs. A transaction makes
     several events of the same revision, which --json prints on a single line. To resume without loss or repetition,
-    give --since the revision after the last revision that you handled. Exits with 1 if the events since REVISION are no
+    give --since the revision after the last one that you handled. Exits with 1 if the events since REVISION are no
     longer known.
     """
     import asyncio

@@ -24,6 +24,9 @@ from typing import Final
 
 from bft.errors import ExitCode
 
+if sys.platform != "linux":
+    raise ImportError("the guard needs Linux")
+
 SIGNAL_BASE: Final = 128  # shells exit with 128 + the signal's number
 INTERVAL_S: Final = 0.1  # between two messages to the guard
 _MESSAGE: Final = struct.Struct("d?")  # until when the command may run, and whether the command is to get SIGTERM

@@ -17,38 +17,49 @@ from bft.ops.escaping import plain
 
 _INTERRUPTED: Final = 130  # 128 + SIGINT, as in shells
 
-# name -> (module, attribute, summary); modules are loaded on demand, so that help comes at once
-_COMMANDS: Final = {
-    "cluster": ("bft.cli.cluster", "cluster", "Create, start, watch and stop a cluster."),
-    "replica": ("bft.cli.replica", "replica", "Run one replica in the foreground."),
-    "kv": ("bft.cli.kv", "kv", "Read and write the key-value service."),
-    "etcd": ("bft.cli.etcd", "etcd", "Serve etcd's v3 API, for programs written for etcd."),
-    "call": ("bft.cli.call", "call", "Have a service of your own execute an operation."),
-    "query": ("bft.cli.call", "query", "Have a service of your own answer a read."),
-    "subscribe": ("bft.cli.call", "subscribe", "Print the events of a service of your own."),
-    "http": ("bft.cli.http", "http", "Offer any service over HTTP, for programs in other languages."),
-    "backup": ("bft.cli.backup", "backup", "Save the certified data to a file, or verify backups."),
-    "restore": ("bft.cli.backup", "restore", "Make a new cluster that begins with a backup."),
-    "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke your member's certificates."),
-    "policy": ("bft.cli.policy", "policy", "Show and change roles, grants, quotas and the store's limit."),
-    "settings": ("bft.cli.settings", "settings", "Show the settings; change timeouts and limits."),
-    "member": ("bft.cli.member", "member", "Make a member's keys and card; let members join and leave."),
-    "proposals": ("bft.cli.proposals", "proposals", "Show the admin commands that wait for approval."),
-    "approve": ("bft.cli.proposals", "approve", "Approve another member's proposal."),
-    "reject": ("bft.cli.proposals", "reject", "Vote against a proposal."),
-    "withdraw": ("bft.cli.proposals", "withdraw", "Withdraw your member's proposal."),
-    "audit": ("bft.cli.audit", "audit", "List all changes of policy, settings and members."),
-    "journal": ("bft.cli.journal", "journal", "Keep, verify and read an archive of all that happened."),
-    "evidence": ("bft.cli.evidence", "evidence", "List, save, audit and verify proofs of misbehaviour."),
-    "receipt": ("bft.cli.receipt", "receipt", "Verify proofs of results."),
-    "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster, and suggest remedies."),
-    "bench": ("bft.cli.bench", "bench", "Measure throughput and latency, also under attack."),
-    "sim": ("bft.cli.sim", "sim", "Run the protocol in the deterministic simulator."),
+# heading -> name -> (module, attribute, summary); modules are loaded on demand, so that help comes at once
+_SECTIONS: Final = {
+    "Run a cluster": {
+        "cluster": ("bft.cli.cluster", "cluster", "Create, start, watch and stop a cluster."),
+        "replica": ("bft.cli.replica", "replica", "Run one replica in the foreground."),
+        "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster, and suggest remedies."),
+        "backup": ("bft.cli.backup", "backup", "Save the certified data to a file, or verify backups."),
+        "restore": ("bft.cli.backup", "restore", "Make a new cluster from a backup."),
+    },
+    "Use a cluster": {
+        "kv": ("bft.cli.kv", "kv", "Read and write the key-value service."),
+        "call": ("bft.cli.call", "call", "Call an operation of your own service."),
+        "query": ("bft.cli.call", "query", "Read from your own service."),
+        "subscribe": ("bft.cli.call", "subscribe", "Print the events of your own service."),
+        "etcd": ("bft.cli.etcd", "etcd", "Serve etcd's v3 API, for programs written for etcd."),
+        "http": ("bft.cli.http", "http", "Offer any service over HTTP, for programs in other languages."),
+    },
+    "Govern a cluster": {
+        "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke your member's certificates."),
+        "policy": ("bft.cli.policy", "policy", "Show and change roles, grants, quotas and the store's limit."),
+        "settings": ("bft.cli.settings", "settings", "Show the settings; change timeouts and limits."),
+        "member": ("bft.cli.member", "member", "Make a member's keys and card; let members join and leave."),
+        "proposals": ("bft.cli.proposals", "proposals", "Show the admin commands that wait for approval."),
+        "approve": ("bft.cli.proposals", "approve", "Approve another member's proposal."),
+        "reject": ("bft.cli.proposals", "reject", "Vote against a proposal."),
+        "withdraw": ("bft.cli.proposals", "withdraw", "Withdraw your member's proposal."),
+    },
+    "Verify what happened": {
+        "audit": ("bft.cli.audit", "audit", "List all changes of policy, settings and members."),
+        "journal": ("bft.cli.journal", "journal", "Keep, verify and read an archive of all that happened."),
+        "evidence": ("bft.cli.evidence", "evidence", "List, save, audit and verify proofs of misbehaviour."),
+        "receipt": ("bft.cli.receipt", "receipt", "Verify proofs of results."),
+    },
+    "Measure and test": {
+        "bench": ("bft.cli.bench", "bench", "Measure throughput and latency, also under attack."),
+        "sim": ("bft.cli.sim", "sim", "Run the protocol in the deterministic simulator."),
+    },
 }
+_COMMANDS: Final = {name: entry for section in _SECTIONS.values() for name, entry in section.items()}
 
 _EPILOG: Final = """\b
 Example:
-  export BFT_CLUSTER=mycluster      (otherwise name the cluster in every command)
+  export BFT_CLUSTER=mycluster      (or give each command --cluster)
   bft cluster init mycluster
   bft cluster up
   bft kv put greeting hello
@@ -101,8 +112,10 @@ class LazyGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list for `bft --help` without loading the commands."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, _, text) in _COMMANDS.items()])
+        width = max(map(len, _COMMANDS))
+        for heading, commands in _SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), text) for name, (_, _, text) in commands.items()])
 
 
 @click.group(cls=LazyGroup, epilog=_EPILOG, context_settings={"help_option_names": ["-h", "--help"]})

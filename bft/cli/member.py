@@ -7,7 +7,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.calls import admin_options, as_member, proposal_options, reason_option
-from bft.cli.options import PATH, anyway_option, cluster_directory, key_options, key_protection, place_options
+from bft.cli.options import (
+    PATH,
+    IntoDirectory,
+    anyway_option,
+    cluster_directory,
+    key_options,
+    key_protection,
+    new_directory,
+    place_options,
+)
 from bft.cli.output import Group, examples, print_json, show_members
 
 if TYPE_CHECKING:
@@ -38,11 +47,12 @@ def member() -> None:
 
 
 @member.command(
+    cls=IntoDirectory,
     epilog=examples(
         "bft member init north --host 10.0.0.1", "bft member init keys --name south --host bft.south.example"
-    )
+    ),
 )
-@click.argument("directory", metavar="DIR", type=PATH)
+@new_directory
 @click.option("--name", help="The member's name: a-z 0-9 -. Default: the directory's name.")
 @click.option("--replicas", "-n", type=click.IntRange(0, 64), default=1, show_default=True, help="Replicas to run.")
 @place_options
@@ -76,8 +86,8 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
 def show_card(path: Path) -> None:
     """Check a card, and show its fingerprint, keys and addresses.
 
-    Anybody can make a card with any name, so compare the fingerprint with the card's owner, in another way than the
-    card came. The comment in the file proves nothing.
+    Anybody can make a card with any name, so compare the fingerprint with the card's owner, over a different channel
+    from the one the card came by. The comment in the file proves nothing.
     """
     from bft.config.cards import Card
     from bft.ops.descriptions import describe_card
@@ -87,8 +97,8 @@ def show_card(path: Path) -> None:
     click.echo(f"the card's fingerprint: {card.fingerprint}")
 
 
-@member.command(epilog=examples("bft member join east from-north/cluster.toml"))
-@click.argument("directory", metavar="DIR", type=PATH)
+@member.command(cls=IntoDirectory, epilog=examples("bft member join east from-north/cluster.toml"))
+@new_directory
 @click.argument("source", metavar="CLUSTER.TOML", type=PATH)
 def join(directory: Path, source: Path) -> None:
     """Give the new member in DIR the public files of a running cluster.
@@ -180,7 +190,7 @@ def rotate(key: str, *, finish: bool, **where: Any) -> None:
     """Replace your administrator's key or your CA, and wait for the other members' approval.
 
     A CA is replaced in two steps, so that clients keep working. First both CAs count, and the new CA certifies all your
-    replicas, clients, gateways and gateways' callers again. After an interrupt, give the command again.
+    replicas, clients, gateways and gateways' callers again. After an interrupt, run the command again.
     """
     from bft.ops import membership
 

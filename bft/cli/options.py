@@ -3,6 +3,7 @@
 import math
 import os
 import re
+import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 PATH: Final = click.Path(path_type=Path, readable=False)
 _CLUSTER_FILE: Final = "cluster.toml"
 _UNNAMED: Final = f"name the cluster's directory, or set {CLUSTER_VARIABLE}"
+_OPTION: Final = "cluster_option"  # the name of a --cluster that stands for DIR
 _NEGATIVE: Final = re.compile(r"-\.?[0-9]")
 _WHOLE: Final = re.compile(r"-?[0-9]{1,18}")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -42,6 +44,12 @@ def check_output_path(file: Path) -> None:
         raise EnvironmentFailure(f"{file.parent}: no such directory")
     if file.is_dir():
         raise EnvironmentFailure(f"{file}: is a directory: name a file")
+
+
+def require_linux() -> None:
+    """Refuse the running command on another system.  Raises EnvironmentFailure."""
+    if sys.platform != "linux":
+        raise EnvironmentFailure(f"{click.get_current_context().command_path} needs Linux, and this is {sys.platform}")
 
 
 class Real(click.FloatRange):
@@ -70,7 +78,22 @@ def _moment(_ctx: click.Context, _parameter: click.Parameter, text: str | None) 
 moment_option: Final = partial(click.option, metavar="BATCH|TIME", callback=_moment)
 
 
-def _named(_ctx: click.Context, _parameter: click.Parameter, directory: Path | None) -> Path:
+def _remember(ctx: click.Context, _parameter: click.Parameter, directory: Path | None) -> None:
+    ctx.meta[_OPTION] = directory
+
+
+class _Directory(click.Argument):
+    """DIR, for which BFT_CLUSTER counts only without --cluster."""
+
+    def resolve_envvar_value(self, ctx: click.Context) -> str | None:
+        return super().resolve_envvar_value(ctx) if ctx.meta.get(_OPTION) is None else None
+
+
+def _named(ctx: click.Context, _parameter: click.Parameter, directory: Path | None) -> Path:
+    if (option := ctx.meta.get(_OPTION)) is not None:
+        if directory not in (None, option):
+            raise click.UsageError(f"both {directory} and --cluster {option} name a cluster: give one of them")
+        directory = option
     if directory is None:
         raise click.UsageError(_UNNAMED)
     if directory.name == _CLUSTER_FILE and directory.is_file():
@@ -91,18 +114,48 @@ class _Replicas(click.IntRange):
 
 
 REPLICAS: Final = _Replicas(4, 64)
-cluster_directory = click.argument(
-    "directory", metavar="[DIR]", type=PATH, envvar=CLUSTER_VARIABLE, required=False, callback=_named
+_cluster_option = partial(
+    click.option, "--cluster", _OPTION, metavar="DIR", type=PATH, is_eager=True, expose_value=False, callback=_remember
 )
 
 
-class AfterDirectory(click.Command):
-    """A command with operands after `cluster_directory`: BFT_CLUSTER applies when the first word names no cluster."""
+def cluster_directory(command: F) -> F:
+    """Add `directory`, the cluster that the user names with DIR, --cluster or BFT_CLUSTER."""
+    option = _cluster_option(help=f"The cluster's directory, in place of the argument DIR.  [env: {CLUSTER_VARIABLE}]")
+    argument = click.argument(
+        "directory",
+        cls=_Directory,
+        metavar="[DIR]",
+        type=PATH,
+        envvar=CLUSTER_VARIABLE,
+        required=False,
+        callback=_named,
+    )
+    return argument(option(command))
+
+
+def new_directory(command: F) -> F:
+    """Add `directory` to an `IntoDirectory`.  BFT_CLUSTER does not count, because it names a cluster that exists."""
+    option = _cluster_option(help="The directory to write to, in place of the argument DIR.")
+    return click.argument("directory", metavar="DIR", type=PATH)(option(command))
+
+
+class IntoDirectory(click.Command):
+    """A command that makes a cluster's directory, which the user names with DIR or --cluster."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        first = self.make_parser(ctx).parse_args(list(args))[0].get("directory")
+        option = self.make_parser(ctx).parse_args(list(args))[0].get(_OPTION)
+        return super().parse_args(ctx, [option, *args] if isinstance(option, str) else args)
+
+
+class AfterDirectory(click.Command):
+    """A command with operands after `cluster_directory`: the first word is an operand unless it names a cluster."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        given = self.make_parser(ctx).parse_args(list(args))[0]
+        first, option = given.get("directory"), given.get(_OPTION)
         is_cluster = isinstance(first, str) and Path(first, _CLUSTER_FILE).exists()
-        default = os.environ.get(CLUSTER_VARIABLE)
+        default = option if isinstance(option, str) else os.environ.get(CLUSTER_VARIABLE)
         if default and not is_cluster:
             args = [default, *args]
         try:
@@ -141,7 +194,9 @@ class OperandCommand(click.Command):
             raise click.NoSuchOption(error.option_name, hint, ctx=ctx) from error
 
 
-anyway_option = click.option("--anyway", is_flag=True, help="Go on even if a single member could then harm the others.")
+anyway_option = click.option(
+    "--anyway", is_flag=True, help="Continue even if a single member could then harm the others."
+)
 _PLACE_OPTIONS: Final = (
     click.option(
         "--host",

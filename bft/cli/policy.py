@@ -63,8 +63,8 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, **where: Any) -> None:
     """Show how FILE differs from the policy in force, and propose the difference.
 
     The cluster applies all of the difference at once, as soon as enough members have approved. A rule that FILE lacks
-    is removed. Lower limits delete nothing: the store only refuses to grow. FILE is refused unless its `revision` is
-    the one in force, because an older file would undo the changes since.
+    is removed. Lowering a limit deletes nothing: the store only refuses to grow. FILE is refused unless its `revision`
+    is the one in force, because an older file would undo the changes since.
     """
     from bft.config.policy import load_policy
     from bft.governance.pending_commands import CommandKind

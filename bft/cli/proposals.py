@@ -17,7 +17,7 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 
 @click.command(epilog=examples("bft proposals --cluster north", "bft proposals --all --json"))
 @admin_options
-@click.option("--all", "with_closed", is_flag=True, help="Also the latest proposals that are over.")
+@click.option("--all", "with_closed", is_flag=True, help="Also show recently closed proposals.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
     """Show the members' open proposals, each with everything that an approval signs."""
@@ -61,7 +61,8 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
     """Review another member's proposal, and sign it with the administrator's key.
 
     Without PROPOSAL, go through all proposals that wait for your vote. You sign exactly what is shown. An approved
-    change of members takes effect once a quorum of its replicas is ready, and until then says for which it waits.
+    change of members takes effect once a quorum of its replicas is ready, and until then shows which ones it is waiting
+    for.
     """
     from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions import summary
@@ -94,8 +95,9 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
 def reject(identifier: str, **where: Any) -> None:
     """Vote against a proposal, with the administrator's key.
 
-    The vote is final, and takes your approval back. It is no veto: the proposal ends only if too few members are left
-    to approve it. An approved change of members that waits for its replicas ends if the threshold votes against it.
+    The vote is final, and takes your approval back. It is not a veto: the proposal ends only if too few members are
+    left to approve it. An approved change of members that waits for its replicas ends if as many members as the
+    threshold vote against it.
     """
     _vote_against(identifier, where, is_own=False)
 

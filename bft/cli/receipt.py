@@ -47,7 +47,7 @@ def receipt() -> None:
         "bft receipt get --offset 6 --fresh --out event.receipt --cluster mycluster",
     )
 )
-@click.option("--seq", type=_POSITION, metavar="NUMBER", help="The sequence number that a call of yours had.")
+@click.option("--seq", type=_POSITION, metavar="NUMBER", help="The sequence number of one of your calls.")
 @click.option("--choose", type=click.IntRange(1), metavar="NUMBER", help="Which one, if you had several calls there.")
 @click.option("--offset", type=_POSITION, metavar="OFFSET", help="The offset of an event.")
 @click.option("--prefix", default="", help="The prefix that you subscribe to, if the service insists on it.")
@@ -68,7 +68,7 @@ def get(
     as_json: bool,
     **where: Any,
 ) -> None:
-    """Save a receipt afterwards: of a call under your name, or of an event that you may subscribe to.
+    """Save a receipt for an earlier call under your name, or for an event that you may subscribe to.
 
     `bft call --json` and the writes of `bft kv --json` print the sequence number, and `bft subscribe` prints the
     offset. The replicas sign at their next checkpoint, which an idle cluster takes within a minute. Exits with 1 if

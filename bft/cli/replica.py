@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from bft.cli.hints import current_hints
-from bft.cli.options import PATH
+from bft.cli.options import PATH, require_linux
 from bft.cli.output import Group, examples, print_json
 
 
@@ -14,7 +14,7 @@ from bft.cli.output import Group, examples, print_json
     cls=Group, epilog=examples("bft replica run mycluster/replica-0", "bft replica repair mycluster/replica-0")
 )
 def replica() -> None:
-    """Run a replica in the foreground, or repair a replica's data."""
+    """Run a replica in the foreground, or repair its data."""
 
 
 @replica.command(epilog=examples("bft replica run mycluster/replica-0"))
@@ -22,9 +22,10 @@ def replica() -> None:
 def run(directory: Path) -> int:
     """Run the replica whose files are in DIR, until SIGTERM or Ctrl-C.
 
-    The log goes to stderr, as text on a terminal and otherwise as one JSON object a line. Environment variables
+    The log goes to stderr, as text on a terminal and otherwise as one JSON object per line. Environment variables
     override the settings in DIR/replica.toml, as in BFT_LISTEN_PEER=0.0.0.0:7100.
     """
+    require_linux()
     from bft.node import run as run_replica
 
     # For client commands BFT_CLUSTER names a cluster's directory; a replica must not mistake the variable for the
@@ -38,18 +39,19 @@ def run(directory: Path) -> int:
 @click.option(
     "--force",
     is_flag=True,
-    help="Set the data aside even if the data is sound, or belongs to another replica.",
+    help="Set the data aside even if it is sound, or belongs to another replica.",
 )
 @click.option("--delete", is_flag=True, help="Delete the data instead of keeping a copy.")
-@click.option("--json", "as_json", is_flag=True, help="Print a JSON document.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
-    """Check the data of the stopped replica in DIR, and set the data aside if damaged.
+    """Check the data of the stopped replica in DIR, and set it aside if it is damaged.
 
-    The replica then rejoins as after a lost disk: the replica fetches the state from the peers, and signs nothing until
-    no earlier statement can matter any more. Meanwhile the replica counts as faulty: repair no more than f replicas (1
-    of 4) at a time, and the next only when a repaired replica votes again. A sound directory is left unchanged.
-    The journal is set aside too, and the replica fetches it again as far as its peers have it.
+    The replica then rejoins as after a lost disk: it fetches the state from its peers, and signs nothing until no
+    earlier statement can matter any more. Meanwhile it counts as faulty: repair no more than f replicas (1 of 4) at a
+    time, and the next only when a repaired replica votes again. A sound directory is left unchanged. The journal is set
+    aside too, and the replica fetches it again as far as its peers have it.
     """
+    require_linux()
     from bft.ops.repair import repair_replica
 
     current_hints().replica = directory
@@ -66,12 +68,14 @@ def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
 @replica.command("accept-results", epilog=examples("bft replica accept-results mycluster/replica-0"))
 @click.argument("directory", metavar="DIR", type=PATH)
 def accept_results(directory: Path) -> None:
-    """Let the stopped replica in DIR start once although its service now gives other results than before.
+    """Let the stopped replica in DIR start once, even though its service now gives different results.
 
-    A start executes the requests since the last checkpoint again, and is refused if one of them returns or writes
-    something else. Accept that to correct a service whose replicas have come to differ. If a quorum of replicas does
-    so, results that clients were given no longer hold; a replica that differs alone fetches the others' state.
+    When a replica starts, it executes the requests since the last checkpoint again, and stops if one of them returns or
+    writes something different. Accept the difference to correct a service whose replicas have diverged. If a quorum of
+    replicas does so, results that clients were given no longer hold; a replica that differs alone fetches the others'
+    state.
     """
+    require_linux()
     from bft.ops.repair import accept_results as accept
 
     accept(directory)

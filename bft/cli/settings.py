@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 def settings() -> None:
     """Show the cluster's settings; change timeouts, and the limits of history and leases.
 
-    cluster.toml has the first values, and is never edited. A change takes the approval of the members, and comes into
-    force at all replicas after the same batch.
+    cluster.toml has the first values, and is never edited. A change needs the members' approval, and takes effect at
+    all replicas after the same batch.
     """
 
 
@@ -30,7 +30,7 @@ def settings() -> None:
 @admin_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(*, as_json: bool, **where: Any) -> None:
-    """Print the settings in force, and the values that each can be given."""
+    """Print the settings in force, and the values that each allows."""
     from bft.ops.settings import settings_in_force
 
     async def ask(own: "Administrator") -> "list[Setting]":
@@ -48,9 +48,9 @@ def show(*, as_json: bool, **where: Any) -> None:
 @click.argument("values", metavar="KEY=NUMBER...", nargs=-1, required=True, callback=assignments)
 @proposal_options
 def set_(values: dict[str, Any], *, valid_ns: int, **where: Any) -> None:
-    """Propose new values, which come into force together as soon as enough members have approved.
+    """Propose new values, which take effect together as soon as enough members have approved.
 
-    A lower limit of the history removes old history for good. A lower limit of leases ends no lease.
+    Lowering the history limit removes old history for good. Lowering the lease limit does not end any lease.
     """
     from bft.governance.pending_commands import CommandKind
     from bft.governance.settings import encode_settings

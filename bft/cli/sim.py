@@ -44,11 +44,11 @@ if TYPE_CHECKING:
     help="Replica N misbehaves in every run, as with `bft cluster up`; may be repeated.",
 )
 @click.option("--budget", type=Real(0), help="Stop waiting for results after this many seconds.")
-@click.option("--shrink", is_flag=True, help="With --seed: minimise a failing run, and print the result.")
+@click.option("--shrink", is_flag=True, help="With --seed: minimise a failing run, and print it.")
 @click.option("--show-options", is_flag=True, help="Print the options that the seeds draw; run nothing.")
 @click.option("--jobs", default=0, type=click.IntRange(0), help="Number of processes. Default: one per core.")
 @click.option("--quiet", is_flag=True, help="With --seed: no trace.")
-@click.option("--list-behaviours", is_flag=True, help="Print the catalogue of Byzantine behaviours and end.")
+@click.option("--list-behaviours", is_flag=True, help="Print the catalogue of Byzantine behaviours and exit.")
 @click.option("--json", "as_json", is_flag=True, help="Print the results as JSON.")
 def sim(  # noqa: PLR0917 - click passes them by name
     seeds: int,

@@ -7,6 +7,7 @@ import resource
 import socket
 import ssl
 import struct
+import sys
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -89,6 +90,8 @@ def keep_little_unsent(sock: socket.socket) -> None:
 
 def acknowledged_bytes(sock: socket.socket) -> int:
     """How many bytes the other end has acknowledged; 0 if the system does not tell."""
+    if sys.platform != "linux":
+        return 0
     try:
         count: int = _ACKNOWLEDGED.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ACKNOWLEDGED.size))[0]
     except (OSError, AttributeError, struct.error):

@@ -9,6 +9,7 @@ because a power loss leaves a sector old or new, which LMDB needs too.
 """
 
 import os
+import sys
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -301,6 +302,8 @@ class BlockFile:
 
     def _read_edges_ahead(self, runs: list[_Run]) -> None:
         """The system reads a page before it writes a part of it.  So have all such pages read side by side."""
+        if sys.platform != "linux":
+            return
         pages = {at // PAGE_BYTES for start, parts in runs for at in (start, start + sum(map(len, parts)) - 1)}
         for page in sorted(pages):
             os.posix_fadvise(self._blocks.fileno(), page * PAGE_BYTES, PAGE_BYTES, os.POSIX_FADV_WILLNEED)
@@ -443,6 +446,7 @@ def _memory_of(content: bytes | None) -> int:
 def _reread(file: Path, start: int, end: int) -> None:
     """Reads at once, because otherwise operations would wait for the disk page by page.  The scrub meets any error."""
     with suppress(OSError), file.open("rb", buffering=0) as opened:
-        os.posix_fadvise(opened.fileno(), start, end - start, os.POSIX_FADV_DONTNEED)
+        if sys.platform == "linux":
+            os.posix_fadvise(opened.fileno(), start, end - start, os.POSIX_FADV_DONTNEED)
         for at in range(start, end, 1 << 20):
             os.pread(opened.fileno(), 1 << 20, at)

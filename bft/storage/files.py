@@ -4,6 +4,7 @@ Tests replace the functions by a disk that loses everything that was not synced.
 """
 
 import os
+import sys
 from pathlib import Path
 
 
@@ -31,7 +32,10 @@ def set_size(descriptor: int, size: int) -> None:
 
 def sync(descriptor: int) -> None:
     """Make the file's content durable, with the metadata that is needed to read the content."""
-    os.fdatasync(descriptor)
+    if sys.platform == "linux":
+        os.fdatasync(descriptor)
+    else:  # only for the files of client commands: a replica needs Linux
+        os.fsync(descriptor)
 
 
 def rename(old: Path, new: Path) -> None:

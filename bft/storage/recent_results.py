@@ -131,7 +131,7 @@ class RecentResults:
         self._close_file()
         for first in self._ends:
             with suppress(OSError), self._path(first).open("rb") as file:
-                os.fdatasync(file.fileno())
+                os.fsync(file.fileno())
 
     # --- the files
 

@@ -5,12 +5,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
 
 from bft import __version__
 from bft.cli import main
+from bft.cli.etcd import import_
 from bft.errors import ExitCode
 
 
@@ -65,6 +67,75 @@ def test_every_command_that_asks_a_cluster_takes_an_identity():
     asking = [path for path in COMMANDS if {"cluster", "timeout"} <= {p.name for p in _parameters(path)}]
     assert ("kv", "get") in asking
     assert [path for path in asking if "identity" not in {p.name for p in _parameters(path)}] == []
+
+
+WITHOUT_A_CLUSTER = {
+    *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # take replicas' directories
+    *("member card", "receipt page"),
+    *("sim", "bench compare", "bench gateway", "bench scale", "bench suite"),  # make their own clusters
+}
+
+
+def test_every_command_that_concerns_a_cluster_takes_the_option_cluster():
+    commands = {" ".join(path): _parameters(path) for path in COMMANDS if not _is_group(path)}
+    commands["etcd import"] = import_.params
+    lacking = {name for name, parameters in commands.items() if all("--cluster" not in p.opts for p in parameters)}
+    assert lacking == WITHOUT_A_CLUSTER
+
+
+def _is_group(path: tuple[str, ...]) -> bool:
+    return any(other[:-1] == path for other in COMMANDS if other)
+
+
+def test_the_option_names_the_same_cluster_as_the_argument_and_overrides_the_variable(bft, cluster, monkeypatch):
+    monkeypatch.setenv("BFT_CLUSTER", "elsewhere")
+    by_option = bft("ca", "show", "--cluster", cluster)
+    assert by_option.code == ExitCode.OK
+    assert by_option == bft("ca", "show", cluster)
+
+
+def test_with_the_option_the_first_word_is_an_operand(bft, cluster, monkeypatch):
+    monkeypatch.setenv("BFT_CLUSTER", "elsewhere")
+    assert bft("ca", "issue", "alice", "--cluster", cluster).code == ExitCode.OK
+    assert (cluster / "clients" / "alice" / "client.crt").exists()
+
+
+def test_the_option_names_the_directory_that_a_command_makes(bft, tmp_path):
+    assert bft("cluster", "init", "--cluster", tmp_path / "new").code == ExitCode.OK
+    assert (tmp_path / "new" / "cluster.toml").exists()
+
+
+@pytest.mark.parametrize(("command", "operands"), [("show", ()), ("revoke", ("default",))])
+def test_two_different_clusters_on_one_command_line_are_refused(bft, cluster, command, operands):
+    result = bft("ca", command, cluster, *operands, "--cluster", "other")
+    assert result.code == ExitCode.USAGE
+    assert "give one of them" in result.err
+
+
+@pytest.mark.parametrize(
+    ("command", "rest"),
+    [
+        *[(f"cluster {name}", "c") for name in ("up", "down", "restart", "reconfigure")],
+        *[(f"replica {name}", "c") for name in ("run", "repair", "accept-results")],
+        *[(f"bench {name}", "") for name in ("run", "suite", "scale", "gateway")],
+        ("bench compare", ". ."),
+        ("cluster resume", "c --accept-results"),
+        ("kv lock", "name --cluster c -- true"),
+    ],
+)
+def test_a_command_that_needs_linux_says_so_in_one_line(bft, monkeypatch, command, rest):
+    monkeypatch.setattr("bft.cli.options.sys", SimpleNamespace(platform="darwin"))
+    result = bft(*command.split(), *rest.split())
+    assert (result.code, result.err) == (
+        ExitCode.ENVIRONMENT,
+        f"error: bft {command} needs Linux, and this is darwin\n",
+    )
+
+
+def test_the_help_of_bft_groups_the_commands_by_task(bft):
+    sections = {part.partition(":")[0]: part for part in bft("--help").out.split("\n\n")}
+    assert "\n  doctor " in sections["Run a cluster"]
+    assert "\n  kv " in sections["Use a cluster"]
 
 
 def test_the_help_of_bft_lists_every_group(bft):

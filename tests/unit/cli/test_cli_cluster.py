@@ -13,6 +13,7 @@ import sys
 import sysconfig
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import google_crc32c
@@ -500,11 +501,46 @@ def test_down_tells_of_replicas_that_answer_though_their_directory_knows_no_proc
     assert "nothing runs" not in result.out
 
 
-def test_logs_are_marked_with_their_replica(bft, cluster):
-    (cluster / "replica-1" / "replica.log").write_text("one\ntwo\n")
-    assert bft("cluster", "logs", cluster, "--lines", "1").out == "1 | two\n"
+LOGGED = {"view": 2, "event": "new view", "level": "info", "timestamp": "2026-03-01T12:30:00.123456Z"}
 
 
+@pytest.fixture
+def terminal(monkeypatch):
+    monkeypatch.setattr("bft.cli.cluster.sys", SimpleNamespace(stdout=SimpleNamespace(isatty=lambda: True)))
+
+
+def test_piped_logs_are_json_lines_marked_with_their_replica(bft, cluster):
+    (cluster / "replica-1" / "replica.log").write_text(f"old\n{json.dumps(LOGGED | {'replica': 3})}\nKilled\n")
+    lines = bft("cluster", "logs", cluster, "--lines", "2").out.splitlines()
+    assert list(map(json.loads, lines)) == [LOGGED | {"replica": 1}, {"event": "Killed", "replica": 1}]
+
+
+@pytest.mark.usefixtures("terminal")
+def test_logs_are_text_on_a_terminal(bft, cluster):
+    (cluster / "replica-1" / "replica.log").write_text(json.dumps(LOGGED | {"exception": "one\ntwo"}) + "\n[7]\n")
+    assert bft("cluster", "logs", cluster).out.splitlines() == [
+        "1 | 2026-03-01 12:30:00.123 info    new view  view=2",
+        "1 |     one",
+        "1 |     two",
+        "1 | [7]",
+    ]
+
+
+@pytest.mark.usefixtures("terminal")
+def test_logs_are_json_on_a_terminal_if_asked_for(bft, cluster):
+    (cluster / "replica-1" / "replica.log").write_text(json.dumps(LOGGED) + "\n")
+    assert json.loads(bft("cluster", "logs", cluster, "--json").out) == LOGGED | {"replica": 1}
+
+
+@pytest.mark.usefixtures("terminal")
+@pytest.mark.parametrize("line", ["\x1b]0;owned\x07", json.dumps({"event": "", "\x1b]0;owned\x07": "\x1b[2J"})])
+def test_no_field_of_a_log_steers_the_terminal(bft, cluster, line):
+    (cluster / "replica-1" / "replica.log").write_text(line + "\n")
+    assert "\\x1b]0;owned" in (out := bft("cluster", "logs", cluster).out)
+    assert "\x1b" not in out
+
+
+@pytest.mark.usefixtures("terminal")
 def test_no_log_steers_the_terminal(bft, cluster):
     """A replica that an intruder runs may log anything."""
     (cluster / "replica-1" / "replica.log").write_text("\x1b]0;owned\x07\n")

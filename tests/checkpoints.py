@@ -10,7 +10,7 @@ def content_at(state: ReplicatedState, seq: int) -> dict[bytes, bytes]:
 
 
 def blocks_at(state: ReplicatedState, seq: int) -> list[bytes]:
-    """For `Checkpoints.restore`."""
+    """For `HeldCheckpoints.restore`."""
     return list(_held(state, seq).export())
 
 

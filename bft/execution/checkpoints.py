@@ -10,7 +10,7 @@ from bft.state.store import Store
 from bft.state.transfer import answer_for
 
 
-class Checkpoints:
+class HeldCheckpoints:
     """The checkpoints that peers may still ask for, and the blocks that they consist of.
 
     `record_position` writes into the store what execution keeps only in memory, and `adopt` makes execution continue

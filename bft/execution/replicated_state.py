@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from bft.execution.activity import Activity, Occasion
 from bft.execution.call_stack import DEPTH_MAX, UncountedStore, uncounted, within_depth
-from bft.execution.checkpoints import Checkpoints
+from bft.execution.checkpoints import HeldCheckpoints
 from bft.execution.event_log import EventLog
 from bft.execution.state_fetch import StateFetch
 from bft.execution.trace import Write
@@ -156,7 +156,7 @@ class ReplicatedState:
         self._due_ns: int | None = None
         self._due_is_stale = True
         self._timer_pause = 0, 0  # see `_TIMER_PAUSE`
-        self.checkpoints: Final = Checkpoints(self._store, self._record_position, self._adopt)
+        self.checkpoints: Final = HeldCheckpoints(self._store, self._record_position, self._adopt)
         self.fetch = StateFetch(self._store, self._adopt)
 
     def _lend_store(self) -> None:

@@ -14,7 +14,7 @@ from bft.state.transfer import StateSync
 class StateFetch:
     """At most one state transfer or repair.  `bft.core.state_transfer` decides whom to ask, and when.
 
-    `adopt` is as for `Checkpoints`.  As with `ReplicatedState`, every method may raise StateDamage.
+    `adopt` is as for `HeldCheckpoints`.  As with `ReplicatedState`, every method may raise StateDamage.
     """
 
     def __init__(self, store: Store, adopt: Callable[[int, Snapshot], None]) -> None:

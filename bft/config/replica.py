@@ -38,7 +38,7 @@ FILE_NAME: Final = "replica.toml"
 FIRST_START: Final = "first-start"
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _TIMEOUT_MAX_MS: Final = 3_600_000
-_JOURNAL_BYTES: Final = 4 << 30  # more than clients can make one segment take, with the default parameters
+_JOURNAL_BYTES: Final = 4 << 30  # about twice a segment of batches at the default `batch_cost_max`
 _PREFIX: Final = "BFT_"
 _KEYS: Final = (
     "id",

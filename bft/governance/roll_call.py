@@ -2,7 +2,7 @@
 
 A replica says so with a request of the kind READY, which names the proposal and which the replica's own key signs.  The
 statements count only if they are ordered within a short time (`Spans`), so a replica that was ready yesterday does not
-count today.  The first statement after that time begins the call anew, and the others then answer again.
+count today.  The first statement after that time restarts the call, and the others then answer again.
 
 Example: replica 3 is down, and the members admit a fifth.  Replicas 0, 1 and 2 answer, and nothing more is sent.  When
 the newcomer starts, its statement begins a new call, replicas 0, 1 and 2 answer again, and the four are a quorum.

@@ -7,7 +7,7 @@ nothing that anybody has seen.
 Unproven segments survive a restart.  A state transfer cuts the WAL before the fetch has come back to them, and the
 replicas that executed a segment may all have been overtaken by one.
 
-The journal gives way to everything else: an error of the disk or a lack of space costs segments, and nothing more.
+The journal has the lowest priority: an error of the disk or a lack of space costs segments, and nothing more.
 """
 
 from bisect import bisect_left

@@ -75,7 +75,7 @@ def end_batch(ctx: Context, retention: Retention) -> None:
 
 
 def review_history(store: ReadWriteStore) -> None:
-    """Between batches: let the next batch find out anew when old history is due."""
+    """Between batches: let the next batch find out again when old history is due."""
     store.put(HEAD, pack(replace(head_of(store), due_ns=0)))
 
 

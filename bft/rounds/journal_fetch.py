@@ -6,7 +6,7 @@ last missing segment, and the head proves the records.  So a lying peer only was
 One question is open at a time, and a pause follows each answer.  So the fetch stays within this replica's share at the
 peer, and leaves most of a slow link to the votes.
 
-After a segment a peer rests, for ten times as long as it took: others are asked first.  So the peers share the work,
+After a segment the replica backs off from that peer for ten times as long as it took.  So the peers share the work,
 and a peer that answers just in time gets little of the fetch's time.
 """
 
@@ -25,7 +25,7 @@ from bft_crypto.merkle import Edge
 ANSWER_NS: Final = 5 * SECOND  # until the next peer is asked
 _PAUSE_NS: Final = 5 * MS  # after an answer, at least
 _PAUSE_NS_A_BYTE: Final = 100
-_REST_FACTOR: Final = 10
+_BACKOFF_FACTOR: Final = 10
 _SLOW_NS_A_BYTE: Final = 1000  # a slower peer is asked for the segment again only after all others
 _RETRY_NS: Final = SECOND  # until the gaps are tried again; doubles while nothing comes
 _RETRY_MAX_NS: Final = 60 * SECOND
@@ -60,7 +60,7 @@ class JournalFetch:
         self._attempt: _Attempt | None = None
         self._until: Seq = _NEWEST  # this pass has tried the later segments
         self._retry_ns = _RETRY_NS
-        self._rests_until_ns: dict[ReplicaId, int] = {}
+        self._backoff_until_ns: dict[ReplicaId, int] = {}
         self.due_ns = 0
         self.fetched = 0  # segments
         self.lacks_room = False  # for the latest segment that a peer offered
@@ -84,7 +84,7 @@ class JournalFetch:
         attempt.asked_ns, self.due_ns = now_ns, now_ns + ANSWER_NS
 
     def _begin(self, now_ns: int) -> _Attempt | None:
-        peers = sorted(self._connected(), key=lambda peer: self._rests_until_ns.get(peer, 0))
+        peers = sorted(self._connected(), key=lambda peer: self._backoff_until_ns.get(peer, 0))
         if not (peers and self._kept.limit) or (end := self._kept.newest_gap(self._until)) is None:
             self._end_pass(now_ns)
             return None
@@ -99,9 +99,9 @@ class JournalFetch:
         self._retry_ns = min(2 * self._retry_ns, _RETRY_MAX_NS)
 
     def _fail(self, attempt: _Attempt, now_ns: int) -> None:
-        """Begin the segment anew with the next peer, so that a wrong byte is always the fault of one peer."""
+        """Begin the segment again with the next peer, so that a wrong byte is always the fault of one peer."""
         self._kept.discard(attempt.first)
-        self._rests_until_ns[attempt.peers[0]] = _rest_end_ns(attempt, now_ns) + ANSWER_NS
+        self._backoff_until_ns[attempt.peers[0]] = _backoff_end_ns(attempt, now_ns) + ANSWER_NS
         peers = attempt.peers[1:]
         self._attempt = _Attempt(attempt.end, attempt.first, peers, now_ns, attempt.slow) if peers else None
         self.due_ns = now_ns + _PAUSE_NS
@@ -122,7 +122,7 @@ class JournalFetch:
         if not is_right or attempt.received is None:
             self._fail(attempt, now_ns)
             return False
-        self._rests_until_ns[sender] = _rest_end_ns(attempt, now_ns)
+        self._backoff_until_ns[sender] = _backoff_end_ns(attempt, now_ns)
         attempt.asked_ns, self.due_ns = None, now_ns + max(_PAUSE_NS, took_ns, _PAUSE_NS_A_BYTE * len(data))
         head, check = attempt.received
         self.lacks_room = received is None and not self._kept.is_worth_fetching(head)
@@ -150,5 +150,5 @@ class JournalFetch:
         return True
 
 
-def _rest_end_ns(attempt: _Attempt, now_ns: int) -> int:
-    return now_ns + _REST_FACTOR * (now_ns - attempt.began_ns)
+def _backoff_end_ns(attempt: _Attempt, now_ns: int) -> int:
+    return now_ns + _BACKOFF_FACTOR * (now_ns - attempt.began_ns)

@@ -47,7 +47,7 @@ class Batcher:
         self._stale_until_ns: dict[Tenant | None, int] = {}  # see `on_expensive`
 
     def set_parameters(self, parameters: Parameters) -> None:
-        """Each backup's budget begins anew, at the pace of this request timeout."""
+        """Each backup's budget restarts, at the pace of this request timeout."""
         self._parameters = parameters
         self._budgets = [RelayBudget(parameters.request_timeout_ns, at_primary=True) for _ in range(parameters.n)]
 

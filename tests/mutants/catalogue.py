@@ -2166,6 +2166,12 @@ MUTANTS = (
     ),
     Mutant("journal: an idle cluster fills up at once", "bft/core/execution.py", " and due_ns <= clock_ns", ""),
     Mutant(
+        "journal: the state's commit does not sync the segments",
+        "bft/storage/directory.py",
+        "snapshots.blocks.before_commit = self.journal.sync",
+        "pass",
+    ),
+    Mutant(
         "rounds: a full disk is tried again without a pause",
         _SAVES,
         "(self._written is None or self._is_disk_full)",

@@ -1,4 +1,4 @@
-"""Whom --admit lets in."""
+"""The callers that --admit lets in."""
 
 from bft.gateways.credentials import Credentials
 from bft_crypto.ca import CertificateAuthority

@@ -1,4 +1,4 @@
-"""A replica keeps the newest certified segments, proves from them, and gives way to everything else."""
+"""A replica keeps the newest certified segments, proves from them, and has the lowest priority."""
 
 import errno
 

@@ -3,10 +3,14 @@
 import os
 from pathlib import Path
 
+from bft.codec import Limits
+from bft.config import Durability
+from bft.config.replica import FIRST_START
 from bft.journal.segments import Segments
-from bft.storage.block_file import BlockFile
-from bft.storage.disk_space import DiskSpace
+from bft.protocol.parameters import Parameters
+from bft.storage.directory import DataDirectory, begin
 from bft.storage.journal import JOURNAL, JournalDirectory, JournalWriter
+from bft.storage.wal_format import Identity
 from tests.unit.journal.written import INTERVAL, Written
 
 
@@ -33,19 +37,20 @@ def test_only_the_owner_can_read_the_journal(tmp_path):
     assert [path.stat().st_mode & 0o077 for path in (files.path, *files.path.iterdir())] == [0, 0]
 
 
-def test_a_sealed_segment_and_its_name_are_synced_once_and_only_with_the_states_commit(tmp_path, monkeypatch):
-    synced = []
+async def test_a_data_directory_syncs_a_sealed_segment_and_its_name_once_with_the_states_commit(tmp_path, monkeypatch):
+    begin(tmp_path)
+    limits, synced = Limits.of(Parameters(n=4)), []
+    data, _ = DataDirectory.open(tmp_path / "data", tmp_path / FIRST_START, Identity("c", 0), Durability.FSYNC, limits)
+    assert data.snapshots is not None
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(Path(f"/proc/self/fd/{descriptor}").readlink()))
-    files = Written(files=JournalWriter(tmp_path, sync=True)).until(4).files
-    assert synced == []
-    blocks = BlockFile(tmp_path / "state", DiskSpace(tmp_path), sync=False)
-    blocks.before_commit = files.sync
-    synced.clear()
+    path = Written(files=data.journal).until(4).files.path
+    after_commits = [[each for each in synced if each.is_relative_to(path)]]
     for content in (b"one", b"two"):
-        blocks.put(bytes(40), content)
-        blocks.flush()
-    blocks.close()
-    assert synced == [tmp_path, files.path / "0000000000000001", files.path]
+        data.snapshots.blocks.put(bytes(40), content)
+        await data.snapshots.commit()
+        after_commits.append([each for each in synced if each.is_relative_to(path)])
+    await data.close()
+    assert after_commits == [[], *[[path / "0000000000000001", path]] * 2]
 
 
 def test_an_executed_segment_is_synced_although_no_checkpoint_has_certified_it(tmp_path, monkeypatch):

@@ -247,7 +247,13 @@ def _write_fetched_body(record: FetchedBody) -> bytes:
 
 def _read_fetched_body(payload: bytes, limits: Limits) -> FetchedBody:
     seq, bodies = _fields(FetchedBody, payload, limits)
-    return FetchedBody(seq, decode_body(MessageType.BODIES, bodies, limits).unverified.batches[0])
+    return FetchedBody(seq, _only_batch(decode_body(MessageType.BODIES, bodies, limits).unverified))
+
+
+def _only_batch(answer: Batches | Bodies) -> Any:
+    if len(answer.batches) != 1:
+        raise InvalidMessage(f"it has {len(answer.batches)} batches instead of one")
+    return answer.batches[0]
 
 
 def _encode_prepare(record: Accepted | AcceptedAgain) -> bytes:
@@ -326,7 +332,7 @@ _READERS: Final[dict[int, Callable[[bytes, Limits], Record]]] = {
     RecordType.FETCHED_BODY: _read_fetched_body,
     RecordType.PREPARED: _read_prepared,
     RecordType.COMMITTED: _read_committed,
-    RecordType.FETCHED: _framed(MessageType.BATCHES, lambda m: Fetched(m.batches[0])),
+    RecordType.FETCHED: _framed(MessageType.BATCHES, lambda m: Fetched(_only_batch(m))),
     RecordType.CHECKPOINT_TAKEN: _framed(MessageType.CHECKPOINT, CheckpointTaken),
     RecordType.STABLE: _framed(MessageType.STABLE_CHECKPOINT, lambda m: Stable(m.certificate)),
     RecordType.LEFT_VIEW: _framed(MessageType.VIEW_CHANGE, LeftView),

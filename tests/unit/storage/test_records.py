@@ -6,6 +6,7 @@ from bft.codec import Limits
 from bft.codec.auth import KeySigner
 from bft.core import effects as fx
 from bft.errors import DataDirectoryError, ForeignDataError
+from bft.messagepack import pack
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
 from bft.storage.records import RecordType, WalEntry, decode_record, decode_records, encode_record
@@ -98,3 +99,11 @@ def test_an_unknown_record_type_is_refused():
 def test_a_record_that_cannot_be_read_is_refused():
     with pytest.raises(ForeignDataError, match=r"cannot be read.*version that wrote it"):
         decode_record(WalEntry(RecordType.PREPARED, 0, b"\x90"), LIMITS)
+
+
+@pytest.mark.parametrize(
+    ("type_", "payload"), [(RecordType.FETCHED, pack(((),))), (RecordType.FETCHED_BODY, pack((1, pack(((),)))))]
+)
+def test_a_record_of_a_fetched_batch_without_a_batch_is_refused(type_, payload):
+    with pytest.raises(ForeignDataError, match="0 batches instead of one"):
+        decode_record(WalEntry(type_, 1, payload), LIMITS)

@@ -14,7 +14,7 @@ from bft.scheduling.request_pool import ENTRY_BYTES
 from bft.sim.byzantine_clients import NAMES, ClientContext, parse
 from bft.sim.members import Members
 from bft_crypto.ca import CertificateAuthority
-from tests.integration.harness import RawClient, add_client, make_cluster, running_cluster
+from tests.integration.harness import PATIENT, RawClient, add_client, make_cluster, running_cluster
 
 STRIKES = 3
 
@@ -53,9 +53,9 @@ async def strike(mallory: RawClient, name: str, heard: list[Authenticated[Reques
 
 
 @pytest.mark.campaign
-async def test_no_behaviour_of_a_client_stops_another_or_deposes_the_primary(tmp_path):
-    """A correct client's calls go on during each, nobody leaves view 0, and no table outgrows its limit."""
-    cluster = make_cluster(tmp_path, durability="os")
+async def test_no_behaviour_of_a_client_stops_another_or_outgrows_a_table(tmp_path):
+    """The simulator shows that none of them makes a timer expire; here that would depend on the machine's speed."""
+    cluster = make_cluster(tmp_path, durability="os", **PATIENT)
     add_client(tmp_path, "mallory")
     async with (
         running_cluster(tmp_path) as nodes,

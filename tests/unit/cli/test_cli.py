@@ -201,6 +201,15 @@ def test_every_exit_code_is_explained_in_the_help_and_in_the_documentation(bft):
     assert all(f"\n| {code.value} | " in page for code in ExitCode)
 
 
+def test_systemd_restarts_a_replica_only_after_an_exit_that_need_not_repeat():
+    unit = (Path(__file__).parents[3] / "deploy" / "bft-replica@.service").read_text()
+    final = unit.partition("\nRestartPreventExitStatus=")[2].partition("\n")[0].split()
+    restarted = {ExitCode.OK, ExitCode.FAILED, ExitCode.ENVIRONMENT, ExitCode.OUTDATED}
+    by_signal = {code for code in ExitCode if code > 128}
+    of_commands = {ExitCode.UNAVAILABLE, ExitCode.VERIFICATION, ExitCode.GAP}
+    assert {ExitCode(int(code)) for code in final} == set(ExitCode) - restarted - by_signal - of_commands
+
+
 def test_an_interrupt_is_one_line_and_exit_code_130(bft, monkeypatch):
     def interrupted(*_: object, **__: object) -> None:
         raise click.Abort

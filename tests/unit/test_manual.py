@@ -165,6 +165,14 @@ def test_no_table_cell_is_a_paragraph(page):
     assert [cell for cell in cells if len(cell.split()) > CELL_WORDS_MAX] == []
 
 
+@every_page
+def test_no_row_of_a_table_is_torn_apart(page):
+    lines = page.read_text().splitlines()
+    rows = [lines[token.map[0]] for token in tokens(page) if token.type == "tr_open" and token.map]
+    prose = [text.content for opening, text in pairwise(tokens(page)) if opening.type == "paragraph_open"]
+    assert [row for row in rows if not row.endswith("|")] + [text for text in prose if text.endswith("|")] == []
+
+
 @cache
 def definitions() -> set[str]:
     """Each class, function, constant and field of `bft`, and each member of a class also as `Class.member`."""

@@ -18,7 +18,7 @@ __version__: Final = "0.1.0.dev0"  # not released yet
 def __getattr__(name: str) -> object:
     if name == "sync":
         return import_module("bft.sync")
-    # `from bft import telemetry` asks here first too, and must not load the client into a replica.
+    # `from bft import errors` asks here first too, and must not load the client into a replica.
     if name[:1].isupper() or name in ("connect", "__all__"):
         client = import_module("bft.client")
         if name == "__all__" or name in client.__all__:

@@ -92,5 +92,5 @@ def read_options(values: Mapping[str, Any], origin: str) -> dict[str, Option]:
     """The options of the service.  Raises ConfigurationError."""
     for key, value in values.items():
         if not isinstance(value, Option):
-            raise ConfigurationError(f"{origin}: {key} must be a whole number, a text, true or false")
+            raise ConfigurationError(f"{origin}: {key} must be a whole number, a string, true or false")
     return dict(values)

@@ -78,11 +78,11 @@ class Table:
         return ConfigurationError(f'{self._origin}: "{key}" {problem}')
 
     def text(self, key: str, default: str | None = None) -> str:
-        """A text that is not empty."""
-        return self._typed(key, _Text, "must be a text in quotes that is not empty", default)
+        """A string that is not empty."""
+        return self._typed(key, _Text, "must be a non-empty string in quotes", default)
 
     def texts(self, key: str) -> list[str]:
-        return self._typed(key, list[str], 'must be a list of texts, as in ["a", "b"]')
+        return self._typed(key, list[str], 'must be a list of strings, as in ["a", "b"]')
 
     def hex(self, key: str) -> bytes:
         try:

@@ -22,7 +22,7 @@ from bft.errors import BftError, ExitCode, Outdated, StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import UnknownVersion
 from bft.net.tcp import allow_open_files
-from bft.node import logs as telemetry
+from bft.node import logs
 from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.identity import OwnIdentity
 from bft.node.monitoring.server import MonitoringServer
@@ -52,14 +52,14 @@ def run(
     directory: Path, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
 ) -> ExitCode:
     """Run the replica configured in `directory` until SIGTERM or SIGINT; returns the exit code."""
-    telemetry.protect_standard_error()
+    logs.protect_standard_error()
     # SIGHUP comes when a terminal closes or logs are rotated, and by default ends a process silently.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         config = load_replica(directory)
     except BftError as error:
         return _fail(error, directory)
-    telemetry.configure(config.log_level)
+    logs.configure(config.log_level)
     structlog.contextvars.bind_contextvars(replica=config.id)
     allow_open_files(_OPEN_FILES)
     keep_large_blocks()

@@ -52,7 +52,7 @@ class Topic(Generic[T]):
         ctx.emit(self.prefix(key), self.values.encode(ctx, value), tenant=ctx.tenant)
 
     def prefix(self, key: str | None = None) -> bytes:
-        """What `may_subscribe` is asked for a subscription to `key`, or to all keys: ``entries/north/``."""
+        """The prefix that `may_subscribe` gets for a subscription to `key`, or to all keys: ``entries/north/``."""
         return self._prefix if key is None else self._prefix + escaped(key) + b"/"
 
     def decode(self, event: ServiceEvent) -> TopicEvent[T]:

@@ -1,6 +1,6 @@
 ------------------------------ MODULE Instance ------------------------------
 (* The schedules that TLC explores, and the rules of Consensus in weakened forms.
-   tests/spec/instances.py gives the constants. *)
+   tests/spec/cases.py gives the constants. *)
 EXTENDS Consensus
 
 CONSTANTS Contested,   \* all Batches compete here; elsewhere all replicas have voted for batch 1

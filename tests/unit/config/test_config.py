@@ -131,7 +131,7 @@ def test_environment_variables_override_the_file(home):
         ("cluster.toml", entry(2).public_key.hex(), entry(1).public_key.hex(), "a key is there twice"),
         ("cluster.toml", entry(2).public_key.hex(), "00" * 32, '"public_key" is not usable'),
         ("cluster.toml", 'cluster = "c-1"', "", '"cluster" is missing'),
-        ("cluster.toml", "history_seconds = 7", "size = 1.5", "size must be a whole number, a text, true or false"),
+        ("cluster.toml", "history_seconds = 7", "size = 1.5", "size must be a whole number, a string, true or false"),
         ("cluster.toml", "service = ", "service = = ", "not valid TOML"),
         ("cluster.toml", "threshold = 2", "threshold = 3", "the threshold is from 1 to the number of members, 2"),
         ("cluster.toml", "threshold = 2", "threshold = 0", "the threshold is from 1"),

@@ -192,7 +192,7 @@ def test_any_policy_is_reached_from_any_other_and_comes_back_from_its_record_and
         ('+roles.a.read = [{to = "x"}]', "names no keys"),
         ('+roles.a.read = [{from = "b", to = "a"}]', "[roles.a]: a range begins before it ends"),
         ('+roles.root.read = ["x"]', "[roles.root]: a role's name is 1 to 64 ASCII characters without a space"),
-        ('+grants.alice = "root"', '[grants]: "alice" must be a list of texts'),
+        ('+grants.alice = "root"', '[grants]: "alice" must be a list of strings'),
         ('+grants.alice = ["clerk"]', "there is no role clerk"),
         ('+grants.alice = ["a clerk"]', '[grants], "alice": a role\'s name is'),
         ('+grants."north/a*" = ["root"]', '[grants], "north/a*": a grant is to a client'),

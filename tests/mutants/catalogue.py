@@ -1330,7 +1330,7 @@ MUTANTS = (
     Mutant(
         "forgotten: a restart forgets the proofs against faulty replicas",
         "bft/core/recovery/replay.py",
-        "context.guilty.add(evidence)",
+        "self._context.guilty.add(evidence)",
         "pass",
     ),
     Mutant(

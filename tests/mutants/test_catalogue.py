@@ -1,5 +1,6 @@
 """The catalogue of mutants fits the code; whether each is caught is for `make mutants`."""
 
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -14,6 +15,12 @@ _ROOT = Path(__file__).resolve().parents[2]
 def test_the_text_that_a_mutant_changes_stands_in_its_file_exactly_once():
     stale = [mutant.name for mutant in MUTANTS if (_ROOT / mutant.path).read_text().count(mutant.old) != 1]
     assert stale == []
+
+
+def test_no_mutant_begins_in_the_middle_of_a_name():
+    """That happens when an attribute becomes private, and the linter does not notice."""
+    before = {mutant: (_ROOT / mutant.path).read_text().partition(mutant.old)[0][-1:] for mutant in MUTANTS}
+    assert [mutant.name for mutant in MUTANTS if re.fullmatch(r"\w\w", before[mutant] + mutant.old[0])] == []
 
 
 def test_no_mutant_has_a_syntax_error_or_an_undefined_name(tmp_path):

@@ -87,7 +87,7 @@ def test_a_replica_that_may_not_be_read_from_answers_no_query(machine, monkeypat
 def test_queries_that_wait_fill_only_their_tenants_account_and_its_requests_are_still_read(machine):
     prepare_a_batch(machine)
     mallory = machine.client("mallory")
-    for _ in range(200):
+    for _ in range(2 * TENANT_MAX[WAITING] // 60_000):
         mallory.say(Query(1, (bytes(60_000),)))
     machine.run()
     assert TENANT_MAX[WAITING] // 2 < machine.account("mallory").used[WAITING] <= TENANT_MAX[WAITING]

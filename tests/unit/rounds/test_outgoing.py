@@ -5,7 +5,7 @@ import pytest
 from bft.codec import Inspect, Inspection, Query, Replies
 from bft.core.effects import Accepted, Committed, Prepared, Stopped
 from bft.kv import encode_get, encode_put
-from bft.protocol.messages import Checkpoint, Commit, EarlyReply, FetchBatches, Prepare, Status
+from bft.protocol.messages import Checkpoint, CheckpointCertificate, Commit, EarlyReply, FetchBatches, Prepare, Status
 from bft.protocol.parameters import SECOND
 from bft.rounds.outgoing import SYNCS_MAX
 from bft.rounds.saves import LAG_BYTES_MAX, RETRY_NS
@@ -175,6 +175,15 @@ def test_a_state_that_is_not_the_certified_one_is_not_saved():
     machine = Machine(checkpoint_interval=2, window=8)
     reach_checkpoint(machine, root=bytes(32))
     assert ("save", 2) not in machine.disk_calls
+
+
+def test_a_wrong_state_is_not_saved_although_no_repair_has_dropped_it_yet():
+    machine = Machine(checkpoint_interval=2, window=8)
+    for _ in range(2):
+        machine.order(machine.request(machine.client()))
+    votes = tuple(machine.registry.mint(Checkpoint(2, bytes(32), peer)) for peer in machine.inbound)
+    machine.rounds.saves.on_stable(CheckpointCertificate(votes))
+    assert not machine.disk_calls
 
 
 def test_a_state_that_met_a_full_disk_is_committed_again_after_a_pause(saving):

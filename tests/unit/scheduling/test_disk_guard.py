@@ -33,6 +33,11 @@ def test_free_pages_count_as_free_but_not_for_the_wal_and_unsaved_blocks_count_a
     assert room_of(use) is room
 
 
+def test_slivers_are_no_room_on_the_disk():
+    gaps = disk(10, pages=30)
+    assert (room_of(gaps), room_of(gaps._replace(slivers=gaps.gaps))) == (AMPLE, LOW)
+
+
 def test_a_replica_copies_its_state_unasked_for_the_sake_of_the_wal_and_if_the_copy_fits():
     disks = [disk(5, pages=50, used=5), disk(20, pages=50, used=5), disk(5, pages=50, used=20)]
     assert [should_defragment(each, is_asked=False) for each in disks] == [True, False, False]

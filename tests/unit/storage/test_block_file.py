@@ -13,7 +13,6 @@ import lmdb
 import pytest
 
 from bft.errors import StorageFailure
-from bft.scheduling.disk_guard import DiskUse, room_of
 from bft.state.blocks import StateDamage
 from bft.state.nodes import hash_of, name_of
 from bft.storage import block_file, block_format, files
@@ -88,12 +87,11 @@ def test_the_gaps_of_small_blocks_join_and_take_a_large_block(tmp_path):
         assert (tmp_path / "blocks").stat().st_size == size
 
 
-def test_gaps_that_are_too_short_for_a_node_are_no_room_on_the_disk(tmp_path):
+def test_gaps_that_are_too_short_for_a_node_are_counted_as_slivers(tmp_path):
     with opened(tmp_path) as file:
         scatter_gaps(file, 100)
         size, used, slivers = file.sizes
     assert size - used == slivers > 100_000
-    assert room_of(DiskUse(9 << 20, 1 << 30, 0, 0, slivers=1 << 30)) is room_of(DiskUse(9 << 20, 0, 0, 0))
 
 
 # --- calls

@@ -647,6 +647,7 @@ class Replica:
         # First in the WAL too: in a replay the certificate moves the watermarks to the new view's headers.
         self._adopt_stable(starting_checkpoint([v.message for v in message.view_changes]))
         self._amnesia.leave_view()
+        self._requested_view_change = None  # granted earlier in this round, for a view that is over now
         self._suspicion.enter_view()
         self._clock.enter_view()
         self._view_changes.enter(new_view)

@@ -9,6 +9,7 @@ from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection, ViewChangeCause
 from bft.core.evidence import evidence_of
 from bft.core.held_batches import HeldBatch, HeldBatches
+from bft.invariants import invariant
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -54,6 +55,7 @@ class ViewChanges:
         prepared: tuple[PreparedCertificate, ...],
     ) -> None:
         """Send the VIEW-CHANGE for ``view``: from here on the replica signs nothing in any lower view."""
+        invariant(view > self._current.view, f"a view change from view {self._current.view} to view {view}")
         self._current.view, self._current.active = view, False
         self.entered = None
         self._forget_bodies()

@@ -1334,6 +1334,18 @@ MUTANTS = (
         "pass",
     ),
     Mutant(
+        "view change: one that was granted for a peer outlives its view",
+        _REPLICA,
+        "self._requested_view_change = None  # granted",
+        "pass  # granted",
+    ),
+    Mutant(
+        "view change: a timeout outlives its view",
+        _SUSPICION,
+        "self._stuck_since_ns = self.timed_out = None",
+        "self._stuck_since_ns = None",
+    ),
+    Mutant(
         "forgotten: a VIEW-CHANGE may hide a COMMIT behind a certificate of an earlier view",
         _EVIDENCE,
         "if shown is None or shown.view < committed.view:",

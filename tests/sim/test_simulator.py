@@ -46,6 +46,12 @@ def test_clusters_of_other_sizes_keep_every_promise_under_drawn_faults(n):
 
 
 @pytest.mark.slow
+def test_a_replica_that_reads_several_view_changes_in_one_round_does_not_go_back():
+    """It granted a view change to a peer that had lost its disk, entered a later view, and then made the change."""
+    simulate(SimOptions.draw(96, 7))
+
+
+@pytest.mark.slow
 def test_a_replica_that_lost_its_disk_fetches_a_hundred_segments_over_slow_links():
     """That takes five minutes on links of 300 ms, which was longer than the simulator waited for the whole journal."""
     simulate(SimOptions.draw(1043, 4))

@@ -51,7 +51,8 @@ class Suspicion:
         self._new_view_due_ns = self.timed_out = None
 
     def enter_view(self) -> None:
-        self._new_view_due_ns = self._stuck_since_ns = None
+        """A view begins.  A timeout that was noted earlier in this round belongs to the view before."""
+        self._new_view_due_ns = self._stuck_since_ns = self.timed_out = None
         self._calm_since_ns, self._was_calm = self._context.now_ns, False
 
     def _shrink_timeouts(self) -> None:

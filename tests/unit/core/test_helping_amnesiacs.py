@@ -10,7 +10,7 @@ from bft.core.events import Received
 from bft.core.recovery.rejoin_help import AmnesiacHelper, RequestedViewChange
 from bft.protocol.messages import Batch, Checkpoint, Prepare, Proposal, QueryStable, Seq, View
 from bft.protocol.parameters import SECOND
-from tests.paper.stage import Stage, sent
+from tests.paper.stage import Stage, left, sent
 from tests.unit.core.cluster import Cluster
 from tests.unit.core.parts import new_context, set_time
 
@@ -210,6 +210,17 @@ def test_further_queries_in_one_round_do_not_undo_a_granted_view_change() -> Non
         backup.replica.absorb(query, backup.now)
     backup.replica.settle(backup.now)
     assert backup.replica.view == 1
+
+
+@pytest.mark.parametrize("view", [1, 2, 6])
+def test_a_granted_view_change_is_void_if_a_later_view_begins_in_the_same_round(view: View) -> None:
+    """The simulator's seed 96 with seven replicas: one went back from view 7 to view 4 after a long pause."""
+    stage = Stage(n=4, me=3)
+    changes = [stage.view_change(replica, view=view) for replica in (0, 1, 2)]
+    stage.replica.absorb(Received(0, QueryStable(0, 2 * L, 3)), stage.now)  # the primary has lost its disk
+    stage.replica.absorb(Received(view % 4, stage.new_view(view, changes)), stage.now)
+    assert left(stage.replica.settle(stage.now)) == []
+    assert (stage.replica.view, stage.replica.active) == (view, True)
 
 
 # --- a liar that tells only some replicas that it lost its disk

@@ -34,6 +34,18 @@ def begin_view(stage: Stage, view: int, *prepared: PreparedCertificate) -> None:
     stage.receive(view % 4, stage.new_view(view, changes))
 
 
+def test_a_timeout_does_not_end_the_view_that_begins_in_the_same_round() -> None:
+    backup = Stage(n=4, me=1)
+    changes = [backup.view_change(replica, view=2) for replica in (0, 2, 3)]
+    for change in changes:
+        backup.receive(change.message.replica, change)
+    backup.wait(backup.parameters.view_change_timeout_ns - 1)
+    now = Instant(backup.now.monotonic_ns + 1, backup.now.wall_ns + 1)
+    backup.replica.absorb(Tick(), now)
+    backup.replica.absorb(Received(2, backup.new_view(2, changes)), now)
+    assert left(backup.replica.settle(now)) == []
+
+
 def test_a_backup_does_not_wait_for_a_request_that_its_client_gave_up(backup: Stage) -> None:
     """``acked`` of a later request covers the relayed request, which the primary refuses as already executed."""
     backup.step(ClientRequest(operation(1), TENANT))

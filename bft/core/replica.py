@@ -655,12 +655,7 @@ class Replica:
         self._equivocation.keep(message)
         self._ordering.leave_view()
         bodies = self._view_changes.take_bodies()
-        again = []
-        for header in message.pre_prepares:
-            if (certified := self._execution.archive.get(header.message.seq)) is not None:
-                same = certified.batch.digest == header.message.digest
-                invariant(same, f"new view {message.view} re-proposes another batch at executed {header.message.seq}")
-                again.append(certified.batch)
+        again = self._archived_batches_of(message)
         if self._ordering.is_primary:
             self._clock.lead(again)
         self._pending.enter_view()
@@ -668,6 +663,26 @@ class Replica:
         self._add_unfinished()
         self._retransmission.fetch_bodies()
         self._release_early()
+
+    def _archived_batches_of(self, new_view: NewView) -> list[HeldBatch]:
+        """The batches that the NEW-VIEW proposes again, and that are known here to have committed.
+
+        A view keeps every batch that committed in an earlier view.  But a lagging replica may have fetched a batch that
+        committed in a later view, or after a faulty primary's other NEW-VIEW for this one.  Then the header may name
+        another batch.  That one cannot commit, so the replica is as safe as if the NEW-VIEW had come before the batch.
+        """
+        batches = []
+        for header in (each.message for each in new_view.pre_prepares):
+            if (certified := self._execution.archive.get(header.seq)) is None:
+                continue
+            if certified.batch.digest == header.digest:
+                batches.append(certified.batch)
+            else:
+                invariant(
+                    certified.commits[0].message.view >= new_view.view,
+                    f"new view {new_view.view} re-proposes another batch at executed {header.seq}",
+                )
+        return batches
 
     def _add_unfinished(self) -> None:
         """As primary, propose no request again that is in an unexecuted batch of the current view."""

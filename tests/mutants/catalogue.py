@@ -1340,6 +1340,12 @@ MUTANTS = (
         "pass  # granted",
     ),
     Mutant(
+        "view change: a faulty primary's second NEW-VIEW stops a replica that fetched a batch",
+        _REPLICA,
+        "commits[0].message.view >= new_view.view",
+        "commits[0].message.view > new_view.view",
+    ),
+    Mutant(
         "view change: a timeout outlives its view",
         _SUSPICION,
         "self._stuck_since_ns = self.timed_out = None",

@@ -18,7 +18,7 @@ The helpers have only the word of the peer that asks, and it may lie and ask for
   timeout.
 - The replicas go to the next view, regardless of the view that the peer names.  A peer that names a view where no
   correct replica can be gets nothing: correct replicas are at most f + 2 above a view that a quorum began.
-- A replica that is proven faulty gets nothing.
+- A straggler that is proven faulty gets nothing.
 
 A faulty primary may refuse to help a straggler.  That costs no liveness, because f faults and the straggler together
 cause a timeout, and a timeout brings the straggler back.  Timeouts alone do not help an amnesiac.  So backups leave

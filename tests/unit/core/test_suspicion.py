@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from bft.core.effects import ViewChangeCause
 from bft.core.events import ClientRequest, Instant, Received, Tick
 from bft.protocol.messages import (
     Batch,
@@ -35,15 +36,10 @@ def begin_view(stage: Stage, view: int, *prepared: PreparedCertificate) -> None:
 
 
 def test_a_timeout_does_not_end_the_view_that_begins_in_the_same_round() -> None:
-    backup = Stage(n=4, me=1)
-    changes = [backup.view_change(replica, view=2) for replica in (0, 2, 3)]
-    for change in changes:
-        backup.receive(change.message.replica, change)
-    backup.wait(backup.parameters.view_change_timeout_ns - 1)
-    now = Instant(backup.now.monotonic_ns + 1, backup.now.wall_ns + 1)
-    backup.replica.absorb(Tick(), now)
-    backup.replica.absorb(Received(2, backup.new_view(2, changes)), now)
-    assert left(backup.replica.settle(now)) == []
+    stage = Stage(n=4, me=0)
+    stage.replica._suspicion.timed_out = ViewChangeCause.EMPTY_BATCH_TIMEOUT  # the only one that waits for `settle`
+    changes = [stage.view_change(replica, view=1) for replica in (1, 2, 3)]
+    assert left(stage.receive(1, stage.new_view(1, changes))) == []
 
 
 def test_a_backup_does_not_wait_for_a_request_that_its_client_gave_up(backup: Stage) -> None:

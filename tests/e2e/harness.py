@@ -128,7 +128,6 @@ class Load:
     """The workers' progress so far."""
 
     done: dict[bytes, bytes] = field(default_factory=dict)  # acknowledged, and read back
-    waits: list[tuple[float, float]] = field(default_factory=list)  # the end time and latency of each write, in seconds
     errors: list[str] = field(default_factory=list)
 
     async def grows(self, *, by: int) -> None:
@@ -150,10 +149,8 @@ async def load(client: Client, *, concurrency: int = CONCURRENCY) -> AsyncIterat
         while not stop.is_set():
             key, value = f"{worker}/{number:06}".encode(), f"value {number}".encode()
             number += 1
-            began = time.monotonic()
             try:
                 await client.put(key, value)
-                seen.waits.append((time.monotonic(), time.monotonic() - began))
                 entry = await client.get(key)
             except BftError as error:
                 seen.errors.append(f"{type(error).__name__}: {error}")

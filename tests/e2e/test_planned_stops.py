@@ -1,15 +1,15 @@
 """Replicas that are stopped on purpose, while clients write all the time."""
 
 import asyncio
-import time
-from statistics import median, quantiles
+import json
 
 import pytest
 
 from bft.client import connect
+from bft.core.effects import ViewChangeCause
 from bft.errors import ExitCode
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, Load, load, make_patient, read_back, wait_until
+from tests.e2e.harness import Cluster, load, make_patient, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]  # many replicas start, while 64 workers use CPU time
 
@@ -22,32 +22,31 @@ def works(cluster: Cluster) -> bool:
     return bool(status["progress"]) and status["tolerates"] == 1
 
 
-def longest(work: Load, since: float) -> float:
-    return max(wait for ended, wait in work.waits if ended > since)
+def causes_of_view_changes(cluster: Cluster) -> list[str]:
+    logs = [(cluster.replica(replica) / launcher.LOG_FILE).read_text() for replica in range(cluster.n)]
+    return [json.loads(line)["cause"] for log in logs for line in log.splitlines() if "view change started" in line]
 
 
 @pytest.mark.slow
-async def test_planned_stops_of_the_primary_cost_no_call_and_at_most_three_times_the_usual_longest_wait(
-    running: Cluster,
-) -> None:
-    """Each primary in turn is stopped and started again.  A timeout would be 12 to 15 times the 99th percentile."""
-    stalls = []
-    async with connect(running.directory, timeout=60.0) as client:
+async def test_planned_stops_of_the_primary_cost_no_call_and_no_timeout(cluster: Cluster) -> None:
+    """Each primary in turn is stopped and started again."""
+    make_patient(cluster)
+    cluster.up()
+    async with connect(cluster.directory, timeout=60.0) as client:
         async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=5000)
-            p99 = quantiles([wait for _, wait in work.waits], n=100)[-1]
             for _ in range(STOPS):
-                primary = (await asyncio.to_thread(running.status))["primary"]
-                since = time.monotonic()
-                killed = await asyncio.to_thread(launcher.stop, [running.replica(primary)], grace_s=60)
+                primary = (await asyncio.to_thread(cluster.status))["primary"]
+                killed = await asyncio.to_thread(launcher.stop, [cluster.replica(primary)], grace_s=60)
                 assert list(killed.values()) == [False]
                 await work.grows(by=500)
-                stalls.append(longest(work, since) / p99)
-                await asyncio.to_thread(running.up)
-                await asyncio.to_thread(wait_until, lambda: works(running))
+                await asyncio.to_thread(cluster.up)
+                await asyncio.to_thread(wait_until, lambda: works(cluster))
         held = await read_back(client)
     assert {key: held.get(key) for key in work.done} == work.done
-    assert median(stalls) <= 3, f"longest waits as multiples of the 99th percentile: {stalls}"
+    causes = causes_of_view_changes(cluster)
+    assert causes.count(ViewChangeCause.LEADERSHIP_TRANSFER) == STOPS
+    assert ViewChangeCause.REQUEST_TIMEOUT not in causes
 
 
 def pids(cluster: Cluster) -> list[int]:

@@ -12,7 +12,7 @@
 from importlib import import_module
 from typing import Final
 
-__version__: Final = "0.1.0"
+__version__: Final = "0.2.0.dev0"
 
 
 def __getattr__(name: str) -> object:

@@ -57,7 +57,12 @@ class Served(asyncio.Protocol):
         self._context.run(self._inner.data_received, data)
 
     def eof_received(self) -> bool | None:
-        return self._inner.eof_received()
+        """With TLS the connection ends here, because the event loop would keep any further input without a limit."""
+        keeps_open = self._inner.eof_received()
+        if self._transport.get_extra_info("ssl_object") is None:
+            return keeps_open
+        self._transport.abort()
+        return False
 
     def pause_writing(self) -> None:
         self._inner.pause_writing()

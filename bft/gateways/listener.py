@@ -172,7 +172,7 @@ class _Handshake:
     """A TLS handshake as a `Stranger`.  The event loop reads for it, so it needs no turns."""
 
     is_silent = False
-    unsent_bytes = 0
+    buffered_bytes = 0
 
     def __init__(
         self, sock: socket.socket, host: str, shaking: Coroutine[None, None, None], strangers: Strangers

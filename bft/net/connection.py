@@ -1,7 +1,8 @@
 """One TLS connection: the handshake, the greeting, and then frames and heartbeats.
 
 TLS runs on buffers in memory, a piece at a time.  So one call takes a bounded time whatever the records look like, and
-a connection holds a bounded number of bytes besides the frames that its owner has counted.
+a connection holds a bounded number of bytes besides the frames that its owner has counted.  Each piece is decrypted
+before the next one is read, and the input ends as soon as TLS stops decrypting.
 
 Each end of an open connection sends a HEARTBEAT at every tick, because a proxy or a tunnel may keep a connection open
 and pass nothing on.  Time counts in ticks of the own event loop, so a process that was busy or stopped blames nobody:
@@ -19,6 +20,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from bft.codec import FrameMessage, FrameSplitter, Heartbeat, Hello, Limits, MessageType, decode_body, encode_frame
+from bft.codec.limits import EPOCH_PROOFS
 from bft.config import Address, ClusterConfig
 from bft.net.lazy_socket import LazySocket
 from bft.net.tcp import acknowledged_bytes, connect, explain, local_port
@@ -37,6 +39,7 @@ SILENT: Final = f"silent for {SILENT_TICKS_MAX * TICK_S:g} s: the other end, or 
 GREETING_BYTES_MAX: Final = 16 << 10  # of a handshake and a HELLO, which need 4 KiB, and up to 8 KiB for first values
 RECORD_BYTES: Final = 16 << 10  # of TLS, at most
 _RECORD_OVERHEAD_BYTES: Final = 22  # header, type and tag
+_PROOFS_BYTES_MAX: Final = EPOCH_PROOFS + (64 << 10)  # with room for the records' overhead
 _GREETING_PIECE_BYTES: Final = 4 << 10
 _FRAMES_MAX: Final = 64  # of one `read`, because a short frame takes fifteen times its length in memory
 _FLUSH_BYTES_MAX: Final = 2 << 20  # of one `flush`, however fast the other end reads
@@ -161,6 +164,10 @@ class TlsConnection:
     def is_silent(self) -> bool:
         return self.dialled is None and not (self._received_bytes or self._socket.is_readable)
 
+    @property
+    def buffered_bytes(self) -> int:
+        return self._splitter.buffered + self.unsent_bytes
+
     def advance(self) -> None:
         if self.was_open or self._is_closed:
             return
@@ -253,33 +260,45 @@ class TlsConnection:
         if self._splitter.has_more and not self._is_closed:
             return self._splitter.feed(b"", most)
         self._receive()
-        parts, incoming = [], self._encrypted_in
+        data = self._decrypt()
+        if not data:
+            if self._socket.has_ended:
+                self.close()
+            return []
+        self._settings.traffic.received += len(data)
+        return self._splitter.feed(data, most)
+
+    def _decrypt(self) -> bytes:
+        """Decrypt all that was received.  If TLS leaves any of it, the stream has ended and nothing more is read."""
+        parts = []
         try:
-            while incoming.pending and (part := self._tls.read(RECORD_BYTES)):
+            while self._encrypted_in.pending:
+                part = self._tls.read(RECORD_BYTES)
+                if not part:  # close_notify
+                    self._socket.end_input()
+                    break
                 parts.append(part)
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError:  # an alert, or bytes that were changed on the way
-            self._socket.has_ended = self._socket.is_readable = True
-        if not parts:
-            if self._socket.has_ended:
-                self.close()
-            return []
-        data = b"".join(parts)
-        self._settings.traffic.received += len(data)
-        return self._splitter.feed(data, most)
+            self._socket.end_input()
+        return b"".join(parts)
 
     def _receive(self) -> None:
-        if self._socket.is_readable:
-            data = self._socket.receive(self._settings.piece_bytes if self.is_open else _GREETING_PIECE_BYTES)
-            self._received_bytes += len(data)
-            if (
-                not self.is_open
-                and self._received_bytes > GREETING_BYTES_MAX
-                and self._greeting.stage is not Stage.BEHIND
-            ):
-                raise ConnectionRefused("more bytes than a handshake and a HELLO need")
-            self._encrypted_in.write(data)
+        if not self._socket.is_readable:
+            return
+        data = self._socket.receive(self._settings.piece_bytes if self.is_open else _GREETING_PIECE_BYTES)
+        self._received_bytes += len(data)
+        if not self.is_open and self._received_bytes > self._greeting_bytes_max:
+            raise ConnectionRefused("more bytes than a handshake and a HELLO need")
+        self._encrypted_in.write(data)
+
+    @property
+    def _greeting_bytes_max(self) -> int:
+        """The bytes that the other end may send before the connection is open, including TLS's own."""
+        if self._greeting.stage is Stage.BEHIND:
+            return GREETING_BYTES_MAX + _PROOFS_BYTES_MAX
+        return GREETING_BYTES_MAX
 
     # --- sending
 

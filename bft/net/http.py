@@ -161,7 +161,7 @@ class _Exchange:
         return not (self._head or self._socket.is_readable)
 
     @property
-    def unsent_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         return len(self._socket.unsent)
 
     def advance(self) -> None:

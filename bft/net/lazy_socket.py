@@ -30,7 +30,9 @@ class LazySocket:
         self._loop.add_reader(self._descriptor, self._notice_input)
 
     def receive(self, most: int) -> bytes:
-        """Up to so many bytes; none if none have arrived."""
+        """Up to so many bytes; none if none have arrived, or if the input has ended."""
+        if self.has_ended:
+            return b""
         try:
             data = self.socket.recv(most)
             self.has_ended |= not data
@@ -44,6 +46,11 @@ class LazySocket:
                 self._is_watched = True
                 self._loop.add_reader(self._descriptor, self._notice_input)
         return data
+
+    def end_input(self) -> None:
+        """Treat the input as ended: whatever else the other end sends stays in the kernel until `close`."""
+        self.has_ended = True
+        self.is_readable = True
 
     def write(self, data: bytes) -> None:
         """Send what the kernel takes, and the rest later."""

@@ -30,7 +30,9 @@ class Stranger(Protocol):
         ...
 
     @property
-    def unsent_bytes(self) -> int: ...
+    def buffered_bytes(self) -> int:
+        """The unread input and the unsent output, which count in addition to `STRANGER_BYTES`."""
+        ...
 
     def advance(self) -> None:
         """Read one piece of bounded size, and act on it."""
@@ -96,7 +98,7 @@ class Strangers:
             if ready:
                 self._ready[network] = ready
             stranger.advance()
-            if stranger.unsent_bytes:
+            if stranger.buffered_bytes:
                 self._make_room(0)
             before_ns, now_ns = now_ns, self._clock.monotonic_ns()
             self._allowance.charge(now_ns - before_ns, part=_PART, now_ns=now_ns)
@@ -106,10 +108,10 @@ class Strangers:
     def _make_room(self, size: int) -> None:
         """Evict from the network with most strangers, there from the address with most: a silent one, or the oldest."""
         places, counts = self._places, self._counts
-        size += sum([STRANGER_BYTES + stranger.unsent_bytes for stranger in places])
+        size += sum([STRANGER_BYTES + stranger.buffered_bytes for stranger in places])
         while places and size > self._bytes_max:
             evicted = max(places, key=lambda each: (counts[places[each][0]], counts[places[each][1]], each.is_silent))
-            size -= STRANGER_BYTES + evicted.unsent_bytes
+            size -= STRANGER_BYTES + evicted.buffered_bytes
             self.remove(evicted)
             evicted.close(EVICTED)
 

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+from contextlib import suppress
 from typing import Self
 
 from bft.codec import PROTOCOL_VERSION, Hello, MessageType, encode_frame
@@ -52,6 +53,12 @@ class RawTls:
         """So many records of one byte."""
         for _ in range(count):
             self._tls.write(b"\0")
+        return self._outgoing.read()
+
+    def close_notify(self) -> bytes:
+        """The record that ends the TLS stream."""
+        with suppress(ssl.SSLError):
+            self._tls.unwrap()
         return self._outgoing.read()
 
     async def write(self, encrypted: bytes) -> None:

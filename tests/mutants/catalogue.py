@@ -2370,8 +2370,14 @@ MUTANTS = (
     Mutant(
         "net: a connection that is not open may send any amount",
         _CONNECTION,
-        "self._received_bytes > GREETING_BYTES_MAX",
+        "self._received_bytes > self._greeting_bytes_max",
         "False",
+    ),
+    Mutant(
+        "net: bytes after close_notify are kept",
+        _CONNECTION,
+        "  # close_notify\n                    self._socket.end_input()\n",
+        "\n",
     ),
     Mutant(
         "net: unread input keeps a connection that takes nothing",

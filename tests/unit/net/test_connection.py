@@ -210,6 +210,31 @@ async def test_a_listener_of_an_unknown_ca_is_greeted_and_heard_only_for_the_pro
     assert (handler.mock_calls, proofs) == ([], followed)
 
 
+async def test_a_listener_that_claims_a_later_epoch_may_send_no_more_than_its_proofs_need(directory):
+    """Anybody can make that claim, and the longest frame between replicas has eleven megabytes."""
+    config, own = replica_config(directory, 0).cluster, replica_identity(directory, 0)
+    limits, held = Limits.of(config.parameters), list[int]()
+    longest = max(limits.peer, key=limits.peer.__getitem__)
+    hello = encode_frame(Hello(CLUSTER, 1, Role.REPLICA, "1"))
+
+    async def listen(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(hello)
+        writer.write(limits.peer[longest].to_bytes(4) + bytes((PROTOCOL_VERSION, longest)) + bytes(4 << 20))
+        await read_to_end(reader)
+        writer.transport.abort()
+
+    settings = ConnectionSettings(config, own.subject, limits, limits.peer)
+    context = replica_identity(directory, 1).server_context()
+    async with await asyncio.start_server(listen, "127.0.0.1", 0, ssl=context) as server:
+        address = Address(*server.sockets[0].getsockname())
+        connection = await TlsConnection.dial(address, 1, own.client_contexts()[0], settings, Mock())
+        while not connection.lost.done():
+            held.append(connection.buffered_bytes)
+            await asyncio.sleep(0)
+    assert "more bytes" in connection.reason
+    assert STRANGER_BYTES < max(held) < 2 << 20
+
+
 async def test_a_client_is_refused_on_the_replicas_port(directory, node):
     frames = hello_of(directory, 1) + encode_frame(FetchBatches(0))
     assert await answer_to(node.config.listen_peer, client_context(directory), frames) == b""
@@ -377,6 +402,23 @@ async def test_one_read_returns_a_bounded_number_of_frames_and_no_heartbeat(dire
             await until(lambda: connection.is_readable)
             counts.append(len(connection.read()))
         assert (max(counts), sum(counts), connection.is_readable) == (32, 200, False)
+
+
+@pytest.mark.parametrize("ending", ["close_notify", "a damaged record"])
+@pytest.mark.parametrize("last_frames", [b"", QUERY, QUERY[:-1]], ids=["no frame", "a frame", "part of a frame"])
+async def test_nothing_is_read_after_the_end_of_the_tls_stream(directory, ending, last_frames):
+    """After close_notify every further byte stayed in memory, and no account counted it."""
+    async with accepted(directory) as (connection, client):
+        records = client.encrypt(last_frames) if last_frames else b""
+        end = client.close_notify() if ending == "close_notify" else client.encrypt(QUERY)[:-16] + bytes(16)
+        before = connection._received_bytes
+        await client.write(records + end + bytes(2 * RECORD_BYTES))
+        frames = []
+        while connection.is_open:
+            await until(lambda: connection.is_readable)
+            frames += connection.read()
+        assert len(frames) == (last_frames == QUERY)
+        assert connection._received_bytes - before <= RECORD_BYTES
 
 
 async def test_what_the_kernel_does_not_take_stays_unencrypted_and_counted(directory):

@@ -37,7 +37,7 @@ class Caller:
     ) -> None:
         self._port, self._floods = port, floods
         self.is_silent, self.is_closed = is_silent, False
-        self.unsent_bytes = self.turns = 0
+        self.buffered_bytes = self.turns = 0
         port.strangers.add(self, address, to)
         if not is_silent:
             port.strangers.on_readable(self)
@@ -97,7 +97,7 @@ def test_unsent_answers_count_towards_the_limit():
     port = Port()
     callers = crowd(port, ["10.0.0.2"] * 100, is_silent=False)
     for caller in callers:
-        caller.unsent_bytes = 1 << 20
+        caller.buffered_bytes = 1 << 20
     port.serve(SECOND)
     assert 10 < sum(not caller.is_closed for caller in callers) <= STRANGERS_BYTES_MAX >> 20
 

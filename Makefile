@@ -56,8 +56,8 @@ docs: .venv-docs/.deps ## Build the manual into a site with search, in build/doc
 test-install: $(READY) ## Install the wheel into a fresh environment, and run the first commands of docs/start.md there
 	@$(PY) -m pytest -q tests/e2e/test_install.py
 
-test-pythons: $(OTHER)/.deps ## Execute the recorded history under OTHER_PYTHON=3.14: every result and root must be the same (needs micromamba)
-	@PYTHONPATH=.:crypto $(OTHER)/bin/python -c 'import tests.unit.execution.test_recorded_execution as recorded; recorded.test_execution_gives_the_recorded_results_and_roots(); print("Python $(OTHER_PYTHON): the same results and roots")'
+test-pythons: $(OTHER)/.deps ## Execute the recorded histories under OTHER_PYTHON=3.14: every result and root must be the same (needs micromamba)
+	@PYTHONPATH=.:crypto $(OTHER)/bin/python -m tests.golden.executions.compare
 
 test-other-python: $(READY) $(OTHER)-tests/.deps ## Run `make test` under OTHER_PYTHON=3.14, and measure branch coverage into build/coverage.json
 	@$(OTHER)-tests/bin/python $(INSTALL) --no-deps --no-build-isolation --editable .

@@ -7,6 +7,7 @@ import sys
 import bft
 from tests.golden import clusters, history
 from tests.golden.examples import examples
+from tests.golden.executions import compare
 from tests.golden.files import GOLDEN, PRESENT, RELEASES, is_released, newest
 
 
@@ -37,6 +38,7 @@ def main() -> int:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(example.written)
     PRESENT.mkdir(exist_ok=True)
+    compare.record_missing()
     for name, record in (("key-value", clusters.record_key_value), ("own-service", clusters.record_own_service)):
         if not (archive := PRESENT / f"{name}.tar.xz").exists():
             record(archive)

@@ -18,7 +18,7 @@ from bft.service.store_hooks import StoreHooks
 from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
 from tests.checkpoints import content_at
-from tests.unit.execution.test_recorded_execution import Script
+from tests.golden.executions.script import Script
 
 REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
 RESULT_BYTES_MAX = Parameters(n=4).result_bytes_max
@@ -298,7 +298,7 @@ def test_keys_expire_after_an_operation_that_did_too_much():
 
 
 def test_a_batch_with_requests_begins_with_the_work_that_is_due_even_if_the_requests_are_refused():
-    script = Script()
+    script = Script(KeyValue(), version=1)
     script.batch("session", script.register("ada"))
     script.batch("put", script.call("ada", kv.encode_put(b"k", b"v", 1)))
     script.batch("refused", script.call("ada", REFUSED), wait_s=5)

@@ -1,157 +1,57 @@
-"""Execution gives the recorded results and state roots, so that no rule changes unnoticed.
-
-``recorded_execution.txt`` has a line for each batch of the script below: its subject, the root of the state after it,
-and a hash of the outcomes that its clients get.  A line that differs means that replicas with old and new code would
-diverge: docs/consensus.md, "Versions of execution", says what to do.
-
-``make test-pythons`` compares the lines under another Python.  To record the file again:
-``python -m tests.unit.execution.test_recorded_execution``.
-"""
+"""A history of the key-value service and of the admin commands.  Released files depend on it, so it never changes."""
 
 import random
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 from bft import kv
-from bft.codec.auth import KeySigner
-from bft.execution.executor import BatchExecutor
-from bft.execution.replicated_state import ReplicatedState
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
-from bft.governance.policy import Policy, PolicyChange, Rule
-from bft.governance.ports import CertifiedClient, RevokedCertificates
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import PolicyChange, Rule
 from bft.governance.roll_call import ready_statement
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range, Txn
-from bft.protocol.messages import (
-    Batch,
-    ClientKey,
-    Commit,
-    Digest,
-    Evidence,
-    Request,
-    RequestKind,
-)
-from bft.protocol.parameters import SECOND, Parameters
-from bft_crypto.digests import sha256
-from bft_crypto.keys import PrivateKey
-from bft_crypto.names import member_of
-from bft_crypto.signatures import Domain
+from bft.protocol.messages import Commit, Evidence, Request, RequestKind
+from bft.service import Context
+from tests.golden.executions.script import KEYS, NAMES, REPLICA, Script
 
-RECORDED = Path(__file__).with_name("recorded_execution.txt")
-DOMAIN = Domain("recorded", 0)
-START_NS = 1_800_000_000 * SECOND
-NAMES = ("admin", "ada", "bob", "eve", "north/admin")
-KEYS = {name: PrivateKey(name.encode().ljust(32)) for name in NAMES}
-REPLICA = KeySigner(PrivateKey(b"replica".ljust(32)), DOMAIN)
 LONG = b"v" * 449
 BIG = b"v" * (1 << 20)
-CHECKPOINT_INTERVAL = 8
+_OPTIONS = {"history_seconds": 100, "history_bytes": 400_000}
 
 
-class Authority:
-    """The members `owner` and `north`, who both approve.  A certificate is a name and a serial number."""
+class _Metered(kv.KeyValue):
+    """Adds up the work that the store has charged."""
 
-    threshold = 2
-    member_count = 3
+    work = 0
 
-    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
-        if not certificate:
-            return None
-        name, serial = certificate.decode().split()
-        return CertifiedClient(name, member_of(name).encode(), int(serial), name.endswith("admin"))
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        try:
+            return super().apply(ctx, operation)
+        finally:
+            self.work += ctx.store.work
 
-    def has_authority(self, authority: bytes) -> bool:
-        return True
+    def on_due(self, ctx: Context) -> None:
+        super().on_due(ctx)
+        self.work += ctx.store.work
 
-    def revoked(self, encoded: bytes, member: str) -> RevokedCertificates | None:
-        if not encoded.startswith(b"revoked"):
-            return None
-        _, number, *serials = encoded.split()
-        return RevokedCertificates(member.encode(), int(number), frozenset(map(int, serials)))
-
-    def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
-        return signature == member.encode()
-
-    def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
-        return (KEYS["ada"].public.raw, KEYS["bob"].public.raw), 2
-
-    def change_error(self, command: bytes, proposer: str) -> str | None:
-        return None if command else "no change"
+    def end_batch(self, ctx: Context) -> None:
+        super().end_batch(ctx)
+        self.work += ctx.store.work
 
 
-class Script:
-    """Executes one batch after the other."""
-
-    def __init__(self) -> None:
-        self.state = ReplicatedState(kv.KeyValue(history_seconds=100, history_bytes=400_000))
-        limits = Parameters(
-            n=4,
-            checkpoint_interval=CHECKPOINT_INTERVAL,
-            window=16,
-            session_window=16,
-            sessions_max=7,
-            sessions_per_client_max=2,
-            result_bytes_max=128 << 10,
-            batch_cost_max=1 << 20,
-            session_reply_bytes_max=16 << 10,
-        )
-        self.execution = BatchExecutor(limits, Authority(), self.state)
-        self.now_ns = START_NS
-        self.sessions: dict[str, int] = {}
-        self.numbers = dict.fromkeys(NAMES, 0)
-
-    def register(self, name: str, serial: int = 1, certificate: bytes | None = None) -> Request:
-        self.numbers[name] = 0
-        self.now_ns += 1
-        encoded = f"{name} {serial}".encode() if certificate is None else certificate
-        return Request(KEYS[name].public.raw, 0, self.now_ns, 0, RequestKind.REGISTER, (encoded,))
-
-    def call(
-        self, name: str, *operations: bytes, kind: RequestKind = RequestKind.APPLICATION, skip: int = 0
-    ) -> Request:
-        self.numbers[name] += 1 + skip
-        number = self.numbers[name]
-        return Request(
-            KEYS[name].public.raw, self.sessions.get(name, 7), number, max(0, number - skip - 4), kind, operations
-        )
-
-    def decide(self, name: str, *words: str | bytes | int) -> Request:
-        return self.call(name, encode_decision(*words), kind=RequestKind.PROPOSAL)
-
-    def proposal(self, kind: CommandKind, command: bytes) -> tuple[Request, Digest]:
-        """A proposal of `owner`, and its digest."""
-        self.now_ns += 1
-        since_ns, until_ns = self.now_ns, self.now_ns + 60 * SECOND
-        digest = PendingCommand("owner", since_ns, until_ns, kind, command).digest
-        return self.decide("admin", "propose", kind, command, since_ns, until_ns, b"", b"", b"owner"), digest
-
-    def agreed(self, kind: CommandKind, command: bytes) -> tuple[Request, Request]:
-        request, digest = self.proposal(kind, command)
-        return request, self.decide("north/admin", "approve", digest, b"north")
-
-    def policy(self, *rules: Rule) -> tuple[Request, Request]:
-        return self.agreed(CommandKind.POLICY, self.state.policy.change_to(Policy(rules)).encode())
-
-    def batch(self, subject: str, *requests: Request, wait_s: float = 0.01, evidence: tuple[Evidence, ...] = ()) -> str:
-        """Execute one; its line."""
-        self.now_ns += int(wait_s * SECOND)
-        signers = {key.public.raw: KeySigner(key, DOMAIN) for key in KEYS.values()}
-        signed = tuple([signers[request.client].sign(request) for request in requests])
-        batch = Batch(self.now_ns, signed, evidence, self.now_ns - 5)
-        seq = self.execution.last_executed + 1
-        outcomes = self.execution.execute(batch).outcomes
-        for name in NAMES:
-            for outcome in outcomes:
-                if outcome.client == KEYS[name].public.raw and outcome.session == 0 and outcome.status == 0:
-                    self.sessions[name] = int.from_bytes(outcome.results[0], "big")
-        if seq % CHECKPOINT_INTERVAL == 0:
-            self.execution.checkpoint()
-        told = sha256(b"".join([outcome.leaf for outcome in outcomes])).hex()[:16]
-        return f"{seq} {subject}: {self.execution.root().hex()[:16]} {told}"
+def lines(version: int) -> Iterator[str]:
+    """A line for each batch."""
+    return _batches(Script(kv.KeyValue(**_OPTIONS), version))
 
 
-def lines() -> Iterator[str]:
-    """The whole script."""
-    script = Script()
+def work_lines(version: int) -> Iterator[str]:
+    """For each batch, the work that the store has counted and the surplus that the tenants have paid."""
+    service = _Metered(**_OPTIONS)
+    script = Script(service, version)
+    for line in _batches(script):
+        yield f"{line.partition(':')[0]}: {service.work} {script.surplus}"
+        service.work = 0
+
+
+def _batches(script: Script) -> Iterator[str]:
     batch, call, register = script.batch, script.call, script.register
     yield batch("an idle batch before everything")
     yield batch("sessions open", *map(register, NAMES))
@@ -416,23 +316,3 @@ def _sessions(script: Script) -> Iterator[str]:
     yield batch("too many sessions", register("ada"), register("bob"), register("admin"))
     yield batch("a registration that is replayed", twice)
     yield batch("and one from the future", Request(twice.client, 0, script.now_ns * 2, 0, twice.kind, twice.operations))
-
-
-def test_execution_gives_the_recorded_results_and_roots() -> None:
-    for line, expected in zip(lines(), RECORDED.read_text().splitlines(), strict=True):
-        assert line == expected
-
-
-def test_an_outcome_has_the_sessions_name_and_keeps_the_time_of_its_batch() -> None:
-    script = Script()
-    script.batch("a session opens", script.register("ada"))
-    request = KeySigner(KEYS["ada"], DOMAIN).sign(script.call("ada", kv.encode_status()))
-    (first,) = script.execution.execute(Batch(START_NS + SECOND, (request,))).outcomes
-    assert (first.name, first.time_ns) == ("ada", START_NS + SECOND)
-    script.execution.checkpoint()
-    script.execution.adopt(script.execution.last_executed)
-    assert script.execution.execute(Batch(START_NS + 2 * SECOND, (request,))).outcomes == (first,)
-
-
-if __name__ == "__main__":
-    RECORDED.write_text("\n".join(lines()) + "\n")

@@ -1,0 +1,17 @@
+"""Each version of execution gives its recorded results, state roots and work, so that no rule changes unnoticed."""
+
+import pytest
+
+from tests.golden.executions.compare import RECORDINGS, RELEASE_OF_VERSION, difference
+
+ADVICE = (
+    "Replicas with old and new code would diverge.  A released version of execution never changes: see "
+    "docs/internals/changing.md.  For a version that is not released yet, run `make golden ARGS=--overwrite`."
+)
+
+
+@pytest.mark.parametrize("name", RECORDINGS)
+@pytest.mark.parametrize("version", RELEASE_OF_VERSION)
+def test_a_version_of_execution_gives_what_was_recorded(version: int, name: str) -> None:
+    if found := difference(name, version):
+        pytest.fail(f"{found}\n{ADVICE}", pytrace=False)

@@ -218,14 +218,17 @@ class TruncateWal(Struct, frozen=True, gc=False):
 
 
 class Rejection(StrEnum):
-    """Why a message was not acted on: the peer's or client's fault, or plain staleness.  Counted, never a crash."""
+    """Why a message was not acted on: the peer's or client's fault, or plain staleness.  Counted, never a crash.
+
+    A text marked as frozen is also sent in a REFUSAL frame, and released clients match it: never reword it.
+    """
 
     DUPLICATE = "duplicate"
     STALE = "stale"
     OUTSIDE_WATERMARKS = "outside watermarks"
     NOT_PRIMARY = "not the primary of the view"
     PRIMARY_PREPARE = "the primary sends no prepare"
-    CONFLICTING = "conflicting statement"
+    CONFLICTING = "conflicting statement"  # frozen
     WRONG_DIGEST = "digest does not match"
     BAD_BATCH = "batch not acceptable"
     CLOCK = "proposal time outside the bound of the local clock"
@@ -233,22 +236,22 @@ class Rejection(StrEnum):
     BAD_NEW_VIEW = "new-view differs from the recomputed one"
     WRONG_SIGNER = "signer is not the sender of the statement"
     NOT_WANTED = "not asked for"
-    OVERLOADED = "overloaded"
-    DISK_FULL = "no disk space"
-    OUTSIDE_WINDOW = "number outside the session's window"
-    NO_SESSION = "a request without a session has to be small"
+    OVERLOADED = "overloaded"  # frozen
+    DISK_FULL = "no disk space"  # frozen
+    OUTSIDE_WINDOW = "number outside the session's window"  # frozen
+    NO_SESSION = "a request without a session has to be small"  # frozen
     ALREADY_EXECUTED = "already executed"
     NOT_EVIDENCE = "statements do not conflict"
     OWN_STATEMENT = "the replica's own statement came back"
     UNANSWERABLE = "lost its disk and cannot answer"
-    REVOKED = "certificate revoked"
-    ADMISSION_UNKNOWN = "the replica is catching up, and does not know yet who is admitted"
-    UPGRADE_REFUSED = "this replica does not know that version of execution, or the client may not upgrade"
-    CLIENT_CONNECTIONS = "this client has too many connections"
-    ALL_CONNECTIONS = "too many connections"
-    OTHER_MEMBER = "only an administrator of the replica's own member may do that"
-    NO_RIGHT = "a backup takes the right to read all keys"
-    NO_JOURNAL_RIGHT = "the policy does not name this client in read_journal"
+    REVOKED = "certificate revoked"  # frozen
+    ADMISSION_UNKNOWN = "the replica is catching up, and does not know yet who is admitted"  # frozen
+    UPGRADE_REFUSED = "this replica does not know that version of execution, or the client may not upgrade"  # frozen
+    CLIENT_CONNECTIONS = "this client has too many connections"  # frozen
+    ALL_CONNECTIONS = "too many connections"  # frozen
+    OTHER_MEMBER = "only an administrator of the replica's own member may do that"  # frozen
+    NO_RIGHT = "a backup takes the right to read all keys"  # frozen
+    NO_JOURNAL_RIGHT = "the policy does not name this client in read_journal"  # frozen
 
 
 class Rejected(Struct, frozen=True, gc=False):

@@ -144,7 +144,7 @@ def _refusal(route: Route, error: BaseException) -> Refused:
     if isinstance(error, Refused):
         return error.with_traceback(None)  # a constant that is raised again and again would collect all frames
     if isinstance(error, Exhausted):  # also the answer to a write, which has executed then
-        return Refused(GrpcStatus.UNAVAILABLE, f"etcdserver: too many requests: {error}")
+        return Refused(GrpcStatus.UNAVAILABLE, f"etcdserver: too many requests: {error}")  # etcd's text: frozen
     if isinstance(error, BftError):
         return refusal_of(error)
     _log.error("%s failed", route.grpc_path, exc_info=error)

@@ -113,7 +113,7 @@ def _count_checked(request: TxnRequest, budget: int) -> int:
 def _check_compare(compare: Compare) -> None:
     _check_key(compare.key)
     if compare.result not in _RESULTS or compare.target not in _COMPARED:
-        raise Refused(KEY_MISSING.status, "etcdserver: a compare has an unknown result or target")
+        raise Refused(KEY_MISSING.status, "etcdserver: a compare has an unknown result or target")  # frozen
 
 
 def _check_overlaps(operations: Iterable[RequestOp]) -> tuple[set[bytes], list[Keys]]:

@@ -1,4 +1,8 @@
-"""The refusals that etcd's clients know: a gRPC status and a text, which some clients compare."""
+"""The refusals that etcd's clients know: a gRPC status and a text, which some clients compare.
+
+The statuses and the texts are therefore frozen, except for the wording of our own advice.  So is every text in this
+package that begins with `etcdserver:`, `mvcc:` or `grpc:`.
+"""
 
 from enum import IntEnum
 from typing import Final

@@ -1,4 +1,7 @@
-"""etcd's interface in gRPC: messages with a length prefix on an HTTP/2 stream, and the status in trailers."""
+"""etcd's interface in gRPC: messages with a length prefix on an HTTP/2 stream, and the status in trailers.
+
+The errors that begin with `grpc:` are frozen, because clients match them.
+"""
 
 import zlib
 from collections.abc import Iterable

@@ -44,7 +44,7 @@ from bft.gateways.etcd.ranges import Pair, fill
 from bft.gateways.limits import Exhausted, current
 
 _SESSION_TTL_S: Final = 60  # of the lease for a caller that names none, as in etcd
-# In these two services etcd gives the usual texts another status.
+# In these two services etcd gives the usual texts another status.  Both are frozen.
 _KEY_MISSING: Final = Refused(GrpcStatus.UNKNOWN, KEY_MISSING.text)
 _LEASE_NOT_FOUND: Final = Refused(GrpcStatus.UNKNOWN, LEASE_NOT_FOUND.text)
 

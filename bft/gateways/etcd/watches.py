@@ -107,6 +107,7 @@ class _Stream:
         try:
             hold, refusal = self._hold.child(Limited.WATCH if request.HasField("create_request") else Limited.CALL), ""
         except Exhausted as error:  # the stream's other watches go on
+            # The text is frozen, because etcd's clients match it.
             hold, refusal = self._hold.child(Limited.CALL), f"etcdserver: too many requests: {error}"
         hold.add(request.ByteSize())
         await self._requests.put(_Asked(request, hold, self._tasks.create_task(self._status_for(request, refusal))))
@@ -129,7 +130,7 @@ class _Stream:
     async def _status_for(self, request: WatchRequest, refusal: str) -> tuple[kv.StoreStatus, str]:
         if request.HasField("create_request") and not refusal:
             key, end = request.create_request.key or _FIRST_KEY, request.create_request.range_end
-            refusal = "mvcc: watcher range is empty"
+            refusal = "mvcc: watcher range is empty"  # etcd's text: frozen
             if end in {b"", b"\0"} or key < end:
                 try:
                     return await self._gateway.status(keys_of(key, end)), ""
@@ -141,7 +142,7 @@ class _Stream:
 
     async def _create(self, request: WatchCreateRequest, status: kv.StoreStatus, refusal: str, hold: Hold) -> None:
         if not refusal and request.watch_id and request.watch_id in self._taken:
-            refusal = "mvcc: duplicate watch ID provided on the WatchStream"
+            refusal = "mvcc: duplicate watch ID provided on the WatchStream"  # etcd's text: frozen
         if refusal:
             hold.close()
             return await self._respond(status.revision, _NO_WATCH, created=True, canceled=True, cancel_reason=refusal)

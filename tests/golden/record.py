@@ -5,7 +5,7 @@ import shutil
 import sys
 
 import bft
-from tests.golden import clusters, history
+from tests.golden import clusters, history, interface
 from tests.golden.examples import examples
 from tests.golden.executions import compare
 from tests.golden.files import GOLDEN, PRESENT, RELEASES, is_released, newest
@@ -16,7 +16,9 @@ def main() -> int:
     parser.add_argument(
         "--overwrite", action="store_true", help=f"record all again: only until {PRESENT.name} is released"
     )
-    if parser.parse_args().overwrite:
+    parser.add_argument("--benchmarks", action="store_true", help="also record `bft bench`: takes minutes, needs etcd")
+    arguments = parser.parse_args()
+    if arguments.overwrite:
         if is_released(bft.__version__):
             parser.error(f"{PRESENT.name} is released, and its files stay as they are: raise bft's minor version")
         shutil.rmtree(PRESENT, ignore_errors=True)
@@ -42,6 +44,7 @@ def main() -> int:
     for name, record in (("key-value", clusters.record_key_value), ("own-service", clusters.record_own_service)):
         if not (archive := PRESENT / f"{name}.tar.xz").exists():
             record(archive)
+    interface.record_missing(PRESENT, with_benchmarks=arguments.benchmarks)
     return code
 
 

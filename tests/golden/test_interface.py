@@ -1,0 +1,58 @@
+"""Today's code keeps what each release promised to other programs: commands, fields, names and texts."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.harness import ROOT
+from tests.golden import interface
+from tests.golden.commands import all_commands
+from tests.golden.json_scenes import commands_with_a_scene
+from tests.golden.promises import report
+from tests.golden.python_names import KV_NAMES
+from tests.golden.texts import REFUSAL_REASONS
+
+MARKS = {
+    "json/key-value.txt": [pytest.mark.e2e],
+    "json/own-service.txt": [pytest.mark.e2e],
+    "json/equivocation.txt": [pytest.mark.e2e],
+    interface.BENCHMARKS: [
+        pytest.mark.e2e,
+        pytest.mark.slow,
+        pytest.mark.needs("etcd", "etcdctl"),
+        pytest.mark.timeout(900),
+    ],
+}
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=MARKS.get(name, ())) for name in interface.FILES])
+def test_every_recorded_promise_is_kept(name: str) -> None:
+    if text := report(name, interface.FILES[name]()):
+        pytest.fail(text, pytrace=False)
+
+
+def test_every_command_that_prints_json_runs_in_a_scene() -> None:
+    with_json = {name for name, command in all_commands() if any("--json" in each.opts for each in command.params)}
+    missing = with_json - commands_with_a_scene()
+    assert not missing, "run the command in a scene of tests/golden/json_scenes.py, so that its fields get recorded"
+
+
+def test_every_reason_that_the_sdk_matches_is_promised() -> None:
+    sources = [path.read_text() for path in (ROOT / "bft" / "client").rglob("*.py")]
+    matched = {name for source in sources for name in re.findall(r"\bRejection\.([A-Z_]+)", source)}
+    assert "OVERLOADED" in matched
+    assert not matched - {*REFUSAL_REASONS}, "add the reason to REFUSAL_REASONS in tests/golden/texts.py"
+
+
+def test_the_reference_lists_exactly_the_promised_part_of_bft_kv() -> None:
+    page = (ROOT / "docs" / "reference" / "api.md").read_text()
+    assert sorted(re.findall(r"(?m)^\.\. \w+:: bft\.kv\.(\w+)(?:\(.*)?$", page)) == sorted(KV_NAMES)
+
+
+def test_recording_adds_the_missing_files_and_replaces_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interface, "FILES", dict.fromkeys(("old.txt", "new.txt"), lambda: {"bft": ["command"]}))
+    (tmp_path / "old.txt").write_text("released")
+    interface.record_missing(tmp_path, with_benchmarks=False)
+    assert (tmp_path / "old.txt").read_text() == "released"
+    assert (tmp_path / "new.txt").read_text().endswith("\nbft = command\n")

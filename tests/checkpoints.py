@@ -1,6 +1,7 @@
 """The content and the blocks of a checkpoint that a replicated state holds."""
 
-from bft.execution.replicated_state import ReplicatedState, restored_state
+from bft.execution.position import restored_state
+from bft.execution.replicated_state import ReplicatedState
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 

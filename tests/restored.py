@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
-from bft.execution.replicated_state import restored_state
+from bft.execution.position import restored_state
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.state.working_tree import WorkingTree

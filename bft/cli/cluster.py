@@ -27,8 +27,8 @@ from bft.cli.options import (
 from bft.cli.output import Group, examples, print_table, show_members, show_transfer
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
+from bft.rules.limits import STORE_BYTES_MAX
 from bft.service.loader import KEY_VALUE
-from bft.service.state_machine import STORE_BYTES_MAX
 
 if TYPE_CHECKING:
     from bft.ops.governance.approvals import Administrator

@@ -36,7 +36,8 @@ from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.proofs.event_receipt import EventReceipt
 from bft.proofs.receipt import Receipt
 from bft.protocol.messages import RequestKind
-from bft.service.events import TOPIC_BYTES_MAX, Offset, ServiceEvent
+from bft.rules.limits import TOPIC_BYTES_MAX
+from bft.service.events import Offset, ServiceEvent
 from bft.service.results import Ok, decode_result
 from bft.service.typed import Service, stand_in
 

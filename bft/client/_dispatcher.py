@@ -41,7 +41,8 @@ from bft.protocol.messages import (
     RequestKind,
 )
 from bft.protocol.parameters import SECOND
-from bft.scheduling.cost import SMALL, declared
+from bft.rules.prices import SMALL
+from bft.scheduling.cost import declared
 from bft.service.results import Ok, decode_result
 
 _SESSION_ID_BYTES: Final = 8

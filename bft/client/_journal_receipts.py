@@ -22,7 +22,7 @@ from bft.proofs.epochs import Epochs
 from bft.proofs.event_receipt import EventReceipt
 from bft.proofs.receipt import Receipt, Verified
 from bft.protocol.messages import ReplicaId, Seq
-from bft.service.grants import DENIED
+from bft.rules.refusals import DENIED
 from bft_crypto.digests import sha256
 
 ANSWER_S: Final = 1.0  # then the next replica is asked too

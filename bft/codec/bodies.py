@@ -85,7 +85,7 @@ from bft.protocol.messages import (
     Statement,
     Status,
 )
-from bft.service.events import TOPIC_BYTES_MAX
+from bft.rules.limits import TOPIC_BYTES_MAX
 from bft_crypto.certificates import Role
 from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.names import NAME_LENGTH_MAX, is_name

@@ -20,8 +20,7 @@ from bft.protocol.messages import (
     FIRST_VALUES_MAX,
 )
 from bft.protocol.parameters import Parameters
-from bft.service.events import TOPIC_BYTES_MAX
-from bft.state.keyspace import VALUE_BYTES_MAX
+from bft.rules.limits import STORE_VALUE_BYTES_MAX, TOPIC_BYTES_MAX
 
 INTEGER: Final = 9  # the longest unsigned integer
 HEAD: Final = 5  # the longest head of an array or of bytes
@@ -98,7 +97,7 @@ class Limits:
         commits = 3 * HEAD + 1 + p.n * signed(COMMIT) + INTEGER
         # Likewise a node may overshoot: a value of the service, a session's cached result, or recorded evidence.
         session = 2 * p.session_reply_bytes_max + p.session_window * 256
-        node = VALUE_BYTES_MAX + max(session, evidence)
+        node = STORE_VALUE_BYTES_MAX + max(session, evidence)
         bounds: dict[int, int] = {
             MessageType.REQUEST: request,
             MessageType.PREPARE: signed(PREPARE),

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from ipaddress import IPv6Address
 from typing import Self
 
-_HOST_LENGTH_MAX = 253  # as in DNS; also, no address on a card pushes the rest of a proposal off the screen
-_SCOPE_LENGTH_MAX = 15  # of a network interface
+from bft.rules.limits import HOST_LENGTH_MAX, SCOPE_LENGTH_MAX
+
 _ADDRESS = re.compile(r"(?:\[(?P<six>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:\[\]/@]+)):(?P<port>[0-9]{1,5})")
 # Only ASCII, because some other characters look alike.  A resolver does not even try a name with another label.
 _NAME = re.compile(r"(?:[A-Za-z0-9_][A-Za-z0-9_-]{0,62}(?:\.|$))+")
@@ -26,8 +26,8 @@ class Address:
         if match is None or int(match["port"]) > 65535:
             raise ValueError(f'"{text}" is no address: write it as "host:port"')
         host = match["six"] or match["host"]
-        if len(host) > _HOST_LENGTH_MAX:
-            raise ValueError(f"a host has at most {_HOST_LENGTH_MAX} characters")
+        if len(host) > HOST_LENGTH_MAX:
+            raise ValueError(f"a host has at most {HOST_LENGTH_MAX} characters")
         if not (_is_ipv6(host) if ":" in host else _NAME.fullmatch(host)):
             raise ValueError(f'"{host}" is no host: give an IP address, or a name in ASCII such as bft.north.example')
         return cls(host, int(match["port"]))
@@ -41,4 +41,4 @@ def _is_ipv6(host: str) -> bool:
         scope = IPv6Address(host).scope_id
     except ValueError:
         return False
-    return scope is None or (scope.isalnum() and len(scope) <= _SCOPE_LENGTH_MAX)
+    return scope is None or (scope.isalnum() and len(scope) <= SCOPE_LENGTH_MAX)

@@ -21,6 +21,8 @@ from bft.config.members import Member, ReplicaEntry
 from bft.config.table import Table, read_toml
 from bft.errors import ConfigurationError
 from bft.messagepack import pack, typed_reader
+from bft.rules.limits import CARD_BYTES_MAX
+from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import read_authority
 from bft_crypto.digests import fingerprint, sha256
 from bft_crypto.key_files import SigningKey
@@ -28,10 +30,8 @@ from bft_crypto.keys import SIGNATURE_SIZE, PublicKey
 from bft_crypto.signatures import Domain, MemberStatement, verify
 
 SUFFIX: Final = ".card"
-BYTES_MAX: Final = 24 << 10  # so that a card fits into an epoch-change proof
 MEMBER_KEYS: Final = ("name", "administrator", "authorities")
 _DOMAIN: Final = Domain("", 0)  # a card is older than the cluster
-_MALFORMED: Final = "this is no card"
 _MADE_NS_END: Final = 1 << 63
 _read_body: Final = typed_reader(
     tuple[str, bytes, int, tuple[bytes, ...], tuple[tuple[bytes, str, str, str, bytes], ...]]
@@ -112,30 +112,30 @@ class Card:
 
     @classmethod
     def decode(cls, encoded: bytes) -> Self:
-        """Read any bytes, and check every field.  Raises ValueError, with a text that depends on no library.
+        """Read any bytes, and check every field.  Raises ValueError, whose argument is the refusal.
 
         An approved card stays in every later receipt, and its addresses reach every client.
         """
         body, signature = encoded[:-SIGNATURE_SIZE], encoded[-SIGNATURE_SIZE:]
-        if len(encoded) > BYTES_MAX:
-            raise ValueError(f"a card has at most {BYTES_MAX} bytes")
+        if len(encoded) > CARD_BYTES_MAX:
+            raise ValueError(RefusalKind.CARD_TOO_LARGE.error(bytes_max=CARD_BYTES_MAX))
         try:
             name, administrator, made_ns, authorities, offered = _read_body(body)
             member = Member(name, administrator, tuple(map(read_authority, authorities)))
             keys = [PublicKey(key).raw for key, *_ in offered]
         except ValueError:
-            raise ValueError(_MALFORMED) from None
+            raise ValueError(RefusalKind.CARD_MALFORMED.error()) from None
         replicas = [
             CardReplica(key, _address(peer), _address(client), _address(admin), proof)
             for key, (_, peer, client, admin, proof) in zip(keys, offered, strict=True)
         ]
         card = cls(member, tuple(replicas), made_ns)
         if card._body() != body or not verify(administrator, _DOMAIN, MemberStatement.CARD, body, signature):
-            raise ValueError("the administrator's key on the card did not sign the card")
+            raise ValueError(RefusalKind.CARD_NOT_SIGNED.error())
         if not 0 <= made_ns < _MADE_NS_END:
-            raise ValueError("the card's date is not between 1970 and 2262")
+            raise ValueError(RefusalKind.CARD_DATE.error())
         if any(len(replica.proof) not in (0, SIGNATURE_SIZE) for replica in replicas):
-            raise ValueError("the proof of a replica's key on the card is no signature")
+            raise ValueError(RefusalKind.CARD_PROOF.error())
         return replace(card, signature=signature)
 
     # --- as a file
@@ -180,4 +180,4 @@ def _address(text: str) -> Address:
     with suppress(ValueError):
         if (address := Address.parse(text)).port:
             return address
-    raise ValueError("an address on the card has no valid host or no port")
+    raise ValueError(RefusalKind.CARD_ADDRESS.error())

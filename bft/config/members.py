@@ -2,16 +2,13 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from bft.config.addresses import Address
+from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, REPLICAS_MAX
+from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import Authority
 from bft_crypto.keys import PublicKey
 from bft_crypto.names import OWNER, is_member_name
-
-MEMBERS_MAX: Final = 64
-REPLICAS_MAX: Final = 64
-AUTHORITIES_MAX: Final = 2  # of a member: the old and the new CA, while the clients get new certificates
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,13 +46,13 @@ def validate_members(members: Sequence[Member], replicas: Sequence[ReplicaEntry]
     for member in members:
         keys += [member.administrator, *[authority.public_raw for authority in member.authorities]]
     if len(names) < len(members):
-        raise ValueError("two members have the same name")
+        raise ValueError(RefusalKind.MEMBER_TWICE.error())
     if len(set(keys)) < len(keys):
-        raise ValueError("a key is there twice: each replica, CA and administrator needs its own")
+        raise ValueError(RefusalKind.PUBLIC_KEY_TWICE.error())
     if len(members) > MEMBERS_MAX or not 1 <= len(replicas) <= REPLICAS_MAX:
-        raise ValueError(f"a cluster has at most {MEMBERS_MAX} members, and 1 to {REPLICAS_MAX} replicas")
+        raise ValueError(RefusalKind.CLUSTER_SIZE.error(members_max=MEMBERS_MAX, replicas_max=REPLICAS_MAX))
     if not 1 <= threshold <= len(members):
-        raise ValueError(f"the threshold is from 1 to the number of members, {len(members)}")
+        raise ValueError(RefusalKind.THRESHOLD_RANGE.error(members=len(members)))
     for replica in replicas:
         if replica.member not in names:
-            raise ValueError(f"replica {replica.id} is of no member")
+            raise ValueError(RefusalKind.REPLICA_WITHOUT_MEMBER.error(replica=replica.id))

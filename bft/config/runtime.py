@@ -9,8 +9,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
-from bft.governance.versions import CODE_DIGITS
 from bft.messagepack import pack
+from bft.rules.limits import CODE_DIGITS
 from bft.service.loader import KEY_VALUE, parts_of
 
 

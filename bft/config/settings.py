@@ -11,8 +11,8 @@ from typing import Any, Final, TypeAlias
 from bft.bounds import Bounds
 from bft.config.table import Table
 from bft.errors import ConfigurationError
-from bft.governance.settings import TIMEOUTS
 from bft.protocol.parameters import MS, Parameters
+from bft.rules.limits import TIMEOUTS
 
 Option: TypeAlias = int | str | bool
 

@@ -7,9 +7,8 @@ from typing import Annotated, Final, NotRequired, TypeAlias, TypedDict
 
 from msgspec import Meta
 
-from bft.config.members import AUTHORITIES_MAX, MEMBERS_MAX
-from bft.governance.pending_commands import PER_MEMBER_MAX
 from bft.protocol.samples import SAMPLES_MAX, Sample
+from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX
 
 CERTIFICATES_MAX: Final = 16  # of a member
 _QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
@@ -169,7 +168,7 @@ class EssentialStatus(TypedDict):
     state_root: str
     store: StoreSize
     quotas: Annotated[list[QuotaUse], Meta(max_length=_QUOTAS_MAX)]
-    proposals: Annotated[list[OpenProposal], Meta(max_length=MEMBERS_MAX * PER_MEMBER_MAX)]
+    proposals: Annotated[list[OpenProposal], Meta(max_length=MEMBERS_MAX * PROPOSALS_PER_MEMBER_MAX)]
     transferring: bool
     transfer: TransferFigures | None
     recovery_state: str

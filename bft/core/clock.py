@@ -34,7 +34,8 @@ from bft.core.execution import Execution
 from bft.core.held_batches import HeldBatch
 from bft.core.message_log import MessageLog
 from bft.protocol.messages import NULL_DIGEST, Batch, ReplicaId, Seq, Status
-from bft.protocol.parameters import CLOCK_ERROR_NS, MS
+from bft.protocol.parameters import MS
+from bft.rules.limits import CLOCK_ERROR_NS
 
 _COMMIT_NS = 500 * MS  # a batch that takes longer from proposal to execution makes the clock run slow
 _AHEAD_NS = CLOCK_ERROR_NS - _COMMIT_NS  # a backup votes at once for a reading so far ahead of the backup's own

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bft.protocol import footprint
 from bft.protocol.parameters import Parameters
+from bft.rules.limits import MESSAGE_FOOTPRINT_BYTES
 from bft.scheduling.admission import relayed_bytes_max
 from bft.scheduling.cost import batch_operations_max
 from bft.scheduling.request_pool import ENTRY_BYTES
@@ -13,7 +14,7 @@ def early_proposal_bytes_max(limits: Parameters) -> int:
     """The footprint of one sender's early proposals: all that a correct primary has in flight, with one proof."""
     payload_bytes = max(limits.batch_bytes_max, limits.request_bytes_max)
     requests = footprint.of_requests_max(limits.batch_requests_max, payload_bytes, batch_operations_max(limits))
-    return limits.pipeline_depth * (footprint.MESSAGE_BYTES + requests) + 2 * footprint.of_view_change_max(limits)
+    return limits.pipeline_depth * (MESSAGE_FOOTPRINT_BYTES + requests) + 2 * footprint.of_view_change_max(limits)
 
 
 def step_bytes_max(limits: Parameters) -> int:
@@ -24,7 +25,7 @@ def step_bytes_max(limits: Parameters) -> int:
 def answer_bytes_max(limits: Parameters) -> int:
     """The footprint of the batches in one message: a single batch, or several with ``transfer_bytes_max`` in all."""
     size = limits.transfer_bytes_max
-    several = footprint.MESSAGE_BYTES * limits.window + footprint.PAYLOAD_FACTOR_MAX * size
+    several = MESSAGE_FOOTPRINT_BYTES * limits.window + footprint.PAYLOAD_FACTOR_MAX * size
     return max(footprint.of_batch_max(limits), several)
 
 
@@ -44,7 +45,7 @@ def sizes_max(limits: Parameters) -> dict[str, int]:
         "held_bytes": early_bytes,
         "pending": pending,
         "pending_bytes": limits.pending_bytes_max,
-        "proposable": relayed_bytes // footprint.MESSAGE_BYTES + limits.window * limits.batch_requests_max,
+        "proposable": relayed_bytes // MESSAGE_FOOTPRINT_BYTES + limits.window * limits.batch_requests_max,
         "relayed_bytes": relayed_bytes,
         "sessions": limits.sessions_max,
         "result_bytes": limits.reply_bytes_max,

@@ -9,19 +9,20 @@ from collections.abc import Callable, Iterator
 from sys import getrecursionlimit, setrecursionlimit
 from typing import Any, Final, ParamSpec, TypeVar
 
+from bft.rules.limits import CALL_DEPTH_MAX
+from bft.rules.prices import Prices
 from bft.service import ReadWriteStore
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-DEPTH_MAX: Final = 500  # calls of a service within each other
 _STORE_DEPTH: Final = 200  # more than the store ever needs
 
 
 def within_depth(function: Callable[..., T], *arguments: Any) -> T:
-    """Call into a service, which gets RecursionError `DEPTH_MAX` calls below this one."""
+    """Call into a service, which gets RecursionError `CALL_DEPTH_MAX` calls below this one."""
     limit = getrecursionlimit()
-    setrecursionlimit(_depth() + DEPTH_MAX)
+    setrecursionlimit(_depth() + CALL_DEPTH_MAX)
     try:
         return function(*arguments)
     finally:
@@ -70,6 +71,10 @@ class UncountedStore:
     @property
     def work(self) -> int:
         return self._store.work
+
+    @property
+    def prices(self) -> Prices:
+        return self._store.prices
 
     def range(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False

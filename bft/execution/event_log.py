@@ -14,18 +14,17 @@ from typing import Final
 
 from bft.kv.types import prefix_end
 from bft.messagepack import pack_strict, typed_reader
-from bft.service import DENIED, ApplicationError, Context, ReadContext, StateMachine
-from bft.service.events import (
-    DATA_BYTES_MAX,
-    PAGE_EVENTS_MAX,
+from bft.rules.limits import (
+    EVENT_DATA_BYTES_MAX,
+    EVENT_OVERHEAD_BYTES,
+    EVENT_SLACK_NS,
+    EVENT_STEP_BYTES,
+    EVENT_TENANT_BYTES_MAX,
     TOPIC_BYTES_MAX,
-    EventPage,
-    Offset,
-    ServiceEvent,
-    Subscription,
-    encode_answer,
 )
-from bft.service.grants import shown
+from bft.rules.refusals import RefusalKind, quoted_key
+from bft.service import Context, ReadContext, StateMachine
+from bft.service.events import EventPage, Offset, ServiceEvent, Subscription, encode_answer
 from bft.service.store_hooks import Changes, Poll, Quiet
 from bft.state.keyspace import KeySpace
 from bft.state.store import event_key
@@ -37,12 +36,7 @@ _EVENTS_END: Final = b"m"
 _HELD: Final = b"t"  # and a tenant: the bytes that the tenant's events count as
 _NUMBER: Final = struct.Struct(">Q")
 
-_TENANT_BYTES_MAX: Final = 256
-_OVERHEAD_BYTES: Final = 512  # that an event counts in addition to its record, as a key of the store does
-_EVENT_WORK: Final = 8192  # to write the event and the tenant's sum, and to remove the event later; bytes add to that
-_SLACK_NS: Final = 5 * 10**9  # events go in groups, so that an idle cluster does not order a batch for each event
-_STEP_BYTES: Final = PAGE_EVENTS_MAX * _OVERHEAD_BYTES  # as events count: read for one answer, or removed in one batch
-_MATCHED_BYTES: Final = 32 * _STEP_BYTES  # likewise, read for `topics`: about as many as a batch can emit
+_MATCHED_BYTES: Final = 32 * EVENT_STEP_BYTES  # likewise, read for `topics`: about as many as a batch can emit
 
 _read_record: Final = typed_reader(tuple[int, str, bytes, bytes])
 
@@ -77,7 +71,7 @@ class EventLog:
     def load(self) -> None:
         """Continue with the events that the key space has now."""
         oldest = next(self._keys.range(_EVENT, _EVENTS_END), None)
-        self.due_ns = None if oldest is None else _read_record(oldest[1])[0] + _SLACK_NS
+        self.due_ns = None if oldest is None else _read_record(oldest[1])[0] + EVENT_SLACK_NS
 
     # --- emitting
 
@@ -93,18 +87,24 @@ class EventLog:
         tenant = context.tenant if tenant is None else tenant
         if type(topic) is not bytes or type(data) is not bytes or type(tenant) is not str:
             raise TypeError("an event's topic and data are bytes, and its tenant is a str")
-        if len(topic) > TOPIC_BYTES_MAX or len(data) > DATA_BYTES_MAX or len(tenant.encode()) > _TENANT_BYTES_MAX:
-            text = f"a topic or tenant has at most {TOPIC_BYTES_MAX} bytes, and data at most {DATA_BYTES_MAX}"
-            raise ApplicationError("bad_event", text)
-        context.store.charge(_EVENT_WORK + len(topic) + len(data))
+        if (
+            len(topic) > TOPIC_BYTES_MAX
+            or len(data) > EVENT_DATA_BYTES_MAX
+            or len(tenant.encode()) > EVENT_TENANT_BYTES_MAX
+        ):
+            raise RefusalKind.EVENT_TOO_LARGE.error(
+                topic_bytes_max=TOPIC_BYTES_MAX, data_bytes_max=EVENT_DATA_BYTES_MAX
+            )
+        context.store.charge(context.store.prices.emit + len(topic) + len(data))
         seconds, bytes_max = self._service.event_retention(context.version)
         if type(seconds) is not int or seconds <= 0:
             raise ValueError("events stay for a whole number of seconds above 0")
         record = pack_strict([context.time_ns + seconds * 10**9, tenant, topic, data])
         held = (self._held.get(tenant) or self._held_by(tenant)) + _size(record)
+        if held > bytes_max and tenant:
+            raise RefusalKind.TENANT_EVENTS_FULL.error(tenant=tenant, bytes_max=bytes_max, seconds=seconds)
         if held > bytes_max:
-            text = f"{tenant or 'the service'} may hold {bytes_max} bytes of events, which stay {seconds} s: try later"
-            raise ApplicationError("events_full", text)
+            raise RefusalKind.SERVICE_EVENTS_FULL.error(bytes_max=bytes_max, seconds=seconds)
         self._held[tenant] = held
         self._pending.append((record, topic, data))
 
@@ -126,7 +126,7 @@ class EventLog:
             self._set_held(tenant, size)
         self._keys.commit()
         if self.due_ns is None:
-            self.due_ns = _read_record(records[0][0])[0] + _SLACK_NS
+            self.due_ns = _read_record(records[0][0])[0] + EVENT_SLACK_NS
         return len(records) - 1
 
     # --- retention
@@ -167,8 +167,9 @@ class EventLog:
         """Answer an encoded `Subscription`, as `StoreHooks.poll` answers an operation.  Raises ApplicationError."""
         asked = Subscription.decode(question)
         if self._service.may_subscribe(context, asked.topic_prefix) is not True:
-            topics = f"the topics that begin with {shown(asked.topic_prefix)}" if asked.topic_prefix else "all topics"
-            raise ApplicationError(DENIED, f"the service does not let {context.client_name} subscribe to {topics}")
+            if not asked.topic_prefix:
+                raise RefusalKind.ALL_TOPICS_DENIED.error(name=context.client_name)
+            raise RefusalKind.TOPICS_DENIED.error(name=context.client_name, prefix=quoted_key(asked.topic_prefix))
         floor, lost = int.from_bytes(self._keys.get(_FLOOR) or b""), context.lost_offsets
         if lost.start < asked.first < lost.stop:  # the subscriber may have handled events that the restore undid
             return Poll(encode_answer(max(floor, lost.stop)))
@@ -182,7 +183,7 @@ class EventLog:
             if topic.startswith(asked.topic_prefix):
                 events.append(ServiceEvent(Offset(offset), topic, data))
             size += _size(record)
-            if size >= _STEP_BYTES:
+            if size >= EVENT_STEP_BYTES:
                 following = offset + 1
         is_quiet = not events and following >= next_offset
         quiet = Quiet(asked.topic_prefix, prefix_end(asked.topic_prefix), next_offset) if is_quiet else None
@@ -200,7 +201,7 @@ class EventLog:
         has_more = size >= _MATCHED_BYTES
         return Changes(topics, topics[-1][0] + 1 if has_more else next_offset, has_more)
 
-    def _step(self, since: int, bytes_max: int = _STEP_BYTES) -> Iterator[tuple[int, bytes]]:
+    def _step(self, since: int, bytes_max: int = EVENT_STEP_BYTES) -> Iterator[tuple[int, bytes]]:
         """Yield offset and record of the events from `since` on, until the events count as `bytes_max`."""
         size = 0
         for key, record in self._keys.range(_EVENT + _NUMBER.pack(since), _EVENTS_END):
@@ -211,4 +212,4 @@ class EventLog:
 
 
 def _size(record: bytes) -> int:
-    return len(record) + _OVERHEAD_BYTES
+    return len(record) + EVENT_OVERHEAD_BYTES

@@ -12,7 +12,7 @@ from itertools import compress
 from bft.core.ports import BatchOutcomes, Disposition, Upgrade
 from bft.execution.convictions import Convictions
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.sessions import RECORDED_BYTES_MAX, Session, Sessions, seq_position
+from bft.execution.sessions import Session, Sessions, seq_position
 from bft.execution.trace import Tracer
 from bft.governance.admin_commands import AdminCommands
 from bft.governance.ports import CertifiedClient, MemberKeys
@@ -34,12 +34,14 @@ from bft.protocol.messages import (
     SessionId,
 )
 from bft.protocol.parameters import Parameters
+from bft.rules.limits import RECORDED_BYTES_MAX
+from bft.rules.prices import SMALL
+from bft.rules.refusals import CERTIFICATE_NOT_ACCEPTABLE, CERTIFICATE_REVOKED, REGISTRATION_NOT_RECENT
 from bft.scheduling import cost
-from bft.scheduling.cost import SMALL, Tenant
+from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskCost
 from bft.state.system_records import SystemRecord
 
-_SESSION_WORK = 64  # to look for a session's certificate in the lists of revoked certificates
 _REFUSAL_BYTES = 100  # about the result of an admin command that is refused
 
 _Tally = tuple[int, int, int]  # see `Store.tally`
@@ -52,11 +54,11 @@ class BatchExecutor:
         self._parameters = parameters
         self._member_keys = member_keys
         self.state = state
-        self._in_force = state.settings, with_timeouts(parameters, state.settings)
+        self._in_force = state.in_force.settings, with_timeouts(parameters, state.in_force.settings)
         self.sessions = Sessions(parameters)
         self.convictions = Convictions()
         self.journal = JournalTree(parameters)
-        self.admin_commands = AdminCommands(member_keys, state, parameters)
+        self.admin_commands = AdminCommands(member_keys, state.in_force, parameters)
         self.last_executed: Seq = 0
         self.time_ns = 0  # the agreed clock: strictly increasing from batch to batch
         self.wall_ns = 0  # the wall clock of the latest batch's primary: judges certificates and registrations
@@ -97,7 +99,7 @@ class BatchExecutor:
             if budget <= 0 and spent[tenant] > SMALL:
                 outcomes.append(None)
                 continue
-            self._work, self.state.request_number = 0, request.message.number
+            self._work = 0
             outcome, fresh = self._execute_request(request, session, position=position, only_small=budget <= 0)
             surplus = cost.surplus(declared, work=self._work, result_bytes=outcome.result_bytes if outcome else 0)
             spent[tenant] += surplus
@@ -118,7 +120,9 @@ class BatchExecutor:
         if tracer:
             tracer.end_batch(seq, batch.digest)
         times_ns = self.wall_ns, self.time_ns
-        self.journal.append(seq, batch, outcomes, events, times_ns=times_ns, next_offset=self.state.next_offset)
+        self.journal.append(
+            seq, batch, outcomes, events, times_ns=times_ns, next_offset=self.state.position.next_offset
+        )
         if self.sessions.recorded_bytes > RECORDED_BYTES_MAX:
             self._flush()
             self.state.commit_records()
@@ -141,7 +145,7 @@ class BatchExecutor:
         seq, (time_ns, wall_ns), limits = self.last_executed + 1, self._times_of(batch), self._parameters
         if self.due_ns is not None and self.due_ns <= time_ns:
             return ()
-        state, budget = self.state.scratch(), min(limits.batch_cost_max, SMALL)
+        dry_run, budget = self.state.operations.scratch(), min(limits.batch_cost_max, SMALL)
         sessions: dict[SessionId, Session] = {}  # copies
         outcomes: list[Outcome] = []
         for request in batch.requests:
@@ -153,8 +157,7 @@ class BatchExecutor:
             if session.judge(m, limits.session_window) is not Disposition.FRESH:
                 break
             session.mark(m.number, m.acked)
-            state.request_number = m.number
-            results, work = state.apply_all(
+            results, work = dry_run.apply_all(
                 m.operations,
                 client=m.client,
                 client_name=session.name,
@@ -163,9 +166,10 @@ class BatchExecutor:
                 budget=min(limits.result_bytes_max, SMALL),
                 work_max=SMALL,
                 is_query=m.kind is RequestKind.QUERY,
+                number=m.number,
             )
             size = sum(map(len, results))
-            if len(results) < len(m.operations) or size > EARLY_RESULT_BYTES_MAX or not state.is_exact:
+            if len(results) < len(m.operations) or size > EARLY_RESULT_BYTES_MAX or not dry_run.is_exact:
                 break
             declared = cost.declared(request)
             budget -= declared + cost.surplus(declared, work=work, result_bytes=size)
@@ -185,10 +189,10 @@ class BatchExecutor:
             return DiskCost()
         if session is None:
             return None
-        state = self.state.scratch()
-        before, state.request_number = state.tally, m.number
+        dry_run = self.state.operations.scratch()
+        before = dry_run.tally
         if m.kind in SERVICE_KINDS:
-            results, _ = state.apply_all(
+            results, _ = dry_run.apply_all(
                 m.operations,
                 client=m.client,
                 client_name=session.name,
@@ -196,17 +200,18 @@ class BatchExecutor:
                 time_ns=self.time_ns + 1,
                 budget=self._parameters.result_bytes_max,
                 is_query=m.kind is RequestKind.QUERY,
+                number=m.number,
             )
             size = sum(map(len, results))
         else:
-            size = len(state.policy.record) if m.kind is RequestKind.POLICY else _REFUSAL_BYTES
+            size = len(self.state.in_force.policy.record) if m.kind is RequestKind.POLICY else _REFUSAL_BYTES
         cached = session.stored_bytes, session.stored_bytes_after(m.acked, size)
-        return _disk_cost(session.tenant, len(request.payload) + size, before, state.tally, cached)
+        return _disk_cost(session.tenant, len(request.payload) + size, before, dry_run.tally, cached)
 
     @property
     def transient_bytes(self) -> int:
         """About the disk space that the next checkpoint frees."""
-        return self._logged_bytes + self.state.tally[1]
+        return self._logged_bytes + self.state.operations.tally[1]
 
     def upgrade_in(self, request: Request) -> Upgrade | None:
         """The verdict on the request's upgrade; None for any other request.
@@ -219,7 +224,7 @@ class BatchExecutor:
         upgrade = self.admin_commands.proposals.upgrade_in(request)
         if upgrade is None:
             return None
-        if not self.state.knows(upgrade):
+        if not self.state.in_force.knows(upgrade):
             return Upgrade.UNKNOWN_VERSION
         session = self.sessions.find(request)
         return Upgrade.PERMITTED if session and session.certified.is_administrator else Upgrade.NOT_PERMITTED
@@ -227,7 +232,7 @@ class BatchExecutor:
     @property
     def parameters(self) -> Parameters:
         """With the timeouts in force; the same object until the settings change."""
-        if (settings := self.state.settings) is not self._in_force[0]:
+        if (settings := self.state.in_force.settings) is not self._in_force[0]:
             self._in_force = settings, with_timeouts(self._parameters, settings)
         return self._in_force[1]
 
@@ -255,7 +260,7 @@ class BatchExecutor:
     @property
     def due_ns(self) -> int | None:
         """The reading of the agreed clock from which time alone changes the state; None: never."""
-        return self.state.due_ns
+        return self.state.timers.due_ns
 
     @property
     def journal_due_ns(self) -> int | None:
@@ -314,7 +319,7 @@ class BatchExecutor:
             return self._no_op_outcome(request, disposition), 0
         if message.kind not in SERVICE_KINDS:
             return self._apply_admin_command(request, session, position=position), 1
-        before = None if self._disk_costs is None else self.state.tally
+        before = None if self._disk_costs is None else self.state.operations.tally
         results, self._work = self.state.apply_all(
             message.operations,
             client=message.client,
@@ -324,6 +329,7 @@ class BatchExecutor:
             budget=min(self._parameters.result_bytes_max, SMALL) if only_small else self._parameters.result_bytes_max,
             work_max=SMALL if only_small else None,
             is_query=message.kind is RequestKind.QUERY,
+            number=message.number,
         )
         if not results:
             self._work = SMALL + cost.declared(request)
@@ -347,7 +353,9 @@ class BatchExecutor:
         self._logged_bytes += outcome.result_bytes
         if self._disk_costs is not None and before and not _is_exempt(message, session):
             size, cached = len(request.payload) + outcome.result_bytes, (held, session.stored_bytes)
-            self._disk_costs.append((request, _disk_cost(session.tenant, size, before, self.state.tally, cached)))
+            self._disk_costs.append(
+                (request, _disk_cost(session.tenant, size, before, self.state.operations.tally, cached))
+            )
 
     def _apply_admin_command(self, request: Authenticated[Request], session: Session, *, position: int) -> Outcome:
         """Only the first operation is executed, as if that operation's result had used up the request's budget."""
@@ -357,10 +365,10 @@ class BatchExecutor:
         done = self.admin_commands.execute(message, session.certified, at)
         self._work = done.work
         outcome = self._outcome(request, ReplyStatus.EXECUTED, (done.result,), session.name)
-        self._record(request, session, outcome, position=position, before=self.state.tally)
+        self._record(request, session, outcome, position=position, before=self.state.operations.tally)
         # Only after the answer is on record, because the issuer's own session may end.
         if self.admin_commands.revocations.lists is not lists:
-            self._work += _SESSION_WORK * len(self.sessions)
+            self._work += self.state.in_force.rules.prices.session * len(self.sessions)
             self.sessions.close(self._is_revoked)
         return outcome
 
@@ -378,14 +386,12 @@ class BatchExecutor:
         certificate = message.operations[0] if len(message.operations) == 1 else b""
         admitted = self._member_keys.admit(certificate, client=message.client, time_ns=self.wall_ns)
         if admitted is None:
-            return self._outcome(request, ReplyStatus.REFUSED, (b"certificate not acceptable",)), 0
+            return self._outcome(request, ReplyStatus.REFUSED, (CERTIFICATE_NOT_ACCEPTABLE,)), 0
         if self._is_revoked(admitted):
-            return self._outcome(request, ReplyStatus.REFUSED, (b"certificate revoked",)), 0
+            return self._outcome(request, ReplyStatus.REFUSED, (CERTIFICATE_REVOKED,)), 0
         session = self.sessions.open(message, admitted, position=position, time_ns=self.wall_ns)
         if session is None:
-            return self._outcome(
-                request, ReplyStatus.REFUSED, (b"the client's clock is wrong, or it asked long ago",)
-            ), 0
+            return self._outcome(request, ReplyStatus.REFUSED, (REGISTRATION_NOT_RECENT,)), 0
         outcome = self._outcome(request, ReplyStatus.EXECUTED, (session.id.to_bytes(8, "big"),), session.name)
         self.sessions.record(session, 0, outcome, acked=0, position=position)
         return outcome, 1

@@ -17,12 +17,11 @@ from bft.messagepack import bytes_of, pack_strict, unpack
 from bft.protocol import footprint
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
+from bft.rules.limits import RECORDED_OVERHEAD_BYTES
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.names import tenant_of
 
-RECORDED_BYTES_MAX = 4 << 20  # of results that wait for the checkpoint, which must not stall the clients
 _STORED_BYTES = 128  # of an outcome on disk, besides the results
-_RECORD_BYTES = 1024  # to write a record takes as long as to write so many more bytes
 
 
 @dataclass(slots=True)
@@ -192,7 +191,7 @@ class Sessions:
         self._by_id.move_to_end(session.id)
         self._dirty[session.id] = session
         self._count(session, session.outcome_bytes - before)
-        self.recorded_bytes += _RECORD_BYTES + outcome.result_bytes
+        self.recorded_bytes += RECORDED_OVERHEAD_BYTES + outcome.result_bytes
         self._forget_outcomes(session.tenant, most=limits.tenant_reply_bytes_max)
         excess = self.outcome_bytes - limits.reply_bytes_max
         if excess > 0:

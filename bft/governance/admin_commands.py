@@ -9,20 +9,10 @@ The result depends on the agreed state and the request alone.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import NamedTuple, assert_never
 
 from bft.governance.audit_trail import AuditTrail
-from bft.governance.pending_commands import (
-    BESIDE_BYTES_MAX,
-    COMMAND_BYTES_MAX,
-    REASON_BYTES_MAX,
-    VALID_NS_MAX,
-    CommandKind,
-    PendingCommand,
-    PendingCommands,
-    decode_decision,
-    rejection_of,
-)
+from bft.governance.pending_commands import CommandKind, PendingCommand, PendingCommands, decode_decision, rejection_of
 from bft.governance.policy import Policy, PolicyChange
 from bft.governance.ports import CertifiedClient, GovernedState, MemberKeys
 from bft.governance.reconfiguration import Reconfiguration
@@ -34,16 +24,12 @@ from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
 from bft.protocol.messages import Digest, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.service import DENIED, ApplicationError
-from bft.service.results import encode_error, encode_ok
+from bft.rules.limits import BESIDE_BYTES_MAX, COMMAND_BYTES_MAX, PROPOSAL_DAYS_MAX, REASON_BYTES_MAX, VALID_NS_MAX
+from bft.rules.prices import Prices
+from bft.rules.refusals import RefusalKind
+from bft.service import ApplicationError
+from bft.service.results import encode_ok, encode_refusal
 from bft_crypto.names import member_of
-
-_PROPOSED: Final = (CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS, CommandKind.SETTINGS)
-# Work is in bytes of results that would take as long.
-_BYTE_WORK: Final = 64  # to read a byte of a policy
-_LIST_BYTE_WORK: Final = 192
-_CARD_BYTE_WORK: Final = 512  # a card may have a key to check every 50 bytes
-_SIGNATURE_WORK: Final = 32 << 10
 
 
 class CommandResult(NamedTuple):
@@ -63,7 +49,11 @@ class AdminCommands:
         self.revocations = Revocations(member_keys, state.records)
         self.reconfiguration = Reconfiguration(parameters, state.records)
         self.trail = AuditTrail()
-        self.proposals = PendingCommands(state.records)
+        self.proposals = PendingCommands(state)
+
+    @property
+    def _prices(self) -> Prices:
+        return self._state.rules.prices
 
     def load(self) -> None:
         """Load the effects of earlier admin commands from the replicated state."""
@@ -78,7 +68,7 @@ class AdminCommands:
         try:
             result = encode_ok(self._answer(request, by, at))
         except ApplicationError as error:
-            result = encode_error(error.code, error.message)
+            result = encode_refusal(error, self._state.rules)
         return CommandResult(result, self._work)
 
     def _answer(self, request: Request, by: CertifiedClient, at: BatchTime) -> bytes:
@@ -94,10 +84,10 @@ class AdminCommands:
         if kind is RequestKind.POLICY:
             policy = self._state.policy
             record = (policy if by.is_administrator else policy.visible_to(by.name)).record
-            self._work += _BYTE_WORK * len(record)
+            self._work += self._prices.policy_byte * len(record)
             return record
         if not by.is_administrator:
-            raise ApplicationError(DENIED, f"{by.name} is a plain client, and this takes an admin certificate")
+            raise RefusalKind.NOT_ADMINISTRATOR.error(name=by.name)
         if kind is RequestKind.AUDIT:
             return self.trail.after(int.from_bytes(operation[:8]), time_ns=at.wall_ns)
         invariant(kind is RequestKind.PROPOSAL, f"{kind!r} is no request about governance")
@@ -106,10 +96,10 @@ class AdminCommands:
     def _revoke(self, encoded: bytes, by: CertifiedClient, at: BatchTime) -> bytes:
         """Take over a list of the client's own member; the answer is that CA's list that counts now."""
         member = member_of(by.name)
-        self._work += _SIGNATURE_WORK + _LIST_BYTE_WORK * len(encoded)
+        self._work += self._prices.signature + self._prices.revocation_byte * len(encoded)
         listed = self._member_keys.revoked(encoded, member)
         if listed is None:
-            raise ApplicationError("no_revocations", f"no CA of {member} signed this list of revoked certificates")
+            raise RefusalKind.REVOCATIONS_NOT_SIGNED.error(member=member)
         if added := self.revocations.replace(member, encoded, listed):
             serials = pack_strict([bytes_of(serial) for serial in sorted(added)])
             self.trail.add(CommandKind.REVOKE, serials, by=by.name, time_ns=at.wall_ns, records=self._state.records)
@@ -146,10 +136,10 @@ class AdminCommands:
                 bytes(policy),
                 bytes(signature),
             ]:
-                if kind not in _PROPOSED or len(command) > COMMAND_BYTES_MAX:
-                    raise ApplicationError("bad_operation", "a proposal is an admin command of at most 128 KiB")
+                if kind not in self._state.rules.proposed_commands or len(command) > COMMAND_BYTES_MAX:
+                    raise _invalid_command()
                 if not 0 <= since <= at.clock_ns <= until <= since + VALID_NS_MAX:
-                    raise ApplicationError("bad_operation", "a proposal has begun, and is open for 30 days at most")
+                    raise RefusalKind.PROPOSAL_TIMES.error(days_max=PROPOSAL_DAYS_MAX)
                 proposal = PendingCommand(member, since, until, CommandKind(kind), command, reason=why, policy=policy)
                 self._verify_signature(proposal.digest, member, signature)
                 self._validate(proposal)
@@ -157,41 +147,46 @@ class AdminCommands:
                 proposals.approve(proposal, member, signature)
                 self._count_approvals(proposal, at)
             case _:
-                raise ApplicationError("bad_operation", "this is no request about proposals")
+                raise RefusalKind.DECISION_MALFORMED.error()
         return proposal.encode()
 
     def _verify_signature(self, digest: Digest, member: str, signature: bytes) -> None:
-        self._work += _SIGNATURE_WORK
+        self._work += self._prices.signature
         if not self._member_keys.is_approval(member, digest, signature):
-            raise ApplicationError(
-                "not_signed", f"the administrator's key that {member} has in this epoch did not sign this"
-            )
+            raise RefusalKind.DECISION_NOT_SIGNED.error(member=member)
 
     def _validate(self, proposal: PendingCommand) -> None:
         """Refuse at once a command that is malformed, or is not for the present state."""
         if self.reconfiguration.last_seq is not None:  # so no epoch has two successors
-            raise ApplicationError("changing", "a change of members is under way: try again in a moment")
+            raise RefusalKind.RECONFIGURING.error()
         if len(proposal.reason) > REASON_BYTES_MAX:
-            raise ApplicationError("bad_operation", f"a reason has at most {REASON_BYTES_MAX} bytes")
+            raise RefusalKind.REASON_TOO_LONG.error(bytes_max=REASON_BYTES_MAX)
         if proposal.policy:
             if proposal.kind is not CommandKind.MEMBERS or len(proposal.policy) > BESIDE_BYTES_MAX:
-                raise ApplicationError("bad_operation", "a change of members brings at most 4 KiB of the policy")
+                raise RefusalKind.POLICY_BESIDE_INVALID.error(kib_max=BESIDE_BYTES_MAX >> 10)
             self._changed_policy(proposal.policy)  # now, because a roll call may come long after the approvals
-        self._work += (_CARD_BYTE_WORK if proposal.kind is CommandKind.MEMBERS else _BYTE_WORK) * len(proposal.command)
-        if proposal.kind is CommandKind.POLICY:
-            self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
-        elif proposal.kind is CommandKind.UPGRADE:
-            self._next_upgrade(proposal.command)
-        elif proposal.kind is CommandKind.SETTINGS:
-            validated_change(proposal.command, self._state.limit_bounds)
-        elif error := self._member_keys.change_error(proposal.command, proposal.proposer):
-            raise ApplicationError("bad_change", error)
+        byte_work = self._prices.card_byte if proposal.kind is CommandKind.MEMBERS else self._prices.policy_byte
+        self._work += byte_work * len(proposal.command)
+        match proposal.kind:
+            case CommandKind.POLICY:
+                self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
+            case CommandKind.UPGRADE:
+                self._next_upgrade(proposal.command)
+            case CommandKind.SETTINGS:
+                validated_change(proposal.command, self._state.limit_bounds)
+            case CommandKind.MEMBERS:
+                if error := self._member_keys.change_error(proposal.command, proposal.proposer):
+                    raise error
+            case CommandKind.REVOKE | CommandKind.RESTORE:
+                raise _invalid_command()
+            case _:
+                assert_never(proposal.kind)
 
     def _count_approvals(self, proposal: PendingCommand, at: BatchTime) -> None:
         if proposal.roll_call is not None or len(proposal.approvals) < self._member_keys.threshold:
             return
         if proposal.kind is CommandKind.MEMBERS:
-            self._work += _CARD_BYTE_WORK * len(proposal.command)
+            self._work += self._prices.card_byte * len(proposal.command)
             replicas, quorum = self._member_keys.next_replicas(proposal.command)
             self._call_roll(proposal, RollCall(replicas, quorum, (), at.clock_ns, at.wall_ns), at)
         else:
@@ -214,45 +209,62 @@ class AdminCommands:
         try:
             self._apply(proposal, at)
         except ApplicationError as error:
-            self.proposals.close(proposal, encode_error(error.code, error.message))
+            self.proposals.close(proposal, error)
             return
-        self.proposals.close(proposal, encode_ok(b""))
+        self.proposals.close(proposal)
         others = tuple([member for member in proposal.approvals if member != proposal.proposer])
         beside = [(CommandKind.POLICY, proposal.policy)] if proposal.policy else []
         for kind, command in (*beside, (proposal.kind, proposal.command)):
             self.trail.add(
                 kind, command, by=proposal.proposer, approved_by=others, time_ns=at.wall_ns, records=self._state.records
             )
-        if proposal.kind is CommandKind.MEMBERS:
-            self.proposals.on_epoch_ending(proposal, time_ns=at.clock_ns)
-        elif proposal.kind is not CommandKind.SETTINGS:  # which name their values, and so fit any state
-            self._close_overtaken(proposal.kind)
-
-    def _close_overtaken(self, kind: CommandKind) -> None:
-        """A proposal is for the state in which it was shown, so none of the same kind can be applied any more."""
-        what = "the policy" if kind is CommandKind.POLICY else "the version"
-        void = encode_error("void", f"another proposal has changed {what}: look at it, and propose again")
-        for proposal in self.proposals:
-            if not proposal.outcome and (proposal.kind is kind or (proposal.policy and kind is CommandKind.POLICY)):
-                self._work += len(proposal.command)
-                self.proposals.close(proposal, void)
+        self._close_overtaken(proposal, at)
 
     def _apply(self, proposal: PendingCommand, at: BatchTime) -> None:
         """Raises ApplicationError, and changes nothing."""
-        if proposal.kind is CommandKind.POLICY:
-            self._state.set_policy(self._changed_policy(proposal.command))
-        elif proposal.kind is CommandKind.UPGRADE:
-            self._state.upgrade(self._next_upgrade(proposal.command))
-        elif proposal.kind is CommandKind.SETTINGS:
-            self._state.change_settings(validated_change(proposal.command, self._state.limit_bounds))
-        else:
-            if proposal.policy:
-                self._state.set_policy(self._changed_policy(proposal.policy))
-            self.reconfiguration.end_epoch(proposal, at.seq)
+        match proposal.kind:
+            case CommandKind.POLICY:
+                self._state.set_policy(self._changed_policy(proposal.command))
+            case CommandKind.UPGRADE:
+                self._state.upgrade(self._next_upgrade(proposal.command))
+            case CommandKind.SETTINGS:
+                self._state.change_settings(validated_change(proposal.command, self._state.limit_bounds))
+            case CommandKind.MEMBERS:
+                if proposal.policy:
+                    self._state.set_policy(self._changed_policy(proposal.policy))
+                self.reconfiguration.end_epoch(proposal, at.seq)
+            case CommandKind.REVOKE | CommandKind.RESTORE:
+                raise _invalid_command()
+            case _:
+                assert_never(proposal.kind)
+
+    def _close_overtaken(self, applied: PendingCommand, at: BatchTime) -> None:
+        """A proposal is for the state in which it was shown, so close those whose state has just changed."""
+        match applied.kind:
+            case CommandKind.POLICY:
+                overtaken = [each for each in self.proposals if each.kind is CommandKind.POLICY or each.policy]
+                self._void(overtaken, RefusalKind.VOID_AFTER_POLICY)
+            case CommandKind.UPGRADE:
+                overtaken = [each for each in self.proposals if each.kind is CommandKind.UPGRADE]
+                self._void(overtaken, RefusalKind.VOID_AFTER_UPGRADE)
+            case CommandKind.MEMBERS:
+                self.proposals.on_epoch_ending(applied, time_ns=at.clock_ns)
+            case CommandKind.SETTINGS:
+                pass  # a proposal names its values, so it fits any state
+            case CommandKind.REVOKE | CommandKind.RESTORE:
+                pass  # never proposed
+            case _:
+                assert_never(applied.kind)
+
+    def _void(self, proposals: list[PendingCommand], reason: RefusalKind) -> None:
+        for proposal in proposals:
+            if not proposal.outcome:
+                self._work += len(proposal.command)
+                self.proposals.close(proposal, reason.error())
 
     def _changed_policy(self, change: bytes) -> Policy:
         """Raises ApplicationError."""
-        self._work += _BYTE_WORK * (len(self._state.policy.record) + len(change))
+        self._work += self._prices.policy_byte * (len(self._state.policy.record) + len(change))
         return self._state.policy.changed(PolicyChange.decode(change))
 
     def _next_upgrade(self, command: bytes) -> UpgradeCommand:
@@ -260,10 +272,13 @@ class AdminCommands:
         try:
             wanted = UpgradeCommand.decode(command)
         except ValueError:
-            text = 'an upgrade names two versions, such as "1.2", and the digest of the code'
-            raise ApplicationError("bad_version", text) from None
+            raise RefusalKind.UPGRADE_MALFORMED.error() from None
         now = self._state.versions
         is_patch = wanted.versions == now and wanted.code not in ("", self._state.approved_code)
         if not (is_patch or wanted.versions.is_next_after(now)):
-            raise ApplicationError("wrong_version", f"from {now} there is no step to {wanted.versions}")
+            raise RefusalKind.UPGRADE_NOT_NEXT.error(current=str(now), wanted=str(wanted.versions))
         return wanted
+
+
+def _invalid_command() -> ApplicationError:
+    return RefusalKind.COMMAND_INVALID.error(kib_max=COMMAND_BYTES_MAX >> 10)

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from bft.messagepack import pack_strict, unpack
+from bft.rules.limits import AUDIT_ANSWER_BYTES_MAX, AUDIT_TRAIL_BYTES_MAX
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import sha256
-
-BYTES_MAX: Final = 4 << 20  # of all records; then the oldest records are evicted
-ANSWER_BYTES_MAX: Final = 1 << 19  # of records in one answer; a single record may exceed the limit
 
 
 class Restore(NamedTuple):
@@ -57,7 +55,7 @@ class AuditTrail:
         self._records.append(record)
         self._bytes += len(record)
         records.put(SystemRecord.AUDIT_TRAIL, record, _suffix(self._last))
-        while self._bytes > BYTES_MAX and len(self._records) > 1:
+        while self._bytes > AUDIT_TRAIL_BYTES_MAX and len(self._records) > 1:
             records.put(SystemRecord.AUDIT_TRAIL, None, _suffix(self._last - len(self._records) + 1))
             self._bytes -= len(self._records.popleft())
 
@@ -67,7 +65,7 @@ class AuditTrail:
         As many records as fit, oldest first.
         """
         records: list[bytes] = []
-        budget = ANSWER_BYTES_MAX
+        budget = AUDIT_ANSWER_BYTES_MAX
         known = max(0, min(number, self._last) - self._last + len(self._records))  # a client may name any number
         for record in islice(self._records, known, None):
             budget -= len(record)

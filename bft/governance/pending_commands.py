@@ -16,26 +16,23 @@ from enum import IntEnum
 from functools import cached_property
 from typing import Any, Final
 
+from bft.governance.ports import GovernedState
 from bft.governance.roll_call import RollCall
 from bft.messagepack import pack_strict, typed_reader, unpack_bounded
 from bft.protocol.messages import Digest, Request, RequestKind
-from bft.protocol.parameters import SECOND
+from bft.rules.limits import (
+    PROPOSAL_BYTES_PER_MEMBER_MAX,
+    PROPOSALS_PER_MEMBER_MAX,
+    VALID_NS_MAX,
+)
+from bft.rules.refusals import RefusalKind
 from bft.service import ApplicationError
-from bft.service.results import encode_error
-from bft.state.system_records import SystemRecord, SystemRecords
+from bft.service.results import encode_ok, encode_refusal
+from bft.state.system_records import SystemRecord
 from bft_crypto.digests import tagged
 
-COMMAND_BYTES_MAX: Final = 128 << 10
-PER_MEMBER_MAX: Final = 16  # proposals, including closed proposals
-PER_MEMBER_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
-VALID_NS_MAX: Final = 30 * 86_400 * SECOND
-REASON_BYTES_MAX: Final = 500
-BESIDE_BYTES_MAX: Final = 4 << 10  # of the policy's change beside a card: both go into an epoch-change proof
 _TAG: Final = b"bft-proposal-v3"
 _REJECTION_TAG: Final = b"bft-rejection-v1"
-_WITHDRAWN: Final = encode_error("withdrawn", "the proposer withdrew the proposal")
-_REJECTED: Final = encode_error("rejected", "too many members voted against it")
-_VOID: Final = encode_error("void", "the members or their keys changed before it was approved: propose it again")
 _read_signed: Final = typed_reader(tuple[str, int, int, int, bytes, bytes, bytes, tuple[tuple[str, bytes], ...]])
 _read_record: Final = typed_reader(tuple[bytes, bytes, tuple[str, ...], tuple[str, ...], RollCall | None])
 
@@ -126,8 +123,9 @@ class PendingCommands:
     Every change happens while a batch executes, so all correct replicas have the same proposals.
     """
 
-    def __init__(self, records: SystemRecords) -> None:
-        self._records = records
+    def __init__(self, state: GovernedState) -> None:
+        self._state = state
+        self._records = state.records
         self._held: dict[Digest, PendingCommand] = {}
         self.waiting: Final[dict[Digest, PendingCommand]] = {}  # those with a roll call and without an outcome
 
@@ -152,31 +150,28 @@ class PendingCommands:
     def find(self, digest: bytes) -> PendingCommand:
         """Raises ApplicationError."""
         if digest not in self._held:
-            raise ApplicationError("no_proposal", "there is no such proposal, or no longer")
+            raise RefusalKind.PROPOSAL_MISSING.error()
         return self._held[digest]
 
     def find_open(self, digest: bytes, *, time_ns: int) -> PendingCommand:
         """Raises ApplicationError."""
         proposal = self.find(digest)
         if not proposal.is_open(time_ns):
-            why = "is over already" if proposal.outcome else "has expired: propose it again"
-            raise ApplicationError("proposal_over", f"the proposal of {proposal.proposer} {why}")
+            kind = RefusalKind.PROPOSAL_CLOSED if proposal.outcome else RefusalKind.PROPOSAL_EXPIRED
+            raise kind.error(member=proposal.proposer)
         return proposal
 
     def add(self, new: PendingCommand, *, time_ns: int) -> None:
         """Keep a proposal, in place of the proposer's oldest closed ones.  Raises ApplicationError, changes nothing."""
         own = [held for held in self if held.proposer == new.proposer]
         if own and own[-1].since_ns >= new.since_ns:
-            raise ApplicationError("overtaken", f"a later proposal of {new.proposer} came first: propose it again")
+            raise RefusalKind.PROPOSAL_OVERTAKEN.error(member=new.proposer)
         closed = [held for held in own if not held.is_open(time_ns)]
         count, size = len(own) + 1, sum([held.size for held in (*own, new)])
         evicted = 0
-        while count > PER_MEMBER_MAX or size > PER_MEMBER_BYTES_MAX:
+        while count > PROPOSALS_PER_MEMBER_MAX or size > PROPOSAL_BYTES_PER_MEMBER_MAX:
             if evicted == len(closed):
-                raise ApplicationError(
-                    "too_many_proposals",
-                    f"{new.proposer} has {len(own) - evicted} open proposals: withdraw one, or wait until it is over",
-                )
+                raise RefusalKind.TOO_MANY_PROPOSALS.error(member=new.proposer, count=len(own) - evicted)
             count, size = count - 1, size - closed[evicted].size
             evicted += 1
         for held in closed[:evicted]:
@@ -190,7 +185,7 @@ class PendingCommands:
         an approval back, and the thief of the member's CA can send either vote again.
         """
         if member in proposal.against:
-            raise ApplicationError("voted_against", f"{member} has voted against it, which is final: propose it again")
+            raise RefusalKind.VOTED_AGAINST.error(member=member)
         proposal.approvals.setdefault(member, signature)
         if seconds and member not in (proposal.proposer, *proposal.seconders):
             proposal.seconders += (member,)
@@ -207,11 +202,11 @@ class PendingCommands:
         if proposal.roll_call is None:
             proposal.approvals.pop(member, None)
         if proposal.roll_call is None and set(proposal.against) >= {proposal.proposer, *proposal.seconders}:
-            self.close(proposal, _WITHDRAWN)
+            self.close(proposal, RefusalKind.WITHDRAWN.error())
         elif len(proposal.against) >= threshold or (
             proposal.roll_call is None and members - len(proposal.against) < threshold
         ):
-            self.close(proposal, _REJECTED)
+            self.close(proposal, RefusalKind.REJECTED.error())
         else:
             self._write(proposal)
 
@@ -221,9 +216,9 @@ class PendingCommands:
         self.waiting[proposal.digest] = proposal
         self._write(proposal)
 
-    def close(self, proposal: PendingCommand, outcome: bytes) -> None:
-        """Record that the command was applied with the encoded result ``outcome``, or never will be."""
-        proposal.outcome = outcome
+    def close(self, proposal: PendingCommand, refusal: ApplicationError | None = None) -> None:
+        """Record that the command was applied, or why it never will be."""
+        proposal.outcome = encode_ok(b"") if refusal is None else encode_refusal(refusal, self._state.rules)
         self.waiting.pop(proposal.digest, None)
         self._write(proposal)
 
@@ -236,7 +231,7 @@ class PendingCommands:
         latest = {proposal.proposer: proposal for proposal in self if time_ns <= proposal.since_ns + VALID_NS_MAX}
         for proposal in self:
             if not proposal.outcome:
-                self.close(proposal, _VOID)
+                self.close(proposal, RefusalKind.VOID_AFTER_EPOCH.error())
             elif proposal is not cause and proposal is not latest.get(proposal.proposer):
                 self._remove(proposal)
 

@@ -12,21 +12,14 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from bft.messagepack import pack_strict, unpack, unpack_bounded
+from bft.rules.limits import POLICY_BYTES_MAX, POLICY_KEY_BYTES_MAX, QUOTAS_MAX, STORE_BYTES_MAX, STORE_LIMIT_MAX
+from bft.rules.refusals import RefusalKind
 from bft.service import ApplicationError, Grants
 from bft.service.grants import ACCESSES, ROOT, Range
-from bft.service.state_machine import STORE_BYTES_MAX
-from bft.state.quotas import QUOTAS_MAX, Limits
-from bft_crypto.names import NAME_LENGTH_MAX, OWNER, is_member_name, is_name, member_of, prefix_of
+from bft.state.quotas import Limits
+from bft_crypto.names import NAME_LENGTH_MAX, is_member_name, is_name, member_of, prefix_of
 
-RECORD_BYTES_MAX: Final = 1 << 20
-KEY_BYTES_MAX: Final = 4096
-STORE_LIMIT_MAX: Final = 1 << 40  # bytes
 _GRANTS_MAX: Final = 4096  # names with cached grants
-_NO_CHANGE: Final = "this is no change of the policy"
-_ROLE_NAME: Final = f"a role's name is 1 to {NAME_LENGTH_MAX} ASCII characters without a space"
-_GRANTEE: Final = (
-    f'a grant is to a client, as "north/alice", or to all of north, as "north/*"; the clients of {OWNER} have no prefix'
-)
 
 # ("access-control",)                   without this rule every client may do everything
 # ("store-limit", bytes)                of the service's data
@@ -61,7 +54,7 @@ class PolicyChange(NamedTuple):
                     change = cls(revision, _in_order(removed), _in_order(added))
                     if change.encode() == command:
                         return change
-        raise ApplicationError("bad_policy", _NO_CHANGE)
+        raise RefusalKind.POLICY_CHANGE_MALFORMED.error()
 
 
 class Policy:
@@ -89,9 +82,9 @@ class Policy:
                 self._permissions(role)
             self.holders.setdefault(name, []).append(role)
         if len(of_kind["store-limit"]) > 1 or len(of_kind["quota"]) > len(self.quotas):
-            raise ApplicationError("bad_policy", "the store has one limit, and a prefix one quota")
-        if len(self.quotas) > QUOTAS_MAX or len(self.record) > RECORD_BYTES_MAX:
-            raise ApplicationError("bad_policy", f"a policy has at most {QUOTAS_MAX} quotas, and 1 MiB in all")
+            raise RefusalKind.POLICY_LIMIT_TWICE.error()
+        if len(self.quotas) > QUOTAS_MAX or len(self.record) > POLICY_BYTES_MAX:
+            raise RefusalKind.POLICY_TOO_LARGE.error(quotas_max=QUOTAS_MAX, mib_max=POLICY_BYTES_MAX >> 20)
 
     @classmethod
     def decode(cls, record: bytes) -> Self:
@@ -141,14 +134,14 @@ class Policy:
     def require_base_of(self, change: PolicyChange) -> None:
         """Raise ApplicationError unless the change was made for this revision."""
         if change.revision != self.revision:
-            raise ApplicationError("policy_changed", "the policy has changed since: look at it, and propose again")
+            raise RefusalKind.POLICY_CHANGED.error()
 
     def changed(self, change: PolicyChange) -> "Policy":
         """The next revision.  Raises ApplicationError."""
         self.require_base_of(change)
         after = Policy((*_without(self.rules, change.removed), *change.added), self.revision + 1)
         if self.change_to(after) != change:  # otherwise a change could show approvers a removal that removes nothing
-            raise ApplicationError("bad_policy", "the change is not the difference between two policies")
+            raise RefusalKind.POLICY_CHANGE_INEXACT.error()
         return after
 
     def roles_of(self, name: str) -> frozenset[str]:
@@ -157,7 +150,7 @@ class Policy:
 
     def _permissions(self, role: str) -> list[tuple[Range, str]]:
         if role not in self.roles:
-            raise ApplicationError("bad_policy", f"there is no role {role}")
+            raise RefusalKind.POLICY_ROLE_MISSING.error(role=role)
         return self.roles[role]
 
 
@@ -178,29 +171,30 @@ def require_rule(rule: Any) -> Rule:
     """
     match rule:
         case ("access-control",):
-            is_valid, need = True, ""
+            return tuple(rule)
         case ("store-limit", int(size)):
             is_valid = _is_count(size) and 0 < size <= STORE_LIMIT_MAX
-            need = "the store's limit is from 1 B to 1 TiB"
+            refusal = RefusalKind.RULE_STORE_LIMIT
         case ("role", str(role)):
             is_valid = _is_role_name(role) and role != ROOT
-            need = f"{_ROLE_NAME}, and {ROOT} is built in"
+            refusal = RefusalKind.RULE_ROLE
         case ("permit", str(role), str(access), bytes(start), bytes() | None as end):
             is_valid = _is_role_name(role) and access in ACCESSES and _is_range(start, end)
-            need = f"a range begins before it ends, and a key has at most {KEY_BYTES_MAX} bytes"
+            refusal = RefusalKind.RULE_RANGE
         case ("grant", str(name), str(role)):
             is_valid = _is_grantee(name) and _is_role_name(role)
-            need = _GRANTEE if _is_role_name(role) else _ROLE_NAME
+            refusal = RefusalKind.RULE_GRANTEE if _is_role_name(role) else RefusalKind.RULE_GRANTED_ROLE
         case ("read-journal", str(name)):
-            is_valid, need = _is_grantee(name), _GRANTEE
+            is_valid = _is_grantee(name)
+            refusal = RefusalKind.RULE_GRANTEE
         case ("quota", bytes(prefix), int() | None as size, int() | None as keys):
             counts = [count for count in (size, keys) if count is not None]
-            is_valid = len(prefix) <= KEY_BYTES_MAX and bool(counts) and all(map(_is_count, counts))
-            need = "a quota has a size, a number of keys, or both, each less than 2^63"
+            is_valid = len(prefix) <= POLICY_KEY_BYTES_MAX and bool(counts) and all(map(_is_count, counts))
+            refusal = RefusalKind.RULE_QUOTA
         case _:
-            is_valid, need = False, _NO_CHANGE
+            raise RefusalKind.POLICY_CHANGE_MALFORMED.error()
     if not is_valid:
-        raise ApplicationError("bad_policy", need)
+        raise refusal.error()
     return tuple(rule)
 
 
@@ -220,4 +214,6 @@ def _is_count(number: int) -> bool:
 
 
 def _is_range(start: bytes, end: bytes | None) -> bool:
-    return len(start) <= KEY_BYTES_MAX and (end is None or (start < end and len(end) <= KEY_BYTES_MAX + 1))
+    return len(start) <= POLICY_KEY_BYTES_MAX and (
+        end is None or (start < end and len(end) <= POLICY_KEY_BYTES_MAX + 1)
+    )

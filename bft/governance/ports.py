@@ -4,9 +4,11 @@ from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
 from bft.bounds import Bounds
+from bft.errors import ApplicationError
 from bft.governance.policy import Policy
 from bft.governance.versions import UpgradeCommand, Versions
 from bft.protocol.messages import ClientKey, Digest
+from bft.rules.versions import Rules
 from bft.state.system_records import SystemRecords
 
 
@@ -54,8 +56,8 @@ class MemberKeys(Protocol):
         """Whether the member's administrator signed the digest of a proposal or of a rejection, in this epoch."""
         ...
 
-    def change_error(self, command: bytes, proposer: str) -> str | None:
-        """Why ``command`` is no change of the members that the member can propose; the same text on every replica."""
+    def change_error(self, command: bytes, proposer: str) -> ApplicationError | None:
+        """The refusal if ``command`` is not a change of the members that the member can propose."""
         ...
 
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
@@ -72,6 +74,11 @@ class GovernedState(Protocol):
     @property
     def versions(self) -> Versions:
         """The versions of execution in force."""
+        ...
+
+    @property
+    def rules(self) -> Rules:
+        """The rules of those versions."""
         ...
 
     @property

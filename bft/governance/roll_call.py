@@ -8,13 +8,11 @@ Example: replica 3 is down, and the members admit a fifth.  Replicas 0, 1 and 2 
 the newcomer starts, its statement begins a new call, replicas 0, 1 and 2 answer again, and the four are a quorum.
 """
 
-from typing import Final, NamedTuple, Self
+from typing import NamedTuple, Self
 
 from bft.protocol.messages import ClientKey, Digest, Request, RequestKind
-from bft.protocol.parameters import SECOND, Parameters
-
-_LENGTH_NS_MIN: Final = 30 * SECOND
-_AGE_NS_MIN: Final = 300 * SECOND
+from bft.protocol.parameters import Parameters
+from bft.rules.limits import READY_AGE_NS_MIN, READY_CLOCK_BOUNDS, ROLL_CALL_NS_MIN, ROLL_CALL_TIMEOUTS
 
 
 class Spans(NamedTuple):
@@ -28,8 +26,8 @@ class Spans(NamedTuple):
 
     @classmethod
     def of(cls, in_force: Parameters) -> Self:
-        length_ns = max(_LENGTH_NS_MIN, 3 * in_force.request_timeout_ns)
-        return cls(length_ns, max(_AGE_NS_MIN, length_ns + 4 * in_force.clock_bound_ns))
+        length_ns = max(ROLL_CALL_NS_MIN, ROLL_CALL_TIMEOUTS * in_force.request_timeout_ns)
+        return cls(length_ns, max(READY_AGE_NS_MIN, length_ns + READY_CLOCK_BOUNDS * in_force.clock_bound_ns))
 
 
 class BatchTime(NamedTuple):

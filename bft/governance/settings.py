@@ -13,11 +13,9 @@ from typing import Final
 
 from bft.bounds import Bounds
 from bft.protocol.parameters import MS, Parameters
-from bft.service import ApplicationError
+from bft.rules.limits import TIMEOUTS
+from bft.rules.refusals import RefusalKind
 
-# Timeouts double while views fail, so even the floor stops no cluster whose batches take less than half a minute.  The
-# ceiling bounds how long a primary that is down keeps the members from changing the timeouts again.
-TIMEOUTS: Final = {"request_timeout_ms": Bounds(500, 60_000), "view_change_timeout_ms": Bounds(500, 60_000)}
 _SETTING: Final = re.compile(rb"([a-z_]{1,64})=(0|[1-9][0-9]{0,17})")
 
 
@@ -39,16 +37,16 @@ def validated_change(command: bytes, service_limits: Mapping[str, Bounds]) -> di
     """The values that a command sets.  Raises ApplicationError unless each may be changed, and is within its bounds."""
     try:
         change = decode_settings(command)
-    except ValueError as error:
-        raise ApplicationError("bad_setting", str(error)) from None
+    except ValueError:
+        raise RefusalKind.SETTINGS_MALFORMED.error() from None
     if not change:
-        raise ApplicationError("bad_setting", "the command names no setting")
+        raise RefusalKind.SETTINGS_EMPTY.error()
     changeable = {**service_limits, **TIMEOUTS}
     for key, value in change.items():
         if key not in changeable:
-            raise ApplicationError("bad_setting", f"{key} cannot be changed: name {' or '.join(sorted(changeable))}")
+            raise RefusalKind.SETTING_UNKNOWN.error(key=key, choices=" or ".join(sorted(changeable)))
         if not changeable[key].admits(value):
-            raise ApplicationError("bad_setting", f"{key} must be {changeable[key]}")
+            raise RefusalKind.SETTING_RANGE.error(key=key, floor=changeable[key].floor, ceiling=changeable[key].ceiling)
     return change
 
 

@@ -11,8 +11,8 @@ as the service's author declares in `StateMachine.version`.
 import re
 from typing import Final, NamedTuple, Self
 
-NEWEST: Final = 1  # the newest version of bft's rules that this code knows
-CODE_DIGITS: Final = 40  # so that no author can make two programs with the same digest
+from bft.rules.limits import CODE_DIGITS
+
 _TEXT: Final = re.compile(r"([1-9][0-9]{0,8})\.([1-9][0-9]{0,8})", re.ASCII)
 
 

@@ -49,14 +49,6 @@ from bft.kv.encoding import (
 from bft.kv.records import decode_entry, stored_key
 from bft.kv.service import KeyValue
 from bft.kv.types import (
-    KEY_BYTES_MAX,
-    LEASE_MAX,
-    RANGE_BYTES_MAX,
-    RANGE_LIMIT_MAX,
-    TTL_NS_MAX,
-    TXN_COMPARES_MAX,
-    TXN_OPERATIONS_MAX,
-    VALUE_BYTES_MAX,
     CasResult,
     Compare,
     Delete,
@@ -87,6 +79,16 @@ from bft.kv.types import (
     as_bytes,
     as_seconds,
     prefix_end,
+)
+from bft.rules.limits import (
+    KEY_BYTES_MAX,
+    LEASE_MAX,
+    RANGE_BYTES_MAX,
+    RANGE_LIMIT_MAX,
+    TTL_NS_MAX,
+    TXN_COMPARES_MAX,
+    TXN_OPERATIONS_MAX,
+    VALUE_BYTES_MAX,
 )
 
 __all__ = [

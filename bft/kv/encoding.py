@@ -12,17 +12,6 @@ from typing import Annotated, Any, Final, SupportsIndex
 from msgspec import Meta, Raw
 
 from bft.kv.types import (
-    ANSWER_BYTES_MAX,
-    ITEM_OVERHEAD_BYTES,
-    KEY_BYTES_MAX,
-    LEASE_MAX,
-    RANGE_LIMIT_MAX,
-    REVISION_EVENTS_MAX,
-    REVISION_MAX,
-    TTL_NS_MAX,
-    TXN_COMPARES_MAX,
-    TXN_NESTED_MAX,
-    TXN_OPERATIONS_MAX,
     CasResult,
     Compare,
     Delete,
@@ -51,6 +40,19 @@ from bft.kv.types import (
     as_seconds,
 )
 from bft.messagepack import pack_strict, typed_reader
+from bft.rules.limits import (
+    ANSWER_BYTES_MAX,
+    ITEM_OVERHEAD_BYTES,
+    KEY_BYTES_MAX,
+    LEASE_MAX,
+    RANGE_LIMIT_MAX,
+    REVISION_EVENTS_MAX,
+    REVISION_MAX,
+    TTL_NS_MAX,
+    TXN_COMPARES_MAX,
+    TXN_NESTED_MAX,
+    TXN_OPERATIONS_MAX,
+)
 from bft.service import Offset
 
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // ITEM_OVERHEAD_BYTES + 1 + REVISION_EVENTS_MAX  # in one answer

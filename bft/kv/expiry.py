@@ -13,16 +13,16 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NUMBER, TENANTS, TURNS, within
-from bft.kv.types import TTL_NS_MAX, prefix_end
-from bft.service import CLOCK_ERROR_NS, ApplicationError, ReadStore, ReadWriteStore, tenant_of
+from bft.kv.types import prefix_end
+from bft.rules.limits import CLOCK_ERROR_NS, TIME_NS_MAX, TTL_NS_MAX
+from bft.rules.refusals import RefusalKind
+from bft.service import ReadStore, ReadWriteStore, tenant_of
 
 _LEASE: Final = struct.Struct(">q")
 _PAIR: Final = struct.Struct(">QQ")
 _A_LEASE: Final = b"l"  # the first byte of a queued item
 _A_KEY: Final = b"k"
 _FOREIGN: Final = b"f"  # not the lease's holder attached the key, which happens only while access control is disabled
-_UPDATE_WORK: Final = 12 << 10
-_TIME_NS_MAX: Final = (1 << 63) - 1
 
 
 class StoredLease(NamedTuple):
@@ -46,11 +46,6 @@ def leases_by_tenant(store: ReadStore) -> Iterator[tuple[str, int]]:
         yield place[len(TENANTS) :].decode(), _PAIR.unpack(record)[1]
 
 
-def no_lease(lease: int) -> ApplicationError:
-    """The refusal of an operation with a lease that does not exist."""
-    return ApplicationError("no_lease", f"there is no lease {lease}, or it is over")
-
-
 class Expiry:
     """The leases and queues as one operation or query sees them.  An operation ends with `close`."""
 
@@ -65,8 +60,8 @@ class Expiry:
     def after(self, ttl_ns: int) -> int:
         """Return the expiry time of a ttl that begins now.  Raises ApplicationError if the ttl is out of bounds."""
         if not 1 <= ttl_ns <= TTL_NS_MAX:
-            raise ApplicationError("bad_ttl", f"a ttl is 1..{TTL_NS_MAX} ns")
-        return min(self._now_ns + ttl_ns + CLOCK_ERROR_NS, _TIME_NS_MAX)
+            raise RefusalKind.TTL_RANGE.error(ns_max=TTL_NS_MAX)
+        return min(self._now_ns + ttl_ns + CLOCK_ERROR_NS, TIME_NS_MAX)
 
     # --- leases -------------------------------------------------------------------------------------------------------
 
@@ -82,7 +77,7 @@ class Expiry:
         """Return a lease.  Raises ApplicationError if the lease is missing or over."""
         found = self.find(lease)
         if found is None or found.expires_ns <= self._now_ns:
-            raise no_lease(lease)
+            raise RefusalKind.LEASE_MISSING.error(lease=lease)
         return found
 
     def remaining_ns(self, lease: StoredLease) -> int:
@@ -114,16 +109,14 @@ class Expiry:
         A lease is under no key, so no quota counts leases.
         """
         if not lease:
-            raise ApplicationError("bad_operation", "a lease has a number other than 0")
+            raise RefusalKind.LEASE_ZERO.error()
         if self.find(lease) is not None:
-            raise ApplicationError("lease_exists", f"there is a lease {lease}, or a few of its keys are left")
+            raise RefusalKind.LEASE_EXISTS.error(lease=lease)
         holder = name.encode()
         tenant = _tenant(holder)
         held = self._account(tenant)[1] + self._changed.get(tenant, 0)
         if held >= leases_max:
-            raise ApplicationError(
-                "too_many_leases", f"{tenant.decode()} has {held} leases, and may have {leases_max}: revoke some"
-            )
+            raise RefusalKind.TOO_MANY_LEASES.error(tenant=tenant.decode(), held=held, leases_max=leases_max)
         self._put(lease, StoredLease(self.after(ttl_ns), ttl_ns, holder))
         self._changed[tenant] += 1
         self.added += 1
@@ -194,7 +187,7 @@ class Expiry:
     @property
     def closing_work(self) -> int:
         """The work that `close` would take now, at most."""
-        return _UPDATE_WORK * len(self._changed)
+        return self._store.prices.tenant_update * len(self._changed)
 
     def close(self) -> None:
         """Write the turns and the numbers of leases that have changed."""

@@ -22,8 +22,6 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from bft.kv.history import (
-    EVENT_WORK,
-    INDEXED_BYTES,
     Change,
     Floor,
     HistorySegment,
@@ -41,7 +39,6 @@ from bft.kv.records import (
     LOG,
     NUMBER,
     SEGMENTS,
-    SHORT_VALUE_BYTES_MAX,
     TOMBSTONES,
     StoreHead,
     is_tombstone,
@@ -52,24 +49,28 @@ from bft.kv.records import (
 )
 from bft.kv.types import first_position
 from bft.messagepack import pack, typed_reader
-from bft.service import ApplicationError, Context, ReadStore, tenant_of
+from bft.rules.limits import (
+    COMPACTED_GRACE_NS,
+    HISTORY_ACCOUNTS_MAX,
+    HISTORY_EXCESS_WORK,
+    HISTORY_FLOORS_MAX,
+    HISTORY_KEY_BYTES,
+    HISTORY_OVERSHOOT_BYTES_MAX,
+    HISTORY_PART_BYTES,
+    HISTORY_REMOVAL_WORK,
+    HISTORY_SEGMENT_BYTES,
+    HISTORY_SEGMENTS_MIN,
+    HISTORY_SLACK_NS,
+    INDEX_PIECE_KEYS,
+    INDEXED_BYTES,
+    PART_EVENTS_MAX,
+    SHORT_VALUE_BYTES_MAX,
+)
+from bft.rules.refusals import RefusalKind
+from bft.service import Context, ReadStore, tenant_of
 
-OVERSHOOT_BYTES_MAX: Final = 256 << 20  # beyond the limit of the history
-PART_EVENTS_MAX: Final = 64  # a record takes no further part once it has so many events
-_SEGMENT_BYTES: Final = 256 << 10
-_SEGMENTS_MIN: Final = 16  # in a history at its limit, because a segment goes as a whole
-_PIECE_KEYS: Final = 256
-_ACCOUNTS_MAX: Final = 256  # further tenants share one account
 _SHARED: Final = ""  # that account
-_FLOORS_MAX: Final = 1024  # beyond that, the lowest floor holds for all keys
 
-_PART_BYTES: Final = 96  # on the disk besides the events, with a record of its own
-_STORE_KEY_BYTES: Final = 512  # likewise, of a long value, a tombstone, or an account's place in a segment
-
-_COMPACTED_GRACE_NS: Final = 10 * 10**9
-_SLACK_NS: Final = 5 * 10**9  # events go in groups, so that an idle cluster does not order a batch for each
-_REMOVAL_WORK: Final = 1 << 19  # after which a batch begins no further segment
-_EXCESS_WORK: Final = 12 << 20  # likewise while the log is too large: as much as a batch of writes may cost
 
 _Record = tuple[int, int, list[Part]]  # position, time and parts
 _first: Final = itemgetter(0)
@@ -95,25 +96,25 @@ _read_accounts: Final = typed_reader(list[tuple[str, _Account]])
 
 def part_of(name: str, events: list[Change]) -> tuple[Part, int]:
     """Return the part for events that `name` caused, and the bytes that the part adds to the log and its index."""
-    logged, beside = _PART_BYTES, 0
+    logged, beside = HISTORY_PART_BYTES, 0
     for key, stored, previous in events:
         logged += len(key) + min(len(key), INDEXED_BYTES) + len(stored)
         if previous is not None:
             logged += len(previous)
             if (size := size_of(previous)) > SHORT_VALUE_BYTES_MAX:
-                beside += size + _STORE_KEY_BYTES
+                beside += size + HISTORY_KEY_BYTES
             if is_tombstone(stored):
-                beside += len(key) + _STORE_KEY_BYTES
+                beside += len(key) + HISTORY_KEY_BYTES
     return Part(name, logged + beside, events), logged
 
 
 def require_room(store: ReadStore, head: StoreHead, retention: Retention, name: str) -> None:
     """Raise ApplicationError if the log grows faster than it is removed, and the name's tenant holds much of it."""
-    if head.held > retention.bytes_max + OVERSHOOT_BYTES_MAX:
+    if head.held > retention.bytes_max + HISTORY_OVERSHOOT_BYTES_MAX:
         accounts, tenant = _accounts_in(store), tenant_of(name)
-        account = accounts.get(tenant if len(accounts) < _ACCOUNTS_MAX else _account_among(accounts, name))
+        account = accounts.get(tenant if len(accounts) < HISTORY_ACCOUNTS_MAX else _account_among(accounts, name))
         if account is not None and account.held > _share(retention, accounts):
-            raise ApplicationError("history_full", f"{tenant} writes faster than old history is removed: try again")
+            raise RefusalKind.HISTORY_FULL.error(tenant=tenant)
 
 
 class HistoryWriter:
@@ -143,7 +144,7 @@ class HistoryWriter:
         if not head.tail:
             head.tail, head.tail_ns, head.due_ns = position_of(parts[0].events[0][1]), now_ns, 0
         head.tail_bytes += sum([part.size for part in parts])
-        if head.tail_bytes >= min(_SEGMENT_BYTES, self._retention.bytes_max // _SEGMENTS_MIN):
+        if head.tail_bytes >= min(HISTORY_SEGMENT_BYTES, self._retention.bytes_max // HISTORY_SEGMENTS_MIN):
             self._seal()
 
     def _seal(self) -> None:
@@ -152,7 +153,7 @@ class HistoryWriter:
         records = self._records(head.tail, None)
         for tenant in map(tenant_of, _names_in(records)):
             if tenant not in accounts:
-                owner = tenant if len(accounts) < _ACCOUNTS_MAX else _SHARED
+                owner = tenant if len(accounts) < HISTORY_ACCOUNTS_MAX else _SHARED
                 accounts.setdefault(owner, _Account(0, head.tail, head.tail_ns))
         for owner, held in self._index(records[-1][0], records, accounts).items():
             accounts[owner].held += held
@@ -170,20 +171,22 @@ class HistoryWriter:
         held: Counter[str] = Counter()
         for name, size in by_name.items():
             owner = _account_among(owners, name)
-            held[owner] += size + _STORE_KEY_BYTES * (owner not in held)
+            held[owner] += size + HISTORY_KEY_BYTES * (owner not in held)
         entries = [(key[:INDEXED_BYTES], at) for at, _, parts in records for part in parts for key, _, _ in part.events]
         entries.sort(key=_first)
         keys, positions = zip(*entries, strict=True)
-        for number, (first, after) in enumerate(pairwise([*range(0, len(keys), _PIECE_KEYS), len(keys)])):
+        for number, (first, after) in enumerate(pairwise([*range(0, len(keys), INDEX_PIECE_KEYS), len(keys)])):
             self._store.put(piece_key(segment, number), pack((keys[first:after], positions[first:after])))
-        fences = [*keys[::_PIECE_KEYS], keys[-1]]
+        fences = [*keys[::INDEX_PIECE_KEYS], keys[-1]]
         self._store.put(SEGMENTS + NUMBER.pack(segment), pack(HistorySegment(records[0][0], fences, dict(held))))
         return held
 
     def _records(self, first: int, last: int | None) -> list[_Record]:
         places = within(LOG, NUMBER.pack(first), None if last is None else NUMBER.pack(last + 1))
         records = [(position_of(place[len(LOG) :]), *read_record(each)) for place, each in self._store.range(*places)]
-        self._store.charge(EVENT_WORK * sum([len(part.events) for _, _, parts in records for part in parts]))
+        self._store.charge(
+            self._store.prices.event * sum([len(part.events) for _, _, parts in records for part in parts])
+        )
         return records
 
     def _save(self, accounts: dict[str, _Account]) -> None:
@@ -204,14 +207,16 @@ class HistoryWriter:
             self._seal()
         accounts, began, floor = _accounts_in(store), store.work, head.floor
         while due := [owner for owner, account in accounts.items() if self._is_due(owner, account, accounts)]:
-            if store.work - began > (_EXCESS_WORK if head.held > self._retention.bytes_max else _REMOVAL_WORK):
+            if store.work - began > (
+                HISTORY_EXCESS_WORK if head.held > self._retention.bytes_max else HISTORY_REMOVAL_WORK
+            ):
                 break
-            store.charge(EVENT_WORK * len(accounts))
+            store.charge(self._store.prices.event * len(accounts))
             self._thin_oldest_segment(due, accounts)
         self._save(accounts)
         self._merge_floors(floor)
         times_ns = [self._due_ns(owner, account.oldest, account.oldest_ns) for owner, account in accounts.items()]
-        later_ns = [time_ns + _SLACK_NS for time_ns in (*times_ns, self._tail_due_ns) if time_ns is not None]
+        later_ns = [time_ns + HISTORY_SLACK_NS for time_ns in (*times_ns, self._tail_due_ns) if time_ns is not None]
         head.due_ns = 0 if due else min(later_ns, default=None)
 
     def _is_due(self, owner: str, account: _Account, accounts: dict[str, _Account]) -> bool:
@@ -238,7 +243,7 @@ class HistoryWriter:
     def _after_retention(self, position: int, time_ns: int, compacted: int) -> int | None:
         kept_ns = self._retention.time_ns
         if position < max(self._head.floor, first_position(compacted)):
-            kept_ns = min(kept_ns or _COMPACTED_GRACE_NS, _COMPACTED_GRACE_NS)
+            kept_ns = min(kept_ns or COMPACTED_GRACE_NS, COMPACTED_GRACE_NS)
         return None if kept_ns is None else time_ns + kept_ns
 
     # --- removing -----------------------------------------------------------------------------------------------------
@@ -321,10 +326,10 @@ class HistoryWriter:
     def _merge_floors(self, floor_before: int) -> None:
         """Forget the floors and the tenants' compactions that the floor of all keys has passed."""
         store, head = self._store, self._head
-        if head.floor == floor_before and store.count(*within(FLOORS))[0] <= _FLOORS_MAX:
+        if head.floor == floor_before and store.count(*within(FLOORS))[0] <= HISTORY_FLOORS_MAX:
             return
         floors = sorted([(read_floor(record).position, place) for place, record in store.range(*within(FLOORS))])
-        head.floor = max([head.floor, *map(_first, floors[:-_FLOORS_MAX])])
+        head.floor = max([head.floor, *map(_first, floors[:-HISTORY_FLOORS_MAX])])
         for position, place in floors:
             if position <= head.floor:
                 store.delete(place)

@@ -12,7 +12,6 @@ from bft.kv.records import (
     LEASES,
     MISSING_LEASES,
     NUMBER,
-    SHORT_VALUE_BYTES_MAX,
     TABLE,
     TENANTS,
     TURNS,
@@ -21,14 +20,15 @@ from bft.kv.records import (
 )
 from bft.kv.table import KeyTable
 from bft.kv.types import first_position, last_position
-from bft.service import ApplicationError
+from bft.rules.limits import SHORT_VALUE_BYTES_MAX
+from bft.rules.refusals import RefusalKind
 
 
 def begin(table: KeyTable, asked: op.ImportBegin) -> bool:
     """Begin an import; return False if the operation has to be repeated, to remove more of an unfinished import."""
     head = table.head
     if table.ctx.lost_offsets or (not head.is_importing and (head.revision > 1 or table.expiry.count)):
-        raise ApplicationError("not_empty", "only a store that was never written takes an import: found a new cluster")
+        raise RefusalKind.IMPORT_NOT_EMPTY.error()
     head.is_importing, head.revision, head.floor = True, asked.revision, last_position(asked.revision)
     head.compacted = 0
     for prefix in (TABLE, VALUES, KEYS_OF_LEASE, MISSING_LEASES, LEASES, EXPIRY_QUEUE, TURNS, TENANTS):
@@ -46,7 +46,7 @@ def add(table: KeyTable, asked: op.Import, *, leases_max: int) -> None:
     taken: dict[int, int] = {}  # by revision: how many positions have a long value
     for each in asked.keys:
         if not each.create_revision <= each.mod_revision <= asked.revision or table.get(each.key) is not None:
-            raise ApplicationError("bad_operation", "an imported key comes twice, or has impossible revisions")
+            raise RefusalKind.IMPORTED_KEY_INVALID.error()
         position, size = first_position(each.mod_revision), len(each.value)
         if size > SHORT_VALUE_BYTES_MAX:
             position = _take_position(table, each.mod_revision, taken)
@@ -66,13 +66,13 @@ def end(table: KeyTable, asked: op.ImportEnd) -> None:
     """Open the store.  Raises ApplicationError if a key's lease was not imported."""
     _require_import(table, asked.revision)
     if next(table.store.range(*within(MISSING_LEASES)), None) is not None:
-        raise ApplicationError("no_lease", "an imported key has a lease that was not imported")
+        raise RefusalKind.IMPORTED_LEASE_MISSING.error()
     table.head.is_importing = False
 
 
 def _require_import(table: KeyTable, revision: int) -> None:
     if not table.head.is_importing or table.head.revision != revision:
-        raise ApplicationError("bad_operation", f"no import of revision {revision} is under way")
+        raise RefusalKind.IMPORT_NOT_BEGUN.error(revision=revision)
 
 
 def _take_position(table: KeyTable, revision: int, taken: dict[int, int]) -> int:
@@ -83,5 +83,5 @@ def _take_position(table: KeyTable, revision: int, taken: dict[int, int]) -> int
     position = first_position(revision) + taken[revision]
     taken[revision] += 1
     if position == last_position(revision):
-        raise ApplicationError("bad_operation", "too many imported keys have one revision")
+        raise RefusalKind.IMPORTED_REVISION_FULL.error()
     return position

@@ -4,7 +4,10 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
 
-from bft.kv.types import (
+from bft.kv.types import Opcode, Relation, Target
+from bft.messagepack import typed_reader
+from bft.rules.limits import (
+    IMPORTED_HOLDER_LENGTH_MAX,
     IMPORTED_REVISION_MAX,
     KEY_BYTES_MAX,
     LEASE_MAX,
@@ -14,12 +17,8 @@ from bft.kv.types import (
     TXN_NESTED_MAX,
     TXN_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
-    Opcode,
-    Relation,
-    Target,
 )
-from bft.messagepack import typed_reader
-from bft.service import ApplicationError
+from bft.rules.refusals import RefusalKind
 
 _Natural: TypeAlias = Annotated[int, Meta(ge=0)]
 _Lease: TypeAlias = Annotated[int, Meta(ge=-LEASE_MAX - 1, le=LEASE_MAX)]
@@ -206,7 +205,9 @@ class Import(_Fields, tag=Opcode.IMPORT.value):
     revision: _Imported
     keys: Annotated[list[ImportedKey], Meta(max_length=RANGE_LIMIT_MAX)]
     leases: Annotated[list[tuple[_Lease, int]], Meta(max_length=RANGE_LIMIT_MAX)]
-    holder: Annotated[str, Meta(pattern=r"\A([a-z][a-z0-9-]*/)?[A-Za-z0-9._-]+\Z", max_length=64)]
+    holder: Annotated[
+        str, Meta(pattern=r"\A([a-z][a-z0-9-]*/)?[A-Za-z0-9._-]+\Z", max_length=IMPORTED_HOLDER_LENGTH_MAX)
+    ]
 
 
 class ImportEnd(_Fields, tag=Opcode.IMPORT_END.value):
@@ -247,7 +248,7 @@ def decode(operation: bytes) -> Operation:
     try:
         decoded: Operation = _read(operation)
     except ValueError as error:
-        raise ApplicationError("bad_operation", "not an operation of the key-value service") from error
+        raise RefusalKind.OPERATION_MALFORMED.error() from error
     return decoded
 
 

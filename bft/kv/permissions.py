@@ -4,7 +4,8 @@ from typing import Final
 
 from bft.kv import operations as op
 from bft.kv.table import KeyTable
-from bft.service import DENIED, ROOT, Access, ApplicationError, Grants
+from bft.rules.refusals import RefusalKind
+from bft.service import ROOT, Access, Grants
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)
@@ -63,7 +64,7 @@ def _permit_lease(table: KeyTable, grants: Grants, asked: op.Operation | op.Comp
             has_keys = next(table.expiry.keys_of(lease), None) is not None
             is_own = found is None or found.holder == grants.name.encode()
             if not (_may_use_keys(table, grants, "read", lease) if has_keys else is_own):
-                raise ApplicationError(DENIED, f"{grants.name} has no right to read all keys of lease {lease}")
+                raise RefusalKind.LEASE_KEYS_DENIED.error(name=grants.name, access="read", lease=lease)
 
 
 def _permit_holder(table: KeyTable, grants: Grants, lease: int) -> None:
@@ -73,11 +74,11 @@ def _permit_holder(table: KeyTable, grants: Grants, lease: int) -> None:
     """
     found = table.expiry.find(lease)
     if found is not None and found.holder != grants.name.encode():
-        raise ApplicationError(DENIED, f"lease {lease} belongs to another name than {grants.name}")
+        raise RefusalKind.LEASE_OF_ANOTHER.error(lease=lease, name=grants.name)
     if found is None or grants.may("write", *_EVERYTHING):
         return
     if not _may_use_keys(table, grants, "write", lease):
-        raise ApplicationError(DENIED, f"{grants.name} has no right to write all keys of lease {lease}")
+        raise RefusalKind.LEASE_KEYS_DENIED.error(name=grants.name, access="write", lease=lease)
 
 
 def _may_use_keys(table: KeyTable, grants: Grants, access: Access, lease: int) -> bool:

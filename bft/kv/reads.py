@@ -1,16 +1,11 @@
 """The operations that change nothing, and so can also be queries."""
 
 from itertools import groupby, islice
-from typing import Final
 
 from bft.kv import operations as op
 from bft.kv.records import TABLE, entry_of, header_of, is_tombstone, size_of, within
 from bft.kv.table import KeyTable
 from bft.kv.types import (
-    ANSWER_BYTES_MAX,
-    ITEM_OVERHEAD_BYTES,
-    RANGE_BYTES_MAX,
-    REVISION_BYTES_MAX,
     Entry,
     Event,
     EventKind,
@@ -23,12 +18,15 @@ from bft.kv.types import (
     last_position,
     revision_at,
 )
-from bft.service import OPERATION_WORK_MAX
+from bft.rules.limits import (
+    ANSWER_BYTES_MAX,
+    ITEM_OVERHEAD_BYTES,
+    PAGE_WORK_MAX,
+    RANGE_BYTES_MAX,
+    REVISION_BYTES_MAX,
+    SEARCH_WORK_MAX,
+)
 from bft.service.store_hooks import Changes
-
-ITEM_WORK: Final = 256  # for an entry or an event of a result, or a part of a transaction
-_PAGE_WORK_MAX: Final = OPERATION_WORK_MAX // 4
-_SEARCH_WORK_MAX: Final = 1 << 20  # for the events of one answer; a single revision may take more
 
 
 def get(table: KeyTable, asked: op.Get) -> Entry | None:
@@ -46,7 +44,7 @@ def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> Rang
     items: list[tuple[bytes, Entry]] = []
     store, size, following = table.store, 0, None
     for step, (key, stored) in enumerate(table.range_at(start, end, position)):
-        if store.work > _PAGE_WORK_MAX and (step or bytes_max is not None):
+        if store.work > PAGE_WORK_MAX and (step or bytes_max is not None):
             following = key
             break
         if stored is None:
@@ -60,7 +58,7 @@ def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> Rang
             following = key
             break
         items.append((key, entry_of(stored, b"") if asked.keys_only else table.entry(stored)))
-    store.charge(ITEM_WORK * len(items))
+    store.charge(store.prices.item * len(items))
     count, uncounted = len(items), 0
     if asked.count and following is not None:
         count, uncounted = table.count_at(start, end, position)
@@ -86,14 +84,14 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
     for revision, group in groupby(steps, key=lambda step: revision_at(step[0])):
         if revision > last:
             break
-        if revision > asked.since and (size > ANSWER_BYTES_MAX or table.store.work > _SEARCH_WORK_MAX):
+        if revision > asked.since and (size > ANSWER_BYTES_MAX or table.store.work > SEARCH_WORK_MAX):
             return Events(tuple(found), revision)
         if changes := [change for _, change in group if change is not None]:
             new = sum([len(key) + size_of(stored) + ITEM_OVERHEAD_BYTES for key, stored, _ in changes])
             old = sum([size_of(previous) + ITEM_OVERHEAD_BYTES for _, _, previous in changes if previous])
             has_previous = asked.previous and new + old <= REVISION_BYTES_MAX
             size += new + old * has_previous
-            table.store.charge(ITEM_WORK * len(changes))
+            table.store.charge(table.store.prices.item * len(changes))
             found += [
                 _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
             ]
@@ -111,7 +109,7 @@ def changed_keys(table: KeyTable, since: int) -> Changes | None:
     for position, change in table.history.changes(b"", None, first) if since < following else ():
         if change is not None:
             revision = revision_at(position)
-            if keys and revision > keys[-1][0] and table.store.work > _PAGE_WORK_MAX:
+            if keys and revision > keys[-1][0] and table.store.work > PAGE_WORK_MAX:
                 return Changes(keys, revision, has_more=True)
             keys.append((revision, change[0]))
     return Changes(keys, following, has_more=False)

@@ -34,6 +34,7 @@ from msgspec import Struct
 
 from bft.kv.types import Entry, EventKind, revision_at
 from bft.messagepack import typed_reader
+from bft.rules.limits import SHORT_VALUE_BYTES_MAX
 
 HEAD: Final = b"c"
 TABLE: Final = b"k"
@@ -54,7 +55,6 @@ TENANTS: Final = b"n"
 # The history has a limit of its own, and an entry counts for its long value.
 UNCOUNTED: Final = (HEAD, TOMBSTONES, VALUES, LOG, SEGMENTS, INDEX, ACCOUNTS, FLOORS, COMPACTION_OF_TENANT)
 
-SHORT_VALUE_BYTES_MAX: Final = 448  # with the header, a leaf of the store's tree still holds the entry
 NUMBER: Final = struct.Struct(">Q")
 HEADER: Final = struct.Struct(">QQQqIHBQQQ")
 _SIZE: Final = struct.Struct(">32xI")

@@ -2,12 +2,10 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
-from types import MappingProxyType
 from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from bft.bounds import Bounds
 from bft.kv import imports, reads, transactions, writes
 from bft.kv import operations as op
 from bft.kv.expiry import leases_by_tenant, next_turn_ns
@@ -17,11 +15,10 @@ from bft.kv.records import TABLE, UNCOUNTED, value_key
 from bft.kv.table import KeyTable, end_batch, head_of, review_history
 from bft.kv.types import Events, LeaseResult, NewLease
 from bft.messagepack import pack
-from bft.service import ApplicationError, Context, ReadContext, ReadStore, StateMachine
+from bft.rules.limits import HISTORY_BYTES, KEY_VALUE_SETTINGS, LEASES_PER_TENANT
+from bft.rules.refusals import RefusalKind
+from bft.service import Context, ReadContext, ReadStore, StateMachine
 from bft.service.store_hooks import Changes, Poll, Quiet, StoreHooks
-
-HISTORY_BYTES: Final = 1 << 30
-LEASES_PER_TENANT: Final = 20_000  # 25 MB
 
 _Handler = Callable[[KeyTable, Any], Any]
 _READS: Final[dict[type, _Handler]] = {
@@ -44,13 +41,7 @@ class KeyValue(StoreHooks, StateMachine):
 
     uncounted: tuple[bytes, ...] = UNCOUNTED
     quota_prefix = TABLE
-    limit_bounds = MappingProxyType(
-        {
-            "history_bytes": Bounds(1 << 20, 1 << 40),
-            "history_seconds": Bounds(0, 3650 * 86_400),
-            "leases_per_tenant": Bounds(100, 80_000),  # 100 MB, for which a member's default share has room
-        }
-    )
+    limit_bounds = KEY_VALUE_SETTINGS
 
     def __init__(
         self,
@@ -140,7 +131,7 @@ class KeyValue(StoreHooks, StateMachine):
     def _execute(self, table: KeyTable, asked: op.Operation) -> Any:
         permit(table, asked)
         if table.head.is_importing and not isinstance(asked, _IMPORTS):
-            raise ApplicationError("importing", "the store is being imported: wait, or run `bft etcd import` again")
+            raise RefusalKind.IMPORTING.error()
         return self._handlers[type(asked)](table, asked)
 
     def _grant(self, table: KeyTable, asked: op.LeaseGrant) -> LeaseResult:
@@ -185,7 +176,7 @@ class KeyValue(StoreHooks, StateMachine):
 
     def _read(self, table: KeyTable, asked: op.Operation) -> Any:
         if type(asked) not in _READS and not (isinstance(asked, op.Txn) and transactions.is_read_only(asked)):
-            raise ApplicationError("bad_operation", "a query of the key-value service cannot write")
+            raise RefusalKind.QUERY_WRITES.error()
         return self._execute(table, asked)
 
     def nearly_full(self, store: ReadStore) -> Iterator[tuple[str, str, int, int]]:

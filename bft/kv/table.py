@@ -10,19 +10,18 @@ An operation writes its entries.  It defers the head and its events, and `end_ba
 from collections.abc import Iterator
 from heapq import merge
 from operator import itemgetter
-from typing import Final, cast
+from typing import cast
 
 from msgspec.structs import replace
 
 from bft.kv.expiry import Expiry, StoredLease
-from bft.kv.history import EVENT_WORK, Change, History
-from bft.kv.history_writer import PART_EVENTS_MAX, HistoryWriter, Retention, part_of, require_room
+from bft.kv.history import Change, History
+from bft.kv.history_writer import HistoryWriter, Retention, part_of, require_room
 from bft.kv.records import (
     COMPACTION_OF_TENANT,
     HEAD,
     HEADER,
     NUMBER,
-    SHORT_VALUE_BYTES_MAX,
     TABLE,
     TOMBSTONES,
     VALUES,
@@ -36,22 +35,25 @@ from bft.kv.records import (
     value_key,
     within,
 )
-from bft.kv.types import (
+from bft.kv.types import Entry, EventKind, first_position, last_position, revision_at
+from bft.messagepack import pack
+from bft.rules.limits import (
+    COUNT_WORK_MAX,
+    EXPIRED_PER_BATCH,
+    EXPIRING_TENANTS_PER_BATCH,
+    EXPIRY_WORK_MAX,
     ITEM_OVERHEAD_BYTES,
+    OPERATION_WORK_MAX,
+    PART_EVENTS_MAX,
     REVISION_BYTES_MAX,
     REVISION_EVENTS_MAX,
-    Entry,
-    EventKind,
-    first_position,
-    last_position,
-    revision_at,
+    SHORT_VALUE_BYTES_MAX,
+    SPENT_EVENT_BYTES,
+    SPENT_EVENTS,
+    SPENT_WORK,
 )
-from bft.messagepack import pack
-from bft.service import OPERATION_WORK_MAX, ApplicationError, Context, ReadContext, ReadStore, ReadWriteStore
-
-_EXPIRED_MAX: Final = 256  # keys and leases that a batch removes; a lease that is begun may have as many keys again
-_TENANTS_A_BATCH: Final = 16
-_EXPIRY_WORK_MAX: Final = OPERATION_WORK_MAX // 4  # of a batch
+from bft.rules.refusals import RefusalKind
+from bft.service import Context, ReadContext, ReadStore, ReadWriteStore
 
 
 def head_of(store: ReadStore) -> StoreHead:
@@ -130,9 +132,9 @@ class KeyTable:
     def is_spent(self) -> bool:
         """Whether a limit is near, so that an operation that may leave keys for later should stop."""
         return (
-            self.store.work + self.expiry.closing_work > OPERATION_WORK_MAX * 3 // 4
-            or self._event_bytes > REVISION_BYTES_MAX * 7 // 8
-            or self._written > REVISION_EVENTS_MAX * 7 // 8
+            self.store.work + self.expiry.closing_work > SPENT_WORK
+            or self._event_bytes > SPENT_EVENT_BYTES
+            or self._written > SPENT_EVENTS
         )
 
     # --- reads --------------------------------------------------------------------------------------------------------
@@ -181,11 +183,11 @@ class KeyTable:
         """
         revision, now = revision_at(position), self.head.revision - bool(self._written)
         if revision > now:
-            raise ApplicationError("future_revision", f"revision {revision} is not reached: the store is at {now}")
+            raise RefusalKind.FUTURE_REVISION.error(revision=revision, current=now)
         floor_of = self.history.floor if has_begun else self.readable_from
         if position < min(self.position, floor_of(start, end, position)):
             oldest = revision_at(floor_of(start, end))
-            raise ApplicationError("compacted", f"revision {revision} is compacted: the oldest revision is {oldest}")
+            raise RefusalKind.COMPACTED.error(revision=revision, oldest=oldest)
 
     def count_at(self, start: bytes, end: bytes | None, position: int) -> tuple[int, int]:
         """Count the keys of a range at a position: the keys now, less the keys that were added since.
@@ -198,7 +200,7 @@ class KeyTable:
             if change is not None:
                 _, stored, previous = change
                 count += is_tombstone(stored) - (previous is None or is_tombstone(previous))
-            elif self.store.work > OPERATION_WORK_MAX // 2:
+            elif self.store.work > COUNT_WORK_MAX:
                 return count, until
         return count + self.store.count(*within(TABLE, start, end))[0], 0
 
@@ -267,7 +269,7 @@ class KeyTable:
 
     def _log_events(self) -> None:
         events = self._events
-        self.store.charge(EVENT_WORK * len(events))
+        self.store.charge(self.store.prices.event * len(events))
         for first in range(0, len(events), PART_EVENTS_MAX):
             part, size = part_of(self._writer, events[first : first + PART_EVENTS_MAX])
             self.store.defer((self.head, part), size)
@@ -287,7 +289,7 @@ class KeyTable:
         self._written += 1
         self._event_bytes += size + ITEM_OVERHEAD_BYTES
         if self._event_bytes > REVISION_BYTES_MAX or self._written > REVISION_EVENTS_MAX:
-            raise ApplicationError("too_much_work", "one operation changes too much: divide it")
+            raise RefusalKind.REVISION_TOO_LARGE.error()
         return self._position
 
     # --- expiry -------------------------------------------------------------------------------------------------------
@@ -314,7 +316,7 @@ class KeyTable:
         self.end_revision()
         removed = 0
         for item in self.expiry.due_items(tenant):
-            if removed >= most or self.is_spent or self.store.work > _EXPIRY_WORK_MAX:
+            if removed >= most or self.is_spent or self.store.work > EXPIRY_WORK_MAX:
                 break
             if isinstance(item, bytes):
                 if (stored := self.get(item)) is not None:
@@ -322,18 +324,18 @@ class KeyTable:
                     self.delete(item, stored, EventKind.EXPIRE)
             elif (found := self.expiry.find(item)) is not None:
                 self._write_as(found.holder.decode())
-                removed += self.end_lease(item, found, _EXPIRED_MAX, _EXPIRY_WORK_MAX)[0]
+                removed += self.end_lease(item, found, EXPIRED_PER_BATCH, EXPIRY_WORK_MAX)[0]
             removed += 1
         return removed
 
     def expire_in_turn(self) -> None:
         """Do a batch's share of expiry, for the tenants whose turn has come."""
-        tenants = self.expiry.due_tenants(_TENANTS_A_BATCH)
+        tenants = self.expiry.due_tenants(EXPIRING_TENANTS_PER_BATCH)
         removed = 0
         for tenant in tenants:
-            if removed >= _EXPIRED_MAX or self.store.work > _EXPIRY_WORK_MAX:
+            if removed >= EXPIRED_PER_BATCH or self.store.work > EXPIRY_WORK_MAX:
                 break
-            removed += self.expire(tenant, _EXPIRED_MAX // len(tenants))
+            removed += self.expire(tenant, EXPIRED_PER_BATCH // len(tenants))
             self.expiry.end_turn(tenant)
             self._log_events()
 

@@ -2,25 +2,16 @@
 
 from collections.abc import Callable, Iterator
 from operator import eq, gt, lt, ne
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from bft.kv import operations as op
 from bft.kv import reads, writes
 from bft.kv.permissions import permit
 from bft.kv.records import entry_of, size_of
 from bft.kv.table import KeyTable
-from bft.kv.types import (
-    ITEM_OVERHEAD_BYTES,
-    TXN_DEPTH_MAX,
-    TXN_RESULT_BYTES_MAX,
-    Entry,
-    RangeResult,
-    Relation,
-    Target,
-    TxnPart,
-    TxnResult,
-)
-from bft.service import ApplicationError
+from bft.kv.types import Entry, RangeResult, Relation, Target, TxnPart, TxnResult
+from bft.rules.limits import ITEM_OVERHEAD_BYTES, TXN_DEPTH_MAX, TXN_RESULT_BYTES_MAX
+from bft.rules.refusals import RefusalKind
 
 _RELATIONS: Final[dict[Relation, Callable[[Any, Any], bool]]] = {
     Relation.EQUAL: eq,
@@ -35,7 +26,6 @@ _FIELDS: Final = {
     Target.MOD_REVISION: "mod_revision",
     Target.LEASE: "lease",
 }
-_PART_WORK: Final = 1024
 
 
 class _Node(NamedTuple):
@@ -64,7 +54,7 @@ def execute(table: KeyTable, asked: op.Txn) -> TxnResult:
     nested = iter(asked.nested)
     root = _checked(table, (asked.compares, asked.then, asked.otherwise), nested, 0)
     if next(nested, None) is not None:
-        raise ApplicationError("bad_transaction", "a nested transaction has no place")
+        raise RefusalKind.TXN_UNUSED.error()
     return _Execution(table).run(_plan(table, root))
 
 
@@ -72,11 +62,11 @@ def _checked(table: KeyTable, branches: op.Branches, nested: Iterator[op.Branche
     """Check both branches, so that a mistake or a missing right shows at once, and not when the other is taken."""
     compares, *both = branches
     if depth > TXN_DEPTH_MAX:
-        raise ApplicationError("bad_transaction", f"transactions are nested at most {TXN_DEPTH_MAX} deep")
-    table.store.charge(_PART_WORK * (len(compares) + len(branches[1]) + len(branches[2])))
+        raise RefusalKind.TXN_TOO_DEEP.error(depth_max=TXN_DEPTH_MAX)
+    table.store.charge(table.store.prices.transaction_part * (len(compares) + len(branches[1]) + len(branches[2])))
     for compare in compares:
         if isinstance(compare.operand, int) is (compare.target is Target.VALUE):
-            raise ApplicationError("bad_transaction", "a value is compared with bytes or nil, the rest with a number")
+            raise RefusalKind.TXN_OPERAND.error()
         permit(table, compare)
     node = _Node(compares, [], [])
     for parts, checked in zip(both, (node.then, node.otherwise), strict=True):
@@ -85,7 +75,7 @@ def _checked(table: KeyTable, branches: op.Branches, nested: Iterator[op.Branche
                 permit(table, part)
                 checked.append(part)
             elif (inner := next(nested, None)) is None:
-                raise ApplicationError("bad_transaction", "a nested transaction is missing")
+                raise RefusalKind.TXN_MISSING.error()
             else:
                 checked.append(_checked(table, inner, nested, depth + 1))
     return node
@@ -107,8 +97,7 @@ def _holds(table: KeyTable, compare: op.Compare) -> bool:
         compare.target in {Target.CREATE_REVISION, Target.MOD_REVISION} and compare.relation in _ORDERS
     )
     if is_ordered_revision and lost_from and operand in range(lost_from, table.ctx.lost_offsets.stop - 1):
-        text = f"revision {operand!r} is from before the cluster was restored from a backup: read anew"
-        raise ApplicationError("restored", text)
+        raise RefusalKind.REVISION_LOST.error(revision=cast("int", operand))
     if compare.end == b"":
         return _entry_fits(table, compare, table.get(compare.key))
     is_empty = True
@@ -121,7 +110,7 @@ def _holds(table: KeyTable, compare: op.Compare) -> bool:
 
 def _entry_fits(table: KeyTable, compare: op.Compare, stored: bytes | None) -> bool:
     relation, operand = compare.relation, compare.operand
-    table.store.charge(reads.ITEM_WORK)
+    table.store.charge(table.store.prices.item)
     if compare.target is not Target.VALUE:
         held = 0 if stored is None else getattr(entry_of(stored, b""), _FIELDS[compare.target])
         return _RELATIONS[relation](held, operand)
@@ -169,5 +158,5 @@ class _Execution:
     def _counted_entry(self, entry: Entry | None) -> Entry | None:
         self._bytes_left -= 0 if entry is None else len(entry.value)
         if self._bytes_left < 0:
-            raise ApplicationError("result_too_large", f"a transaction reads at most {TXN_RESULT_BYTES_MAX} bytes")
+            raise RefusalKind.TXN_RESULT_TOO_LARGE.error(bytes_max=TXN_RESULT_BYTES_MAX)
         return entry

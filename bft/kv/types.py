@@ -8,42 +8,27 @@ from typing import Final, Self, SupportsIndex
 
 from msgspec import Struct
 
-KEY_BYTES_MAX: Final = 4000
-VALUE_BYTES_MAX: Final = 3 << 19  # 1.5 MiB, etcd's default limit
-RANGE_LIMIT_MAX: Final = 1000
-RANGE_BYTES_MAX: Final = 1 << 20  # of a page; a single entry may exceed the limit
-TXN_COMPARES_MAX: Final = 128  # of one transaction, without the nested transactions
-TXN_OPERATIONS_MAX: Final = 256  # in each branch: etcd's 128, and for each a read of the previous entry
-TXN_NESTED_MAX: Final = 128
-TXN_DEPTH_MAX: Final = 64
-TXN_RESULT_BYTES_MAX: Final = 7 << 18  # of the results of a transaction's reads, about
-REVISION_EVENTS_MAX: Final = 8192
-REVISION_BYTES_MAX: Final = 7 << 18  # of one revision's events; this and ANSWER_BYTES_MAX fit in a result
-ANSWER_BYTES_MAX: Final = 224 << 10  # of events in one answer; the events of a single revision may exceed the limit
-ITEM_OVERHEAD_BYTES: Final = 72  # of an entry or an event in a result, at most
-TTL_NS_MAX: Final = 9 * 10**18  # 285 years
-LEASE_MAX: Final = (1 << 63) - 1  # a lease is a signed number of 64 bits, and not 0
-REVISION_MAX: Final = (1 << 47) - 1
-IMPORTED_REVISION_MAX: Final = 10**13  # a restored cluster counts on from above
+from bft.rules.limits import (
+    RANGE_LIMIT_MAX,
+    WRITE_NUMBER_BITS,
+)
 
 # --- positions: a write's place in the history is its revision, and its number within the revision
-
-_WRITE_BITS: Final = 16
 
 
 def first_position(revision: int) -> int:
     """Return the position of the first write of a revision."""
-    return revision << _WRITE_BITS
+    return revision << WRITE_NUMBER_BITS
 
 
 def last_position(revision: int) -> int:
     """Return the position after all writes of a revision, and before the next revision."""
-    return (revision + 1 << _WRITE_BITS) - 1
+    return (revision + 1 << WRITE_NUMBER_BITS) - 1
 
 
 def revision_at(position: int) -> int:
     """Return the revision that a position belongs to."""
-    return position >> _WRITE_BITS
+    return position >> WRITE_NUMBER_BITS
 
 
 def as_bytes(data: bytes | str) -> bytes:

@@ -1,26 +1,13 @@
 """The operations that may change the store, but for transactions and imports."""
 
-from typing import Final
-
 from msgspec import Struct
 
 from bft.kv import operations as op
-from bft.kv.expiry import no_lease
 from bft.kv.records import header_of, owner_of
 from bft.kv.table import KeyTable
-from bft.kv.types import (
-    KEY_BYTES_MAX,
-    VALUE_BYTES_MAX,
-    CasResult,
-    DeleteRangeResult,
-    DeleteResult,
-    LeaseResult,
-    RevokeResult,
-)
-from bft.service import ApplicationError
-
-ALARMS_MAX: Final = 16
-_KEPT_BYTE_WORK: Final = 8  # a value that is kept is written again, and costs as much as a value in a request
+from bft.kv.types import CasResult, DeleteRangeResult, DeleteResult, LeaseResult, RevokeResult
+from bft.rules.limits import ALARMS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX
+from bft.rules.refusals import RefusalKind
 
 
 class Write(Struct, frozen=True, gc=False):
@@ -41,21 +28,21 @@ class Write(Struct, frozen=True, gc=False):
 def resolve(table: KeyTable, put: op.Put) -> Write:
     """Check a put, and look up what the put keeps.  Raises ApplicationError."""
     if not 0 < len(put.key) <= KEY_BYTES_MAX:
-        raise ApplicationError("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes, not {len(put.key)}")
+        raise RefusalKind.KEY_LENGTH.error(bytes_max=KEY_BYTES_MAX, length=len(put.key))
     if len(put.value) > VALUE_BYTES_MAX:
-        raise ApplicationError("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes, not {len(put.value)}")
+        raise RefusalKind.VALUE_LENGTH.error(bytes_max=VALUE_BYTES_MAX, length=len(put.value))
     if (put.ttl_ns is not None) + bool(put.lease) + put.keep_lease > 1 or (put.keep_value and put.value):
-        raise ApplicationError("bad_operation", "a put gives or keeps one value, and at most one ttl or lease")
+        raise RefusalKind.PUT_AMBIGUOUS.error()
     require_no_alarm(table)
     value, name = put.value, table.ctx.client_name.encode()
     end, owner = (put.lease, b"") if put.ttl_ns is None else (table.expiry.after(put.ttl_ns), name)
     if put.keep_value or put.keep_lease:
         stored = table.get(put.key)
         if stored is None:
-            raise ApplicationError("no_key", "a put keeps the value or the lease of a key that does not exist")
+            raise RefusalKind.KEY_MISSING.error()
         if put.keep_value:
             value = table.entry(stored).value
-            table.store.charge(_KEPT_BYTE_WORK * len(value))
+            table.store.charge(table.store.prices.kept_byte * len(value))
         if put.keep_lease:
             end, owner = header_of(stored).end, owner_of(stored)
     return Write(put.key, value, end, owner, bool(end and not owner) and table.expiry.live(end).holder != name)
@@ -64,7 +51,7 @@ def resolve(table: KeyTable, put: op.Put) -> Write:
 def require_no_alarm(table: KeyTable) -> None:
     """Raise ApplicationError while an alarm is set."""
     if table.head.alarms:
-        raise ApplicationError("no_space", "an alarm is set: clear it with `etcdctl alarm disarm`")
+        raise RefusalKind.ALARM_SET.error()
 
 
 def put(table: KeyTable, asked: op.Put) -> int:
@@ -110,7 +97,7 @@ def revoke(table: KeyTable, asked: op.LeaseRevoke) -> RevokeResult:
     """End a lease, or go on with a lease that is over, and remove as many of its keys as one operation may."""
     found = table.expiry.find(asked.lease)
     if found is None:
-        raise no_lease(asked.lease)
+        raise RefusalKind.LEASE_MISSING.error(lease=asked.lease)
     removed, more = table.end_lease(asked.lease, found)
     return RevokeResult(removed, table.head.revision, more)
 
@@ -119,11 +106,9 @@ def compact(table: KeyTable, asked: op.Compact) -> int:
     """Give up the history before a revision; return the store's revision."""
     revision, head = asked.revision, table.head
     if revision > head.revision:
-        raise ApplicationError(
-            "future_revision", f"revision {revision} is not reached: the store is at {head.revision}"
-        )
+        raise RefusalKind.FUTURE_REVISION.error(revision=revision, current=head.revision)
     if revision <= (compacted := table.history.compacted(table.ctx.grants)):
-        raise ApplicationError("compacted", f"revision {revision} is compacted: the oldest revision is {compacted}")
+        raise RefusalKind.COMPACTED.error(revision=revision, oldest=compacted)
     table.compact(revision)
     return head.revision
 
@@ -133,5 +118,5 @@ def alarm(table: KeyTable, asked: op.Alarm) -> bool:
     before = table.head.alarms
     table.head.alarms = tuple(sorted({*before, asked.number} if asked.is_set else {*before} - {asked.number}))
     if len(table.head.alarms) > ALARMS_MAX:
-        raise ApplicationError("bad_operation", f"at most {ALARMS_MAX} alarms are set at a time")
+        raise RefusalKind.TOO_MANY_ALARMS.error(alarms_max=ALARMS_MAX)
     return asked.number in before

@@ -4,10 +4,11 @@ from contextlib import suppress
 
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
-from bft.errors import InvalidMessage
+from bft.errors import ApplicationError, InvalidMessage
 from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.proofs.changes import MemberChange, is_approval
 from bft.protocol.messages import ClientKey, Digest
+from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import InvalidCertificate, Role, verify_certificate
 from bft_crypto.revocation import verify_revocations
 
@@ -45,14 +46,15 @@ class CertifiedMemberKeys:
     def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
         return is_approval(self._cluster, member, digest, signature)
 
-    def change_error(self, command: bytes, proposer: str) -> str | None:
+    def change_error(self, command: bytes, proposer: str) -> ApplicationError | None:
         try:
             change = MemberChange.decode(command)
             change.apply(self._cluster)
             change.validate_proposer(proposer, self._cluster)
             change.validate_keys(self._cluster)
         except InvalidMessage as error:
-            return str(error)
+            refusal = error.args[0]
+            return refusal if isinstance(refusal, ApplicationError) else RefusalKind.CHANGE_MALFORMED.error()
         return None
 
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:

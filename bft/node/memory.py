@@ -11,14 +11,14 @@ from bft.codec.auth import VERIFIED_BYTES_MAX
 from bft.core.equivocation import NEW_VIEWS_MAX, VIEW_CHANGES_MAX
 from bft.core.held_batches import REQUEST_ID
 from bft.core.memory import answer_bytes_max, early_proposal_bytes_max, sizes_max, step_bytes_max
-from bft.execution.replicated_state import RESULT_BYTES_MAX
-from bft.execution.sessions import RECORDED_BYTES_MAX, session_bytes_max
+from bft.execution.sessions import session_bytes_max
 from bft.protocol import footprint
 from bft.protocol.parameters import Parameters
 from bft.rounds.accounts import clients_bytes_max, peers_bytes_max
 from bft.rounds.outgoing import LATE_BYTES_MAX, SYNCS_MAX
+from bft.rules.limits import MESSAGE_FOOTPRINT_BYTES, RECORDED_BYTES_MAX, RESULT_BYTES_MAX
+from bft.rules.prices import RESULT_BYTE_COST, SMALL
 from bft.scheduling.admission import TENANTS
-from bft.scheduling.cost import RESULT_BYTE, SMALL
 from bft.service import OPERATION_WORK_MAX
 from bft.state.blocks import CACHE_BYTES_MAX
 from bft.state.garbage import WAITING_BYTES_MAX
@@ -62,7 +62,7 @@ def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int
 
 def _evicted_bytes(limits: Parameters) -> int:
     """Of the batches in the WAL: three in each slot, and those that the next primary fetched for f + 1 choices."""
-    each = footprint.MESSAGE_BYTES + limits.batch_requests_max * REQUEST_ID.size
+    each = MESSAGE_FOOTPRINT_BYTES + limits.batch_requests_max * REQUEST_ID.size
     return (3 + (limits.n + 2) // 3) * limits.window * each
 
 
@@ -79,6 +79,6 @@ def _votes_bytes(limits: Parameters) -> int:
 def _step_bytes(limits: Parameters, tenants: int) -> int:
     """A message, a batch that is read back, one operation's writes, and the results with their copy in the state."""
     batches = max(answer_bytes_max(limits), 2 * footprint.of_batch_max(limits))
-    within_cost = limits.batch_cost_max // RESULT_BYTE + limits.result_bytes_max + RESULT_BYTES_MAX
+    within_cost = limits.batch_cost_max // RESULT_BYTE_COST + limits.result_bytes_max + RESULT_BYTES_MAX
     results = within_cost + min(tenants, limits.batch_requests_max) * 2 * SMALL
     return batches + step_bytes_max(limits) + RECORDED_BYTES_MAX + results + max(results, _OPERATION_BYTES)

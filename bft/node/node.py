@@ -180,7 +180,7 @@ class Node:
         self.say_ready: Final = self._roll_caller.say_ready
         self._scrubber = Scrubber(self._state, self.data.snapshots)
         runtime = runtime_of(cluster.service)
-        self._state.code = "" if runtime is None else runtime.code
+        self._state.in_force.code = "" if runtime is None else runtime.code
         self.watch: Final = ServiceWatch(self._state, None if runtime is None else config.data)
         place = None if self.data.snapshots is None else config.data
         self._results = RecentResults(place, cluster.parameters.checkpoint_interval, runtime)
@@ -312,10 +312,10 @@ class Node:
         return examine(question, self._results, self._state, name, has_replica=has_replica)
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
-        self._roll_caller.ask_newcomers(proposal, self._state.versions)
+        self._roll_caller.ask_newcomers(proposal, self._state.in_force.versions)
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
-        return StateProof.of(self.config.cluster, stable, state, key, self._state.referred_key).encode()
+        return StateProof.of(self.config.cluster, stable, state, key, self._state.reads.referred_key).encode()
 
     def _on_synced(self, number: int) -> None:
         self.rounds.outgoing.on_synced(number)

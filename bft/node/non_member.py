@@ -21,7 +21,7 @@ from bft.config import ReplicaConfig
 from bft.errors import ConfigurationError, InvalidMessage, Removed
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.roll_call import ready_statement
-from bft.governance.versions import NEWEST, Versions
+from bft.governance.versions import Versions
 from bft.net.connection import TlsConnection
 from bft.net.network import Network
 from bft.net.warning_log import WarningLog
@@ -31,6 +31,7 @@ from bft.proofs.changes import approved_change
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, Request
 from bft.rounds.ports import Remote
+from bft.rules.versions import NEWEST
 from bft.service.loader import ServiceNotFound, load_service
 from bft_crypto.certificates import Role
 

@@ -66,7 +66,7 @@ class ServiceWatch:
         before = None if data is None else last_activity(data)
         self._ended_in = None if before is None else before.activity
         self.hang = ""  # where the service hangs; read by another thread
-        state.on_bug, state.on_activity = self._on_bug, self._on_activity
+        state.calls.on_bug, state.calls.on_activity = self._on_bug, self._on_activity
         if data is not None:
             with suppress(OSError):  # the replica works without the file
                 self._descriptor = os.open(data / EXECUTING, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -27,7 +27,7 @@ from bft.errors import (
     Outdated,
     Timeout,
 )
-from bft.execution.replicated_state import restored_state
+from bft.execution.position import restored_state
 from bft.governance.audit_trail import AuditTrail, Restore
 from bft.governance.pending_commands import CommandKind
 from bft.governance.ports import RevokedCertificates

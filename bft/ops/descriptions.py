@@ -4,7 +4,7 @@ Nothing is shortened or left out, because an approval signs all of it.
 """
 
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, assert_never
 
 from bft.config import ClusterConfig
 from bft.config.cards import Card
@@ -32,23 +32,28 @@ _INDENT: Final = " " * 13
 
 def describe_command(kind: CommandKind, command: bytes) -> list[str]:
     """The lines that say what a command does.  The cluster has checked the command's form."""
-    if kind is CommandKind.POLICY:
-        lines = describe_policy_change(PolicyChange.decode(command))
-    elif kind is CommandKind.MEMBERS:
-        lines = _about_members(MemberChange.decode(command))
-    elif kind is CommandKind.SETTINGS:
-        lines = describe_settings(command)
-    elif kind is CommandKind.UPGRADE:
-        versions, code = UpgradeCommand.decode(command)
-        lines = [f"execute by version {versions} from now on" + f", with the code {code}" * bool(code)]
-    elif kind is CommandKind.RESTORE:
-        old = Restore(*unpack(command))
-        lines = [
-            f"restore the state of {old.cluster} after batch {old.seq}, of {moment(old.time_ns)}",
-            f"that cluster's fingerprint: {old.fingerprint}",
-        ]
-    else:
-        lines = ["revoke the certificates " + ", ".join([f"{int.from_bytes(each):x}" for each in unpack(command)])]
+    match kind:
+        case CommandKind.POLICY:
+            lines = describe_policy_change(PolicyChange.decode(command))
+        case CommandKind.MEMBERS:
+            lines = _about_members(MemberChange.decode(command))
+        case CommandKind.SETTINGS:
+            lines = describe_settings(command)
+        case CommandKind.UPGRADE:
+            versions, code = UpgradeCommand.decode(command)
+            with_code = f", with the code {code}" if code else ""
+            lines = [f"execute by version {versions} from now on{with_code}"]
+        case CommandKind.RESTORE:
+            old = Restore(*unpack(command))
+            lines = [
+                f"restore the state of {old.cluster} after batch {old.seq}, of {moment(old.time_ns)}",
+                f"that cluster's fingerprint: {old.fingerprint}",
+            ]
+        case CommandKind.REVOKE:
+            serials = [f"{int.from_bytes(each):x}" for each in unpack(command)]
+            lines = [f"revoke the certificates {', '.join(serials)}"]
+        case _:
+            assert_never(kind)
     return [plain(line) for line in lines]
 
 

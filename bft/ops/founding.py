@@ -21,7 +21,7 @@ from bft.config.table import read_toml
 from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage
 from bft.governance.policy import Policy, Rule
-from bft.governance.versions import FIRST, NEWEST, Versions
+from bft.governance.versions import FIRST, Versions
 from bft.kv import prefix_end
 from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.directory import CA_DIRECTORY, CLUSTER_FILE, replica_directory, replicas_by_key
@@ -30,6 +30,7 @@ from bft.ops.settings import check_service_options
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import KNOWN_EPOCHS, load_epochs, store_beside
 from bft.protocol.parameters import ORIGIN, Parameters
+from bft.rules.versions import NEWEST
 from bft.service.loader import KEY_VALUE, ServiceNotFound, parts_of, service_class
 from bft.storage.backup import write_genesis
 from bft.storage.files import sync_directory

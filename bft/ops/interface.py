@@ -9,9 +9,11 @@ from msgspec import Struct
 
 from bft.client import Client
 from bft.errors import ApplicationError, Timeout
-from bft.service.calls import BAD_ARGUMENT, BAD_OPERATION, encode_call
-from bft.service.canonical import DEPTH_MAX, is_shallow
-from bft.service.schema import Schema, alternatives, shown
+from bft.rules.limits import JSON_DEPTH_MAX
+from bft.rules.refusals import BAD_ARGUMENT, BAD_OPERATION, quoted_name
+from bft.service.calls import encode_call
+from bft.service.canonical import is_shallow
+from bft.service.schema import Schema, alternatives
 from bft.service.typed import DESCRIBE
 
 
@@ -38,7 +40,7 @@ class Interface(Struct):
         """Raises ApplicationError."""
         if name not in self.operations:
             raise ApplicationError(
-                BAD_OPERATION, f"no operation {shown(name)}; the service has {', '.join(self.operations)}"
+                BAD_OPERATION, f"no operation {quoted_name(name)}; the service has {', '.join(self.operations)}"
             )
         return self.operations[name]
 
@@ -80,7 +82,7 @@ async def interface_of(client: Client) -> Interface | None:
 def parse_json(text: bytes) -> Any:
     """JSON in any layout, from a caller.  Raises ValueError, also for a key that occurs twice."""
     if not is_shallow(text):
-        raise ValueError(f"its brackets do not pair up, or have more than {DEPTH_MAX} levels")
+        raise ValueError(f"its brackets do not pair up, or have more than {JSON_DEPTH_MAX} levels")
     return json.loads(text.decode(), object_pairs_hook=_without_repeats, parse_float=_number)
 
 

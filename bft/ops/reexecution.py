@@ -36,8 +36,8 @@ class Reexecution:
             self.state: Final = ReplicatedState(load_service(self.service, self.config.service_options))
         except ServiceNotFound as error:
             raise ConfigurationError(f"the batches after {seq} have to be executed, but {error}") from error
-        self.state.interrupts = (KeyboardInterrupt,)
-        self.state.on_bug = self._on_bug
+        self.state.calls.interrupts = (KeyboardInterrupt,)
+        self.state.calls.on_bug = self._on_bug
         self.state.set_policy(self.config.policy)
         self.state.checkpoints.keep_blocks_in(blocks.store)
         with self._needing_newer_code(after=seq):

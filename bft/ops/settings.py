@@ -8,7 +8,8 @@ from bft.bounds import Bounds
 from bft.config import ClusterConfig
 from bft.config.settings import PROTOCOL, Option, value_of
 from bft.errors import ConfigurationError
-from bft.governance.settings import TIMEOUTS, decode_settings
+from bft.governance.settings import decode_settings
+from bft.rules.limits import TIMEOUTS
 from bft.service.loader import ServiceNotFound, load_service, service_class
 from bft.service.store_hooks import StoreHooks
 

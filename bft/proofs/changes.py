@@ -18,16 +18,19 @@ from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.messagepack import pack, typed_reader
 from bft.protocol.messages import Digest, View
 from bft.protocol.parameters import Beginning
+from bft.rules.refusals import RefusalKind
 from bft_crypto.names import is_member_name
 from bft_crypto.signatures import MemberStatement, verify
 
-_MALFORMED: Final = "this is no change of the members"
 _read: Final = typed_reader(tuple[int, int, str, bytes])
 
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """At most one member leaves, and at most one brings a card."""
+    """At most one member leaves, and at most one brings a card.
+
+    The argument of each InvalidMessage is the refusal with which execution answers a proposal of the change.
+    """
 
     threshold: int  # from then on
     view: View = 0  # the first view of the next epoch, whose primary should be up
@@ -39,17 +42,17 @@ class MemberChange:
 
     @classmethod
     def decode(cls, command: bytes) -> Self:
-        """Read any bytes, and verify the card.  Raises InvalidMessage, with a text that depends on no library."""
+        """Read any bytes, and verify the card.  Raises InvalidMessage."""
         try:
             threshold, view, leaves, card = fields = _read(command)
         except ValueError:
-            raise InvalidMessage(_MALFORMED) from None
+            raise InvalidMessage(RefusalKind.CHANGE_MALFORMED.error()) from None
         if pack(fields) != command or (leaves and not is_member_name(leaves)):
-            raise InvalidMessage(_MALFORMED)
+            raise InvalidMessage(RefusalKind.CHANGE_MALFORMED.error())
         try:
             return cls(threshold, view, leaves, Card.decode(card) if card else None)
         except ValueError as error:
-            raise InvalidMessage(str(error)) from error
+            raise InvalidMessage(*error.args) from error
 
     def apply(self, config: ClusterConfig, *, seq: int = 0, root: bytes = b"") -> ClusterConfig:
         """The next epoch, which begins with the checkpoint `seq`.  Raises InvalidMessage.
@@ -57,7 +60,7 @@ class MemberChange:
         The verdict depends on no address in `config`, because a replica may know its peers by the addresses of proxies.
         """
         if self.leaves and config.member(self.leaves) is None:
-            raise InvalidMessage(f"{self.leaves} is no member")
+            raise InvalidMessage(RefusalKind.MEMBER_MISSING.error(member=self.leaves))
         members = {member.name: member for member in config.members if member.name != self.leaves}
         if self.card is not None:
             members[self.card.member.name] = self.card.member
@@ -66,11 +69,11 @@ class MemberChange:
         try:
             validate_members(list(members.values()), replicas, self.threshold)
         except ValueError as error:
-            raise InvalidMessage(str(error)) from error
+            raise InvalidMessage(*error.args) from error
         previous = tuple([config.number_of(entry.public_key) for entry in replicas])
         _require_enough_staying(len(config.replicas), previous)
         if not 0 <= self.view < len(replicas) or previous[self.view] is None:
-            raise InvalidMessage(f"replica {self.view} cannot lead the next epoch")
+            raise InvalidMessage(RefusalKind.FIRST_PRIMARY.error(replica=self.view))
         begins = Beginning(seq, root, self.view, previous, config.epoch + 1)
         after = replace(
             config,
@@ -92,17 +95,12 @@ class MemberChange:
         if self.card is None or (member := config.member(self.card.member.name)) is None:
             return
         if member.administrator == self.card.member.administrator and member.name != proposer:
-            raise InvalidMessage(
-                f"this may be an old card of {member.name}: {member.name} proposes it, or makes a card with new keys"
-            )
+            raise InvalidMessage(RefusalKind.CARD_OF_ANOTHER.error(member=member.name))
 
     def validate_keys(self, config: ClusterConfig) -> None:
         """A retired key never returns, in any role, because it may have been stolen.  Raises InvalidMessage."""
         if self.card is not None and not config.retired_keys.isdisjoint(self.card.keys):
-            name = self.card.member.name
-            raise InvalidMessage(
-                f"the card of {name} has a key that this cluster has retired: {name} makes a card with new keys"
-            )
+            raise InvalidMessage(RefusalKind.PUBLIC_KEY_RETIRED.error(member=self.card.member.name))
 
     def replicas_after(self, config: ClusterConfig) -> tuple[ReplicaEntry, ...]:
         """A new replica takes the lowest free number, and the last replica a number that stays free.
@@ -119,7 +117,7 @@ class MemberChange:
             elif number is not None and config.replicas[number].member == name and places[number] is None:
                 places[number] = replica.entry(number, name)
             else:
-                raise InvalidMessage(f"nothing proves that {name} holds the key {replica.public_key.hex()}, and once")
+                raise InvalidMessage(RefusalKind.PUBLIC_KEY_NOT_HELD.error(member=name, key=replica.public_key.hex()))
         for entry in new:
             free = places.index(None) if None in places else len(places)
             places[free : free + 1] = [entry]
@@ -134,18 +132,16 @@ def _require_own_authorities(member: Member, config: ClusterConfig) -> None:
     keys = [authority.public_raw for authority in member.authorities]
     for authority in config.authorities:
         if authority.public_raw in keys and authority.member != member.name:
-            raise InvalidMessage(f"a CA on the card of {member.name} is the CA of {authority.member}")
+            raise InvalidMessage(RefusalKind.CA_OF_ANOTHER.error(member=member.name, other=authority.member))
 
 
 def _require_enough_staying(n: int, previous: tuple[int | None, ...]) -> None:
     """The next epoch has to work while the new replicas are down, and a correct replica has to bring the state."""
     staying, before = len(previous) - previous.count(None), Quorums.of(n)
     if staying < Quorums.of(len(previous)).quorum:
-        raise InvalidMessage(f"{staying} replicas stay, which are no quorum of {len(previous)}: change fewer at once")
+        raise InvalidMessage(RefusalKind.TOO_FEW_STAY.error(staying=staying, replicas=len(previous)))
     if n - staying >= before.quorum - before.f:  # so many correct replicas are sure to have the last checkpoint
-        raise InvalidMessage(
-            f"{n - staying} of {n} replicas leave, and could take the state along: remove fewer at once"
-        )
+        raise InvalidMessage(RefusalKind.TOO_MANY_LEAVE.error(leaving=n - staying, replicas=n))
 
 
 def is_approval(config: ClusterConfig, name: str, digest: Digest, signature: bytes) -> bool:
@@ -161,9 +157,9 @@ def approved_change(record: bytes, config: ClusterConfig) -> MemberChange:
     try:
         proposal = PendingCommand.decode_signed(record)
     except ValueError:
-        raise InvalidMessage(_MALFORMED) from None
+        raise InvalidMessage(RefusalKind.CHANGE_MALFORMED.error()) from None
     if proposal.kind is not CommandKind.MEMBERS:
-        raise InvalidMessage(_MALFORMED)
+        raise InvalidMessage(RefusalKind.CHANGE_MALFORMED.error())
     signers = sum([is_approval(config, name, proposal.digest, signed) for name, signed in proposal.approvals.items()])
     if signers < config.threshold:
         raise InvalidMessage(f"{signers} members approved the change, and it takes {config.threshold}")

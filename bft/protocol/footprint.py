@@ -11,21 +11,20 @@ from typing import Final
 
 from bft.protocol.messages import Authenticated, Batch, Outcome, Request, Statement, ViewChange
 from bft.protocol.parameters import Parameters
+from bft.rules.limits import ITEM_FOOTPRINT_BYTES, MESSAGE_FOOTPRINT_BYTES
 
-MESSAGE_BYTES: Final = 1024  # of a request, batch or outcome: the fixed fields, the digest, and an entry in a table
-ITEM_BYTES: Final = 64  # of an operation or a result, besides its content
 STATEMENT_BYTES: Final = 640  # of a signed vote, with its copy in the payload of an enclosing statement
-PAYLOAD_FACTOR_MAX: Final = 2 + ITEM_BYTES // 2  # for a byte on the wire, reached with empty operations
+PAYLOAD_FACTOR_MAX: Final = 2 + ITEM_FOOTPRINT_BYTES // 2  # for a byte on the wire, reached with empty operations
 
 
 def of_request(request: Authenticated[Request]) -> int:
     """The footprint of a request."""
-    return MESSAGE_BYTES + 2 * len(request.payload) + ITEM_BYTES * len(request.message.operations)
+    return MESSAGE_FOOTPRINT_BYTES + 2 * len(request.payload) + ITEM_FOOTPRINT_BYTES * len(request.message.operations)
 
 
 def of_batch(batch: Batch) -> int:
     """The footprint of a batch with its requests and evidence."""
-    size = MESSAGE_BYTES + sum(map(of_request, batch.requests))
+    size = MESSAGE_FOOTPRINT_BYTES + sum(map(of_request, batch.requests))
     for proof in batch.evidence:
         size += _of_statement(proof.first.message) + _of_statement(proof.second.message)
     return size
@@ -33,7 +32,7 @@ def of_batch(batch: Batch) -> int:
 
 def of_outcome(outcome: Outcome) -> int:
     """The footprint of an outcome."""
-    return MESSAGE_BYTES + outcome.result_bytes + ITEM_BYTES * len(outcome.results)
+    return MESSAGE_FOOTPRINT_BYTES + outcome.result_bytes + ITEM_FOOTPRINT_BYTES * len(outcome.results)
 
 
 def _of_statement(statement: Statement) -> int:
@@ -49,7 +48,9 @@ def _of_statement(statement: Statement) -> int:
 
 def of_requests_max(count: int, payload_bytes: int, operations: int) -> int:
     """Of so many requests with so many bytes and operations together.  An operation has two bytes on the wire."""
-    return MESSAGE_BYTES * count + 2 * payload_bytes + ITEM_BYTES * min(operations, payload_bytes // 2)
+    return (
+        MESSAGE_FOOTPRINT_BYTES * count + 2 * payload_bytes + ITEM_FOOTPRINT_BYTES * min(operations, payload_bytes // 2)
+    )
 
 
 def of_request_max(limits: Parameters) -> int:
@@ -66,4 +67,4 @@ def of_batch_max(limits: Parameters) -> int:
     """Of any well-formed batch."""
     count, payload_bytes = limits.batch_requests_max, max(limits.batch_bytes_max, limits.request_bytes_max)
     requests = of_requests_max(count, payload_bytes, count * limits.operations_max)
-    return MESSAGE_BYTES + requests + 2 * of_view_change_max(limits)
+    return MESSAGE_FOOTPRINT_BYTES + requests + 2 * of_view_change_max(limits)

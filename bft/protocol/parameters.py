@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 MS = 1_000_000  # nanoseconds
 SECOND = 1_000 * MS
-CLOCK_ERROR_NS = 600 * MS  #: between two readings of the agreed clock, this much less time may have passed
 
 
 @dataclass(frozen=True, slots=True)

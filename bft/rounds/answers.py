@@ -100,7 +100,7 @@ class Answers:
                 self._outgoing.answer_at_once(connection, Inspection(nonce, json.dumps(found).encode()))
             case Defragment() | Resume():
                 self._operate(connection, question)
-            case FetchState() if self._state.may_read_all_state(connection.remote.subject.name):
+            case FetchState() if self._state.reads.may_read_all_state(connection.remote.subject.name):
                 self._outgoing.answer_at_once(connection, self._core.read_state(question, now))
             case FetchState():
                 self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_RIGHT))
@@ -111,7 +111,7 @@ class Answers:
 
     def _read_journal(self, connection: AccountedConnection, question: FetchEntries | FetchRecords) -> None:
         subject = connection.remote.subject
-        if self._state.may_read_journal(subject.name, is_administrator=subject.role is Role.ADMIN):
+        if self._state.reads.may_read_journal(subject.name, is_administrator=subject.role is Role.ADMIN):
             self._outgoing.answer_at_once(connection, self._journal.read(question))
         else:
             self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_JOURNAL_RIGHT))
@@ -168,7 +168,7 @@ class Answers:
     def _answer_query(self, connection: AccountedConnection, query: Query) -> None:
         """The answer leaves after the records of the state that it shows are on disk."""
         remote = connection.remote
-        results = self._state.query_all(
+        results = self._state.reads.query_all(
             query.operations, client=remote.key, client_name=remote.subject.name, budget=self._result_bytes_max
         )
         sent = tuple(results if query.in_full else map(abridge, results))
@@ -180,7 +180,7 @@ class Answers:
         state = (
             self._state.checkpoints.snapshot_at(stable.seq) if stable.checkpoints else None
         )  # an epoch begins without votes
-        if state is None or state.root != stable.root or not self._state.provable(key, client_name=name):
+        if state is None or state.root != stable.root or not self._state.reads.provable(key, client_name=name):
             return b""
         return self._process.prove(stable, state, key)
 

@@ -22,7 +22,8 @@ from typing import Final
 from msgspec import Struct
 
 from bft.protocol.parameters import MS, SECOND
-from bft.scheduling.cost import SMALL, UNIT_NS, Tenant
+from bft.rules.prices import SMALL
+from bft.scheduling.cost import UNIT_NS, Tenant
 
 TURN_NS: Final = SMALL * UNIT_NS
 THROTTLE_MAX_NS: Final = 15 * SECOND

@@ -66,9 +66,9 @@ class Receipts:
     def _of_event(self, remote: Remote, question: AskEventReceipt) -> EventReceipt | Unproven:
         """The refusal is the same for an offset without an event as for an event that the client may not see."""
         core, state, offset = self._core, self._state, question.offset
-        if offset >= state.next_offset and core.last_prepared <= core.last_executed:
+        if offset >= state.position.next_offset and core.last_prepared <= core.last_executed:
             return Unproven.NOT_HAPPENED
-        if offset < state.lost_offsets.stop:  # before a restore, so in another cluster's journal
+        if offset < state.position.lost_offsets.stop:  # before a restore, so in another cluster's journal
             return Unproven.NOT_KEPT
         if offset >= state.next_offset_at(core.stable.seq) or (seq := self._batch_of(offset)) > self._signatures.size:
             return Unproven.NOT_SIGNED
@@ -82,7 +82,7 @@ class Receipts:
     def _may_see(self, remote: Remote, topic: bytes, prefix: bytes) -> bool:
         """Whether a subscription to `prefix`, or to the whole topic, would bring the event now."""
         return topic.startswith(prefix) and any(
-            self._state.may_subscribe(each, client=remote.key, client_name=remote.subject.name)
+            self._state.reads.may_subscribe(each, client=remote.key, client_name=remote.subject.name)
             for each in (prefix, topic)
         )
 

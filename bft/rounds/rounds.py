@@ -129,7 +129,7 @@ class Rounds:
 
     def run(self) -> int | None:
         """Run a round; returns when the next one is due, monotonic: 0 at once, None after `Process.wake`."""
-        self._state.require_intact()  # the status reads the state between the rounds
+        self._state.calls.require_intact()  # the status reads the state between the rounds
         if self.outgoing.is_full or self.saves.lags:
             return self.saves.commit_if_due(self._clock.monotonic_ns())  # the disk wakes the process
         self.count += 1
@@ -163,7 +163,7 @@ class Rounds:
             self.outgoing.on_tick()
 
     def _submit(self) -> None:
-        self._state.require_intact()
+        self._state.calls.require_intact()
         self.outgoing.submit(is_idle=not (self.accounts.ready_peers or self.accounts.ready_tenants))
         self._disconnect_revoked()
 

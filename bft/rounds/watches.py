@@ -23,14 +23,14 @@ from bft.protocol.parameters import SECOND
 from bft.range_index import RangeIndex
 from bft.rounds.accounts import WAITING, AccountedConnection, Accounts
 from bft.rounds.outgoing import Outgoing
+from bft.rules.refusals import RefusalKind
 from bft.service import DENIED
-from bft.service.results import encode_error, has_code
+from bft.service.results import encode_refusal, has_code
 from bft.service.store_hooks import Changes, Quiet
 
 PROGRESS_NS: Final = SECOND  # at least, between two WATCH_PROGRESS of a connection
 RECHECKED_MAX: Final = 4  # of a connection's quiet subscriptions, with each WATCH_PROGRESS
 _WATCH_BYTES: Final = 768  # of memory for a watch that waits, besides its operation and its range
-_TOO_MANY: Final = encode_error("too_many_watches", "this tenant has as many watches as it may: end some, try later")
 
 
 @dataclass(slots=True, eq=False)
@@ -74,8 +74,8 @@ class Watches:
         self._state = state
         self._accounts = accounts
         self._outgoing = outgoing
-        self._sources: Final = _Source(state.changes), _Source(state.emitted)  # by `is_subscription`
-        self._policy = state.policy  # under which the quiet watches were permitted
+        self._sources: Final = _Source(state.reads.changes), _Source(state.reads.emitted)  # by `is_subscription`
+        self._policy = state.in_force.policy  # under which the quiet watches were permitted
         self._announced: Seq | None = None  # the last executed batch at the last `announce`; None: not readable
         self.watchers: Final[dict[AccountedConnection, _Watcher]] = {}
 
@@ -124,7 +124,7 @@ class Watches:
         """
         watch, connection, executed = watching.watch, watching.connection, self._core.last_executed
         watcher, remote = self.watchers[connection], connection.remote
-        poll = self._state.poll_events if watch.is_subscription else self._state.poll
+        poll = self._state.reads.poll_events if watch.is_subscription else self._state.reads.poll
         answer, quiet = poll(watch.operation, watching.since, client=remote.key, client_name=remote.subject.name)
         if quiet is None and not (executed < watching.prepared and has_code(answer, DENIED)):
             self._answer(watching, answer)
@@ -158,7 +158,7 @@ class Watches:
         watch, connection = watching.watch, watching.connection
         watching.size = _WATCH_BYTES + len(watch.operation) + (len(quiet.start) + len(quiet.end or b"") if quiet else 0)
         if not self._accounts.has_room(connection.account, WAITING, watching.size):
-            self._answer(watching, _TOO_MANY)
+            self._answer(watching, encode_refusal(RefusalKind.TOO_MANY_WATCHES.error(), self._state.in_force.rules))
             return False
         self._accounts.add(connection, WAITING, watching.size)
         self.watchers[connection].watches[watch.watch] = watching
@@ -218,7 +218,7 @@ class Watches:
 
     def _match(self) -> None:
         """If the changes are not known any more, as after a long state transfer, each watch has to look for itself."""
-        is_permitted, self._policy = self._state.policy is self._policy, self._state.policy
+        is_permitted, self._policy = self._state.in_force.policy is self._policy, self._state.in_force.policy
         for source in self._sources:
             if not source.quiet:
                 continue

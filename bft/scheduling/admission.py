@@ -6,7 +6,8 @@ from typing import Final
 
 from bft.protocol import footprint
 from bft.protocol.parameters import Parameters
-from bft.scheduling.cost import SMALL, Estimate, Tenant, pace_ns
+from bft.rules.prices import SMALL
+from bft.scheduling.cost import Estimate, Tenant, pace_ns
 from bft.scheduling.request_pool import RequestPool
 
 TENANTS: Final = 12  # a backup may relay small requests at the full pace for so many tenants

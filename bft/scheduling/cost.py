@@ -11,35 +11,30 @@ from typing import Final, NamedTuple, TypeAlias
 
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import Parameters
+from bft.rules.prices import CERTIFICATE_COST, OPERATION_COST, REQUEST_BYTE_COST, REQUEST_COST, RESULT_BYTE_COST, SMALL
 
 Tenant: TypeAlias = str  # see `bft_crypto.names.tenant_of`: more keys or names give a member no more shares
 
 UNIT_NS: Final = 5
-SMALL: Final = 1 << 19  # the highest cost of a small request: a value of 60 kB, or a bundle of 100 short operations
 SESSIONLESS_MAX: Final = SMALL // 4  # of a request without a session; a registration fits
-_REQUEST: Final = 32 << 10  # a signature to verify, and a reply
-_BYTE: Final = 8  # to receive, hash, send on and record
-_OPERATION: Final = 4 << 10
-_CERTIFICATE: Final = 64 << 10
-RESULT_BYTE: Final = 4
 _REMEMBERED_TIMEOUTS: Final = 4
 
 
 def declared(request: Authenticated[Request]) -> int:
     """The cost that is known before execution."""
     message = request.message
-    each = _CERTIFICATE if message.kind is RequestKind.REGISTER else _OPERATION
-    return _REQUEST + _BYTE * len(request.payload) + each * len(message.operations)
+    each = CERTIFICATE_COST if message.kind is RequestKind.REGISTER else OPERATION_COST
+    return REQUEST_COST + REQUEST_BYTE_COST * len(request.payload) + each * len(message.operations)
 
 
 def batch_operations_max(limits: Parameters) -> int:
     """The most operations in a correct primary's batch: one request, or several that declare half a batch's cost."""
-    return max(limits.operations_max, limits.batch_cost_max // 2 // _OPERATION)
+    return max(limits.operations_max, limits.batch_cost_max // 2 // OPERATION_COST)
 
 
 def surplus(declared_cost: int, *, work: int, result_bytes: int) -> int:
     """By how much the service's work, or the results, exceeded the declared cost."""
-    return max(0, max(work, RESULT_BYTE * result_bytes) - declared_cost)
+    return max(0, max(work, RESULT_BYTE_COST * result_bytes) - declared_cost)
 
 
 def pace_ns(cost: int, timeout_ns: int) -> int:

@@ -3,11 +3,12 @@
 from msgspec import Meta
 
 from bft.errors import ApplicationError
-from bft.protocol.parameters import CLOCK_ERROR_NS
+from bft.rules.limits import CLOCK_ERROR_NS, OPERATION_WORK_MAX
+from bft.rules.refusals import DENIED
 from bft.service.events import EventRetention, Offset, ServiceEvent
-from bft.service.grants import DENIED, ROOT, Access, Grants
+from bft.service.grants import ROOT, Access, Grants
 from bft.service.schema import Record, since
-from bft.service.state_machine import OPERATION_WORK_MAX, Context, ReadContext, ReadStore, ReadWriteStore, StateMachine
+from bft.service.state_machine import Context, ReadContext, ReadStore, ReadWriteStore, StateMachine
 from bft.service.tables import Table
 from bft.service.timers import Timer, timer
 from bft.service.topics import Topic, TopicEvent

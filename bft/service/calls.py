@@ -9,19 +9,13 @@ from msgspec import UNSET, defstruct
 from msgspec.structs import asdict
 
 from bft.errors import ApplicationError
-from bft.service.canonical import DEPTH_MAX, DIGITS_MAX, SHORT_BYTES, dumps, dumps_in_order, loads, work_of
+from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
+from bft.rules.refusals import TypedRefusal
+from bft.service.canonical import dumps, dumps_in_order, loads, work_of
 from bft.service.schema import Mismatch, Schema, conform, summary_of, without_later_fields
 from bft.service.state_machine import ReadContext
-from bft.service.values import NO_ENCODING, Codec
+from bft.service.values import Codec
 
-BAD_OPERATION: Final = "bad_operation"
-BAD_ARGUMENT: Final = "bad_argument"
-NO_CALL: Final = (
-    f'a call is ["name",{{arguments}}] in canonical JSON: no blanks, fields in the declared order, at most {DEPTH_MAX} '
-    f"levels, integers of at most {DIGITS_MAX} digits"
-)
-_CHECK_WORK: Final = 8  # times the work of decoding, for `conform`
-_UNCOUNTED_WORK: Final = 2048  # of decoding: the check of such a call fits an operation's free work
 _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 
@@ -85,7 +79,7 @@ class Method:
         try:
             given = msgspec.json.decode(dumps(dict(self._signature.bind(*arguments, **named).arguments)))
         except ValueError:
-            raise ApplicationError(BAD_ARGUMENT, f"{self.name}: {NO_ENCODING}") from None
+            raise TypedRefusal.ARGUMENT_NOT_ENCODABLE.error(name=self.name, digits_max=DIGITS_MAX) from None
         newest = self.arguments.newest
         call = encode_call(self.name, given, self.arguments.schema(newest))
         for version in range(1, newest):
@@ -102,9 +96,11 @@ class Method:
         without escapes that is encoded as we would encode it.  The work depends on the bytes alone, because code that
         knows a later version makes the check where earlier code leaves it out.
         """
-        if (work := work_of(call)) > _UNCOUNTED_WORK:
-            ctx.store.charge(_CHECK_WORK * work)
-        if len(call) <= SHORT_BYTES and b"\\" not in call and ctx.version >= self.arguments.newest:
+        prices = ctx.store.prices
+        work = work_of(call, prices)
+        if work > prices.free_check:
+            ctx.store.charge(prices.check_factor * work)
+        if len(call) <= DIGITS_MAX and b"\\" not in call and ctx.version >= self.arguments.newest:
             try:
                 if dumps(self._decode_as_sent(call)) == call:
                     return asdict(self._decode_call(call)[1])
@@ -116,16 +112,16 @@ class Method:
         try:
             _, given = loads(call)
         except ValueError:
-            raise ApplicationError(BAD_OPERATION, NO_CALL) from None
+            raise malformed_call() from None
         if encode_call(self.name, given, self.arguments.schema(version)) != call:
-            raise ApplicationError(BAD_OPERATION, NO_CALL)
+            raise malformed_call()
         return asdict(self._decoded(call))
 
     def _decoded(self, call: bytes) -> Any:
         try:
             return self._decode_call(call)[1]
         except ValueError:  # a record's own `__post_init__`
-            raise ApplicationError(BAD_ARGUMENT, f"{self.name} does not accept these arguments") from None
+            raise TypedRefusal.ARGUMENTS_REJECTED.error(name=self.name) from None
 
 
 def encode_call(name: str, arguments: object, schema: Schema) -> bytes:
@@ -133,4 +129,9 @@ def encode_call(name: str, arguments: object, schema: Schema) -> bytes:
     try:
         return dumps_in_order([name, conform(arguments, schema, name)])
     except Mismatch as mismatch:
-        raise ApplicationError(BAD_ARGUMENT, str(mismatch)) from None
+        raise mismatch.refusal from None
+
+
+def malformed_call() -> ApplicationError:
+    """The refusal of bytes that are not a call in canonical form."""
+    return TypedRefusal.CALL_MALFORMED.error(depth_max=JSON_DEPTH_MAX, digits_max=DIGITS_MAX)

@@ -9,11 +9,10 @@ from typing import Any, Final
 
 import msgspec.json
 
-DEPTH_MAX: Final = 16  # of arrays and objects within each other
-DIGITS_MAX: Final = 256
-SHORT_BYTES: Final = 256  # too few for a number that is too long, or for a value whose work is worth counting
+from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
+from bft.rules.prices import Prices
+
 NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # of an operation, a table or a field
-_ITEM_WORK: Final = 64  # to make the Python object for a number, a string or a container
 _NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
 _AS_ARRAYS: Final = bytes.maketrans(b"{}", b"[]")
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
@@ -43,9 +42,9 @@ def loads(data: bytes) -> Any:
 
 
 def is_shallow(data: bytes) -> bool:
-    """Whether the brackets of a JSON text pair up within `DEPTH_MAX` levels.  Takes linear time, and no stack."""
+    """Whether the brackets of a JSON text pair up within `JSON_DEPTH_MAX` levels.  Takes linear time, and no stack."""
     brackets = _without_strings(data).translate(_AS_ARRAYS, _NO_BRACKETS)
-    for _ in range(DEPTH_MAX):
+    for _ in range(JSON_DEPTH_MAX):
         brackets = brackets.replace(b"[]", b"")
     return not brackets
 
@@ -60,9 +59,9 @@ def _without_strings(data: bytes) -> bytes:
     return b"".join(data.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2])
 
 
-def work_of(data: bytes) -> int:
+def work_of(data: bytes, prices: Prices) -> int:
     """The work to decode or encode `data`; see `ReadStore.charge`."""
-    return len(data) + _ITEM_WORK * (len(data) - len(data.translate(None, b',["{')))
+    return len(data) + prices.json_item * (len(data) - len(data.translate(None, b',["{')))
 
 
 def call_in(operation: bytes) -> tuple[str, dict[str, Any]] | None:

@@ -6,12 +6,16 @@ from typing import Annotated, Final, NamedTuple, Protocol
 
 from msgspec import Meta
 
-from bft.errors import ApplicationError, BftError
+from bft.errors import BftError
 from bft.messagepack import pack, typed_reader
+from bft.rules.limits import (
+    EVENT_BYTES_PER_TENANT,
+    EVENT_RETENTION_S,
+    PAGE_EVENTS_MAX,
+    TOPIC_BYTES_MAX,
+)
+from bft.rules.refusals import RefusalKind
 
-TOPIC_BYTES_MAX: Final = 256
-DATA_BYTES_MAX: Final = 64 << 10
-PAGE_EVENTS_MAX: Final = 512  # otherwise a liar's answer could take ten times its length in a client's memory
 _OFFSETS: Final = struct.Struct(">QQ")
 
 
@@ -53,8 +57,8 @@ class ServiceEvent(NamedTuple):
 class EventRetention(NamedTuple):
     """How long an event stays, on the agreed clock, and how many bytes of events one tenant holds at most."""
 
-    seconds: int = 3600
-    tenant_bytes_max: int = 256 << 20
+    seconds: int = EVENT_RETENTION_S
+    tenant_bytes_max: int = EVENT_BYTES_PER_TENANT
 
 
 class Emit(Protocol):
@@ -82,7 +86,7 @@ class Subscription(NamedTuple):
     def decode(cls, encoded: bytes) -> "Subscription":
         """Raises ApplicationError."""
         if not 0 <= len(encoded) - _OFFSETS.size <= TOPIC_BYTES_MAX:
-            raise ApplicationError("bad_subscription", f"this takes two offsets and up to {TOPIC_BYTES_MAX} bytes")
+            raise RefusalKind.SUBSCRIPTION_MALFORMED.error(bytes_max=TOPIC_BYTES_MAX)
         first, since = _OFFSETS.unpack_from(encoded)
         return cls(first, since, encoded[_OFFSETS.size :])
 

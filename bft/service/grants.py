@@ -6,10 +6,9 @@ from operator import itemgetter
 from typing import Final, Literal, TypeAlias
 
 from bft.errors import ApplicationError
+from bft.rules.refusals import RefusalKind, quoted_key
 
 ROOT: Final = "root"  #: the built-in role that has every right and every other role
-DENIED: Final = "permission_denied"  #: the code of the error with which a missing right is refused
-_SHOWN_BYTES_MAX: Final = 64
 
 Access: TypeAlias = Literal["read", "write"]  #: the kinds of access to a key
 Range: TypeAlias = tuple[bytes, bytes | None]  # start <= key < end; None: to the last key
@@ -69,7 +68,7 @@ class Grants:
     def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
         """Raise ApplicationError unless `may`; the error names the missing right."""
         if not self.may(access, start, end):
-            raise ApplicationError(DENIED, f"{self.name} has no right to {access} {described(start, end)}")
+            raise _denial(self.name, access, start, end)
 
     @property
     def writes(self) -> bool:
@@ -81,20 +80,17 @@ class Grants:
         return role in self._roles or ROOT in self._roles
 
 
-def described(start: bytes, end: bytes | None) -> str:
-    """A range of keys in an error or a table; the same on every replica."""
+def _denial(name: str, access: Access, start: bytes, end: bytes | None) -> ApplicationError:
+    """The refusal that describes the range best."""
     if end == start + b"\0":
-        return shown(start)
+        return RefusalKind.KEY_DENIED.error(name=name, access=access, key=quoted_key(start))
+    if end is None and not start:
+        return RefusalKind.ALL_KEYS_DENIED.error(name=name, access=access)
     if end is None:
-        return f"{shown(start)} and all keys after it" if start else "all keys"
+        return RefusalKind.LAST_KEYS_DENIED.error(name=name, access=access, start=quoted_key(start))
     if start and start[:-1] == end[:-1] and start[-1:] < end[-1:] == bytes([start[-1] + 1]):
-        return f"all keys that begin with {shown(start)}"
-    return f"the keys from {shown(start)} to {shown(end)}"
-
-
-def shown(key: bytes) -> str:
-    """A key in an error; the same on every replica."""
-    return repr(key[:_SHOWN_BYTES_MAX])[1:] + "..." * (len(key) > _SHOWN_BYTES_MAX)
+        return RefusalKind.PREFIX_DENIED.error(name=name, access=access, prefix=quoted_key(start))
+    return RefusalKind.RANGE_DENIED.error(name=name, access=access, start=quoted_key(start), end=quoted_key(end))
 
 
 def _merged(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:

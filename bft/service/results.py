@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Final
 
+from bft.errors import ApplicationError
 from bft.messagepack import pack_strict, unpack_bounded
+from bft.rules.limits import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
+from bft.rules.versions import Rules
 
-CODE_LENGTH_MAX: Final = 32
-MESSAGE_LENGTH_MAX: Final = 256
 SHORT_RESULT_BYTES_MAX: Final = 1024  # a digest in place of so few bytes would save nothing
 _OK: Final = b"\x00"
 _ERROR: Final = b"\x01"
@@ -46,6 +47,11 @@ def encode_error(code: str, message: str) -> bytes:
     return _ERROR + pack_strict([code, text[:MESSAGE_LENGTH_MAX]])
 
 
+def encode_refusal(error: ApplicationError, rules: Rules) -> bytes:
+    """Return the result of an operation that raised `error`.  Raises as `encode_error` does."""
+    return encode_error(error.code, rules.message_of(error))
+
+
 def decode_result(encoded: bytes) -> Ok | NotOk:
     """Return the result that `encoded` holds; ValueError for any other bytes."""
     kind = encoded[:1]
@@ -56,6 +62,11 @@ def decode_result(encoded: bytes) -> Ok | NotOk:
             case [str(code), str(message)]:
                 return NotOk(code, message)
     raise ValueError("not an encoded result")
+
+
+def is_ok(encoded: bytes) -> bool:
+    """Return whether the encoded result is that of an operation that took effect."""
+    return encoded.startswith(_OK)
 
 
 def has_code(encoded: bytes, code: str) -> bool:

@@ -17,22 +17,23 @@ import msgspec.json
 from msgspec import NODEFAULT, Meta, Struct
 from msgspec import inspect as kinds
 
-from bft.service.canonical import DEPTH_MAX, DIGITS_MAX, NAME, dumps
+from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
+from bft.rules.refusals import KEY_PLACE, LENGTH_UNITS, TYPE_WORDS, TypedRefusal, quoted_name
+from bft.service.canonical import NAME, dumps
 
 Schema: TypeAlias = dict[str, Any]
 
 _SINCE: Final = "bft.since"
-_LEVELS_MAX: Final = DEPTH_MAX - 2  # a call and its arguments are two more
+_LEVELS_MAX: Final = JSON_DEPTH_MAX - 2  # a call and its arguments are two more
 _NUMBER_END: Final = 10**DIGITS_MAX
-_SHOWN_MAX: Final = 40
 _UNICODE_SYNTAX: Final = re.compile(r"\\[wdsb]|\(\?[a-z-]", re.IGNORECASE)  # in a pattern; a flag may be one too
 _BOUNDS: Final = {"gt": "exclusiveMinimum", "ge": "minimum", "lt": "exclusiveMaximum", "le": "maximum"}
-_RELATIONS: Final[dict[str, tuple[Callable[[int, int], bool], str]]] = {
-    "exclusiveMinimum": (operator.gt, "greater than"),
-    "minimum": (operator.ge, "at least"),
-    "exclusiveMaximum": (operator.lt, "less than"),
-    "maximum": (operator.le, "at most"),
-    "multipleOf": (lambda value, factor: value % factor == 0, "a multiple of"),
+_RELATIONS: Final[dict[str, tuple[Callable[[int, int], bool], TypedRefusal]]] = {
+    "exclusiveMinimum": (operator.gt, TypedRefusal.NOT_GREATER),
+    "minimum": (operator.ge, TypedRefusal.BELOW_MINIMUM),
+    "exclusiveMaximum": (operator.lt, TypedRefusal.NOT_LESS),
+    "maximum": (operator.le, TypedRefusal.ABOVE_MAXIMUM),
+    "multipleOf": (lambda value, factor: value % factor == 0, TypedRefusal.NOT_MULTIPLE),
 }
 _JSON_TYPES: Final[dict[type, str]] = {
     bool: "boolean",
@@ -41,14 +42,6 @@ _JSON_TYPES: Final[dict[type, str]] = {
     list: "array",
     dict: "object",
     type(None): "null",
-}
-_WORDS: Final = {
-    "null": "null",
-    "boolean": "true or false",
-    "integer": "an integer",
-    "string": "a string",
-    "array": "an array",
-    "object": "an object",
 }
 _ADVICE: Final[dict[type, str]] = {
     kinds.FloatType: "a float, whose arithmetic differs between machines: count in cents or another small unit",
@@ -80,6 +73,10 @@ def since(version: int) -> Meta:
 
 class Mismatch(ValueError):
     """A value does not fit its schema.  The text says where and why, and is the same at every replica."""
+
+    def __init__(self, kind: TypedRefusal, **fields: int | str) -> None:
+        self.refusal: Final = kind.error(**fields)
+        super().__init__(self.refusal.message)
 
 
 # --- from a type to its schema
@@ -240,7 +237,7 @@ def _union(members: list[Schema], where: str) -> Schema:
         elif name == "object":  # msgspec has made sure that they have tags
             merged += sorted(same, key=_tag)
         else:
-            raise TypeError(f"{where} is a union in which two members are {_WORDS[name]}")
+            raise TypeError(f"{where} is a union in which two members are {TYPE_WORDS[name]}")
     if not merged:
         raise TypeError(f"{where} has no values that are a str or an int")
     return merged[0] if len(merged) == 1 else {"anyOf": merged}
@@ -260,12 +257,12 @@ def conform(value: Any, schema: Schema, where: str) -> Any:
     """
     schema = _alternative(value, schema, where)
     if type(value) is list:
-        _check_length(len(value), schema, "Items", where, "items")
+        _check_length(len(value), schema, "Items", where)
         return [conform(item, _item(schema, at), f"{where}[{at}]") for at, item in enumerate(value)]
     if type(value) is dict:
         return {key: conform(value[key], *part) for key, part in _fields(value, schema, where).items()}
     if "enum" in schema and value not in schema["enum"]:
-        raise Mismatch(f"{where} must be one of {', '.join(map(shown, schema['enum']))}")
+        raise Mismatch(TypedRefusal.WRONG_CHOICE, where=where, choices=", ".join(map(quoted_name, schema["enum"])))
     if type(value) is int:
         _check_integer(value, schema, where)
     elif type(value) is str:
@@ -307,62 +304,67 @@ def _alternative(value: Any, schema: Schema, where: str) -> Schema:
         return schema
     fitting = [each for each in alternatives(schema) if each["type"] == kind]
     if not fitting:
-        expected = dict.fromkeys([_WORDS[each["type"]] for each in alternatives(schema)])
-        raise Mismatch(f"{where} must be {' or '.join(expected)}")
+        expected = dict.fromkeys([TYPE_WORDS[each["type"]] for each in alternatives(schema)])
+        raise Mismatch(TypedRefusal.WRONG_TYPE, where=where, types=" or ".join(expected))
     if len(fitting) == 1:
         return fitting[0]
     field, tags = next(iter(fitting[0]["properties"])), [_tag(each) for each in fitting]
     if value.get(field) not in tags:
-        raise Mismatch(f"{where}.{field} must be one of {', '.join(map(shown, tags))}")
+        raise Mismatch(TypedRefusal.WRONG_CHOICE, where=f"{where}.{field}", choices=", ".join(map(quoted_name, tags)))
     return fitting[tags.index(value[field])]
 
 
 def _fields(value: dict[str, Any], schema: Schema, where: str) -> dict[str, tuple[Schema, str]]:
     """The schema and the place of each key of an object, in the canonical order."""
     if "properties" not in schema:
-        _check_length(len(value), schema, "Properties", where, "keys")
-        keys = [conform(key, schema["propertyNames"], f"a key of {where}") for key in sorted(value)]
-        return {key: (schema["additionalProperties"], f"{where}[{shown(key)}]") for key in keys}
+        _check_length(len(value), schema, "Properties", where)
+        place = KEY_PLACE.format(where=where)
+        keys = [conform(key, schema["propertyNames"], place) for key in sorted(value)]
+        return {key: (schema["additionalProperties"], f"{where}[{quoted_name(key)}]") for key in keys}
     properties = schema["properties"]
     if unknown := [key for key in value if key not in properties]:
-        raise Mismatch(f"{where} has no {shown(unknown[0])}; it takes {', '.join(properties) or 'nothing'}")
+        if not properties:
+            raise Mismatch(TypedRefusal.FIELD_OF_EMPTY_RECORD, where=where, field=quoted_name(unknown[0]))
+        raise Mismatch(
+            TypedRefusal.FIELD_UNKNOWN, where=where, field=quoted_name(unknown[0]), fields=", ".join(properties)
+        )
     if missing := [key for key in schema["required"] if key not in value]:
-        raise Mismatch(f"{where} needs {', '.join(missing)}")
+        raise Mismatch(TypedRefusal.FIELDS_MISSING, where=where, fields=", ".join(missing))
     return {key: (part, f"{where}.{key}") for key, part in properties.items() if key in value}
 
 
 def _check_integer(value: int, schema: Schema, where: str) -> None:
     if not -_NUMBER_END < value < _NUMBER_END:
-        raise Mismatch(f"{where} must have at most {DIGITS_MAX} digits")
+        raise Mismatch(TypedRefusal.TOO_MANY_DIGITS, where=where, digits_max=DIGITS_MAX)
     for keyword, bound in schema.items():
         if keyword in _RELATIONS and not _RELATIONS[keyword][0](value, bound):
-            raise Mismatch(f"{where} must be {_RELATIONS[keyword][1]} {bound}")
+            raise Mismatch(_RELATIONS[keyword][1], where=where, bound=bound)
 
 
 def _check_string(value: str, schema: Schema, where: str) -> None:
     try:
         encoded = value.encode()
     except UnicodeEncodeError:
-        raise Mismatch(f"{where} must be valid Unicode") from None
+        raise Mismatch(TypedRefusal.NOT_UNICODE, where=where) from None
     if "contentEncoding" in schema:
         try:
             decoded = b64decode(encoded)
         except ValueError:
             decoded = b""
         if b64encode(decoded) != encoded:
-            raise Mismatch(f"{where} must be base64, with padding")
-        _check_length(len(decoded), schema, "Bytes", where, "bytes")
-    _check_length(len(value), schema, "Length", where, "characters")
+            raise Mismatch(TypedRefusal.NOT_BASE64, where=where)
+        _check_length(len(decoded), schema, "Bytes", where)
+    _check_length(len(value), schema, "Length", where)
     if "pattern" in schema and not _compiled(schema["pattern"]).search(value):
-        raise Mismatch(f"{where} must match {schema['pattern']}")
+        raise Mismatch(TypedRefusal.PATTERN_MISMATCH, where=where, pattern=schema["pattern"])
 
 
-def _check_length(length: int, schema: Schema, keyword: str, where: str, unit: str) -> None:
+def _check_length(length: int, schema: Schema, keyword: str, where: str) -> None:
     own = "x-" * (keyword == "Bytes")  # JSON Schema has no keyword for the length of decoded bytes
     if length < (least := schema.get(f"{own}min{keyword}", 0)):
-        raise Mismatch(f"{where} must have at least {least} {unit}")
+        raise Mismatch(TypedRefusal.TOO_SHORT, where=where, bound=least, unit=LENGTH_UNITS[keyword])
     if length > (most := schema.get(f"{own}max{keyword}", length)):
-        raise Mismatch(f"{where} must have at most {most} {unit}")
+        raise Mismatch(TypedRefusal.TOO_LONG, where=where, bound=most, unit=LENGTH_UNITS[keyword])
 
 
 @lru_cache(maxsize=256)
@@ -370,8 +372,3 @@ def _compiled(pattern: str) -> re.Pattern[str]:
     """A pattern as JSON Schema reads it: `$` does not match before a last line feed."""
     strict = re.sub(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|\$", lambda part: r"\Z" if part[0] == "$" else part[0], pattern)
     return re.compile(strict)
-
-
-def shown(value: object) -> str:
-    """A name or a choice in a refusal; in ASCII, because Pythons differ on what is printable."""
-    return ascii(value[:_SHOWN_MAX] if isinstance(value, str) else value)

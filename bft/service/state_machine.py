@@ -10,13 +10,11 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
-from bft.errors import ApplicationError
+from bft.rules.prices import Prices
+from bft.rules.refusals import RefusalKind
 from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
 from bft_crypto.names import member_of, tenant_of
-
-OPERATION_WORK_MAX: Final = 32 << 20  #: the most work of one operation or query; see `ReadStore`
-STORE_BYTES_MAX: Final = 2 << 30  # of a service's data, unless cluster.toml or an administrator says otherwise
 
 
 class ReadStore(Protocol):
@@ -30,6 +28,11 @@ class ReadStore(Protocol):
     @property
     def work(self) -> int:
         """The cost of the operation or query so far."""
+        ...
+
+    @property
+    def prices(self) -> Prices:
+        """The prices of work in the version of execution in force.  Only bft's own code may depend on them."""
         ...
 
     @property
@@ -106,6 +109,10 @@ class ReadView:
     def work(self) -> int:
         return self._store.work
 
+    @property
+    def prices(self) -> Prices:
+        return self._store.prices
+
 
 class ReadContext(Struct, frozen=True, kw_only=True):
     """Everything that a query may depend on: the client, and store, seq and time after the last ordered operation."""
@@ -143,9 +150,9 @@ class ReadContext(Struct, frozen=True, kw_only=True):
         While access control is disabled no client has a role, so that a forgotten `access_control` opens nothing.
         """
         if self.grants is None:
-            raise ApplicationError("permission_denied", f"this takes the role {role}, and access control is disabled")
+            raise RefusalKind.ROLES_DISABLED.error(role=f"{role}")
         if not self.grants.holds(role):
-            raise ApplicationError("permission_denied", f"{self.client_name} does not have the role {role}")
+            raise RefusalKind.ROLE_MISSING.error(name=self.client_name, role=f"{role}")
 
 
 class Context(ReadContext, frozen=True, kw_only=True):
@@ -216,7 +223,7 @@ class StateMachine(ABC):
         A read is ordered for a receipt, or when the replicas do not agree in time.  It then runs between the operations
         of a batch, before `end_batch`, and an exception counts as in `apply`.
         """
-        raise ApplicationError("no_queries", "this service answers no queries")
+        raise RefusalKind.NO_QUERIES.error()
 
     def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
         """Whether the client may see all events whose topic begins with `topic_prefix`, which may be any bytes.

@@ -5,7 +5,8 @@ from typing import Any, Final, Generic, TypeVar, get_args, get_origin, overload
 
 from msgspec import inspect as kinds
 
-from bft.errors import ApplicationError
+from bft.rules.limits import KEY_DIGITS_MAX
+from bft.rules.refusals import TypedRefusal
 from bft.service.state_machine import Context, ReadContext
 from bft.service.values import Codec
 
@@ -13,7 +14,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
 
-_NUMBER_END: Final = 10**20  # above every number of 64 bits
+_NUMBER_END: Final = 10**KEY_DIGITS_MAX
 _Part = tuple[Callable[[Any], bytes], Callable[[bytes], Any]]  # to bytes, and back
 
 
@@ -119,7 +120,7 @@ def _number_key(number: int) -> bytes:
     if type(number) is not int:
         raise TypeError(f"this part of a key is an int, not {type(number).__name__}")
     if not -_NUMBER_END <= number < _NUMBER_END:
-        raise ApplicationError("bad_key", "a number in a key has at most 20 digits")
+        raise TypedRefusal.KEY_NUMBER.error(digits_max=KEY_DIGITS_MAX)
     return b"%020d" % number if number >= 0 else b"-%020d" % (number + _NUMBER_END)
 
 

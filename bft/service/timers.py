@@ -13,6 +13,7 @@ from hashlib import sha256
 from typing import Any, Concatenate, Final, Generic, NamedTuple, ParamSpec
 
 from bft.messagepack import pack_strict, typed_reader
+from bft.rules.limits import TIME_NS_MAX, TIMER_RETRY_DOUBLINGS_MAX, TIMER_RETRY_NS
 from bft.service.calls import Method
 from bft.service.state_machine import Context, ReadStore
 from bft.service.tables import escaped
@@ -24,9 +25,6 @@ _CALLS: Final = b"$timers/"  # no table has such a name
 _TURNS: Final = b"$turns/"
 _TURNS_END: Final = b"$turns0"
 _TURN: Final = b"$turn/"
-_TIME_MAX_NS: Final = (1 << 63) - 1
-_RETRY_NS: Final = 10**9
-_RETRY_DOUBLINGS_MAX: Final = 10  # 17 minutes
 
 
 class Scheduled(NamedTuple):
@@ -83,7 +81,7 @@ def take_first(ctx: Context) -> Scheduled:
 def postpone_first(ctx: Context) -> None:
     """The first call has failed: let the others go first."""
     failed = take_first(ctx)
-    pause_ns = _RETRY_NS << min(failed.failures, _RETRY_DOUBLINGS_MAX)
+    pause_ns = TIMER_RETRY_NS << min(failed.failures, TIMER_RETRY_DOUBLINGS_MAX)
     _put(ctx, ctx.time_ns + pause_ns, failed._replace(failures=failed.failures + 1))
 
 
@@ -91,7 +89,7 @@ def _put(ctx: Context, at_ns: int, scheduled: Scheduled) -> None:
     if type(at_ns) is not int:
         raise TypeError("a timer's time is an int, in nanoseconds of the agreed clock")
     # Not before the next batch: otherwise a client could put its timers ahead of all that are due.
-    time = _time(min(max(at_ns, ctx.time_ns + 1), _TIME_MAX_NS))
+    time = _time(min(max(at_ns, ctx.time_ns + 1), TIME_NS_MAX))
     tenant = escaped(tenant_of(scheduled.client_name))
     digest = sha256(pack_strict(scheduled[:2])).hexdigest()[:32].encode()
     ctx.store.put(b"%s%s/%s/%s" % (_CALLS, tenant, time, digest), pack_strict(scheduled))

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, Pa
 
 from msgspec.structs import asdict, replace
 
-from bft.errors import ApplicationError
+from bft.rules.limits import TIMERS_PER_BATCH
+from bft.rules.refusals import TypedRefusal
 from bft.service import timers
-from bft.service.calls import BAD_OPERATION, NO_CALL, Method
+from bft.service.calls import Method, malformed_call
 from bft.service.canonical import NAME, dumps_in_order
 from bft.service.schema import summary_of
 from bft.service.state_machine import Context, ReadContext, ReadStore, StateMachine
@@ -83,8 +84,7 @@ class Operation(Method, Generic[C, P, R]):
         try:
             value: R = self.result.decode(result)
         except (ValueError, RecursionError) as error:
-            text = f"{self.name} was executed, but the cluster's service declares another result: {error}"
-            raise ApplicationError("bad_result", text) from None
+            raise TypedRefusal.RESULT_MISMATCH.error(name=self.name, error=str(error)) from None
         return value
 
 
@@ -140,7 +140,7 @@ class Service(StateMachine):
     replicas could not agree on, such as a float or a set.
     """
 
-    due_calls_max = 100
+    due_calls_max = TIMERS_PER_BATCH
     _operations: ClassVar[Mapping[bytes, _AnyOperation]] = {}  # by the bytes before a call's first comma
     _timers: ClassVar[Mapping[bytes, Timer[...]]] = {}
     _topics: ClassVar[Mapping[str, Topic[Any]]] = {}
@@ -170,15 +170,16 @@ class Service(StateMachine):
             return self.describe(ctx.version, documented=False)
         called = self._called(ctx, operation)
         if not called.is_query:
-            raise ApplicationError(BAD_OPERATION, f"{called.name} may write, so it is no query: call it")
+            raise TypedRefusal.QUERY_WRITES.error(name=called.name)
         return self._execute(called, ctx, operation)
 
     def _called(self, ctx: ReadContext, call: bytes) -> _AnyOperation:
         called = self._operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0])
         if called is None or called.since > ctx.version:
+            if not call.startswith(b'["'):
+                raise malformed_call()
             names = sorted([each.name for each in self._operations.values() if each.since <= ctx.version])
-            known = f"no such operation; the service has {', '.join(names)}"
-            raise ApplicationError(BAD_OPERATION, known if call.startswith(b'["') else NO_CALL)
+            raise TypedRefusal.OPERATION_UNKNOWN.error(names=", ".join(names))
         return called
 
     def _execute(self, called: _AnyOperation, ctx: ReadContext, call: bytes) -> bytes:

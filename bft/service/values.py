@@ -5,14 +5,13 @@ from typing import Final, Generic, TypeVar
 
 import msgspec.json
 
-from bft.errors import ApplicationError
-from bft.service.canonical import DIGITS_MAX, SHORT_BYTES, dumps, dumps_in_order, has_long_number, work_of
+from bft.rules.limits import DIGITS_MAX
+from bft.rules.refusals import TypedRefusal
+from bft.service.canonical import dumps, dumps_in_order, has_long_number, work_of
 from bft.service.schema import Schema, SchemaWriter, without_later_fields
 from bft.service.state_machine import ReadContext
 
 T = TypeVar("T")
-
-NO_ENCODING: Final = f"an integer has at most {DIGITS_MAX} digits, and a string is valid Unicode"
 
 
 class Codec(Generic[T]):
@@ -47,21 +46,23 @@ class Codec(Generic[T]):
         try:
             data = dumps(value)
         except ValueError:
-            raise ApplicationError("bad_value", NO_ENCODING) from None
-        if len(data) > SHORT_BYTES and has_long_number(data):
-            raise ApplicationError("bad_value", NO_ENCODING)
+            raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX) from None
+        if len(data) > DIGITS_MAX and has_long_number(data):
+            raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX)
         try:
             data = dumps(self.decode(data))  # as the declared type: without the further fields of a subclass
         except ValueError as error:
             raise TypeError(f"{self._where} has another type than declared: {error}") from None
         if ctx.version < self.newest:
             data = dumps_in_order(without_later_fields(msgspec.json.decode(data), self.schema(ctx.version)))
-        if len(data) > SHORT_BYTES:
-            ctx.store.charge(2 * work_of(data))
+        prices = ctx.store.prices
+        if len(data) > prices.free_json_bytes:
+            ctx.store.charge(prices.encoding_factor * work_of(data, prices))
         return data
 
     def read(self, ctx: ReadContext, data: bytes) -> T:
         """As `decode`, at the client's cost."""
-        if len(data) > SHORT_BYTES:
-            ctx.store.charge(work_of(data))
+        prices = ctx.store.prices
+        if len(data) > prices.free_json_bytes:
+            ctx.store.charge(work_of(data, prices))
         return self.decode(data)

@@ -11,12 +11,12 @@ import random
 from collections import defaultdict
 from typing import Final
 
-from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision, rejection_of
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy, Rule
 from bft.protocol.messages import ClientKey, Digest, Seq
 from bft.rounds.ports import Remote
+from bft.rules.limits import STORE_BYTES_MAX, VALID_NS_MAX
 from bft.service import ApplicationError
-from bft.service.state_machine import STORE_BYTES_MAX
 from bft.sim.signatures.symbolic import (
     SymbolicAuthority,
     SymbolicMemberKeys,

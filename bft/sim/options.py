@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Any
 
 from bft.protocol.parameters import Parameters
-from bft.service.state_machine import STORE_BYTES_MAX
+from bft.rules.limits import STORE_BYTES_MAX
 from bft.sim.attacks import RequestStream, Sabotage, draw_sabotage, draw_tenants
 from bft.sim.byzantine import draw
 from bft.sim.byzantine_clients import SWARM as CLIENT_SWARM

@@ -13,7 +13,7 @@ from bft.client.protocol.collector import AcceptedOutcome
 from bft.codec import QueryAnswer
 from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind
-from bft.governance.settings import TIMEOUTS, encode_settings
+from bft.governance.settings import encode_settings
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -24,6 +24,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Beginning
 from bft.rounds.in_transit import LARGE_BYTES
+from bft.rules.limits import TIMEOUTS
 from bft.sim.adversary import Adversary, Saboteur
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.combinators import Together
@@ -291,7 +292,7 @@ class Simulation(Carrier):
         """All have the new code now, and nobody is left behind."""
         self.clients[0].propose(CommandKind.UPGRADE, str(UPGRADED).encode())
         self._settle()
-        versions = {host.state.versions for host in self.correct if host.core is not None}
+        versions = {host.state.in_force.versions for host in self.correct if host.core is not None}
         if versions != {UPGRADED}:
             raise self._violation(f"after the upgrade replicas execute by {', '.join(map(str, versions))}")
 

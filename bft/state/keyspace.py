@@ -8,7 +8,9 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, Self
 
-from bft.service import ApplicationError
+from bft.rules.limits import STORE_KEY_BYTES_MAX, STORE_KEY_OVERHEAD_BYTES, STORE_VALUE_BYTES_MAX
+from bft.rules.refusals import RefusalKind
+from bft.rules.versions import NEWEST, RULES
 from bft.state.nodes import TreeNode
 from bft.state.overlay import Overlay
 from bft.state.path_work import PaidNodes
@@ -16,22 +18,9 @@ from bft.state.quotas import Excess, Limits, Quotas, Usage
 from bft.state.tree import Tree
 from bft.state.working_tree import WorkingTree
 
-KEY_BYTES_MAX: Final = 4096
-VALUE_BYTES_MAX: Final = 2 << 20
-_KEY_OVERHEAD: Final = 512  # bytes that a key counts for the store's size, in addition to the key and the value
 _KEY_CREDIT: Final = 1024  # see `key_credit`
 _PUT_DEBIT: Final = 8
 
-# --- work: one unit is about 5 ns of CPU time, or one byte of a result ------------------------------------------
-_READ_WORK: Final = 1024  # a path through the tree, whose leaf comes from the page cache
-_RANGE_WORK: Final = 1024
-_RANGE_KEY_WORK: Final = 512  # also for a key that the range skips, because the operation has deleted the key
-_WRITE_WORK: Final = 2048  # the leaf is hashed, and goes to the disk
-_BYTES_OF_WORK_SHIFT: Final = 1  # two bytes of a key or a value are one unit
-_USAGE_WORK: Final = 8192  # two paths, with the sums along them
-# A large value is read from its block even if the caller looks at no byte of the value.
-_LOADED_BYTES: Final = 8192
-_LOAD_WORK: Final = 1024
 _REMEMBERED_BYTES_MAX: Final = 1024
 
 _Record = tuple[bytes, int] | tuple[None, None]  # the value, and the bytes that key and value count as
@@ -66,6 +55,7 @@ class KeySpace:
             each for each in uncounted if not any(each != other and each.startswith(other) for other in uncounted)
         }
         self._uncounted: Final = tuple(prefix + beginning for beginning in sorted(outermost))
+        self.prices = RULES[NEWEST].prices  # until the owner sets those of the version in force
         self.work = 0
         self.work_max = work_max
         self._was_too_much = False  # the work of some operation
@@ -82,18 +72,18 @@ class KeySpace:
 
     def begin_batch(self, *, is_even: bool) -> None:
         """The following operations share the price of their paths, which is nothing if the tree `is_even` now."""
-        self._paid_by_batch = None if is_even else PaidNodes()
+        self._paid_by_batch = None if is_even else PaidNodes(self.prices)
 
     def begin_query(self, *, is_even: bool) -> None:
         """Count the work of a read outside any operation.  Replicas answer different queries, so nothing is shared."""
-        self.work, self._paid = 0, None if is_even else PaidNodes()
+        self.work, self._paid = 0, None if is_even else PaidNodes(self.prices)
 
     def charge(self, work: int) -> None:
         """See `ReadStore.charge`."""
         self.work += work
         if self.work > self.work_max:
             self._was_too_much = True
-            raise ApplicationError("too_much_work", "one operation reads or writes too much: divide it")
+            raise RefusalKind.TOO_MUCH_WORK.error()
 
     def _charge_paths(self, keys: Iterable[bytes]) -> None:
         if self._paid is not None:
@@ -104,20 +94,22 @@ class KeySpace:
 
     def get(self, key: bytes) -> bytes | None:
         value = self._read(self._prefix + key)
-        self.charge(_READ_WORK if value is None else _READ_WORK + (len(value) >> _BYTES_OF_WORK_SHIFT))
+        prices = self.prices
+        self.charge(prices.read if value is None else prices.read + len(value) // prices.bytes_per_unit)
         return value
 
     def peek(self, key: bytes) -> bytes | None:
         """See `ReadStore.peek`."""
         value = self._read(self._prefix + key)
-        self.charge(_READ_WORK + len(value or b"") // _LOADED_BYTES * _LOAD_WORK)
+        prices = self.prices
+        self.charge(prices.read + len(value or b"") // prices.peeked_block_bytes * prices.peeked_block)
         return value
 
     def range(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """See `ReadStore.range`."""
-        self.charge(_RANGE_WORK)
+        self.charge(self.prices.range)
         low = self._prefix + start
         high = self._end if end is None else self._prefix + end
         self._charge_paths([high if reverse else low])
@@ -128,13 +120,13 @@ class KeySpace:
         low = self._prefix + start
         high = max(low, self._end if end is None else self._prefix + end)
         written = self._changed_keys(low, high)
-        self.charge(_USAGE_WORK + _READ_WORK * len(written))
+        self.charge(self.prices.count + self.prices.read * len(written))
         self._charge_paths([low, high, *written])
         size, keys = self._tree.usage(low, high)
         for key in written:
             old, new = self._tree.size_of(key), self._changed[key][1]
             size, keys = size + (new or 0) - (old or 0), keys + (new is not None) - (old is not None)
-        return keys, size + keys * _KEY_OVERHEAD
+        return keys, size + keys * STORE_KEY_OVERHEAD_BYTES
 
     def _read(self, key: bytes) -> bytes | None:
         record = self._changed.get(key) or self._read_records.get(key)
@@ -162,13 +154,14 @@ class KeySpace:
         if written := self._changed_keys(low, high):
             unplaced = ((key, None, 0) for key in (reversed(written) if reverse else written))
             places = merge(places, unplaced, key=itemgetter(0), reverse=reverse)
+        prices = self.prices
         previous = None
         for key, leaf, at in places:
             if key == previous:
                 continue
             previous = key
             value = changed[key][0] if leaf is None or key in changed else tree.value_at(leaf, at)
-            self.charge(_RANGE_KEY_WORK + (len(key) + len(value or b"") >> _BYTES_OF_WORK_SHIFT))
+            self.charge(prices.range_key + (len(key) + len(value or b"")) // prices.bytes_per_unit)
             if value is not None:
                 yield key[strip:], value
 
@@ -186,23 +179,23 @@ class KeySpace:
 
     def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
         """See `ReadWriteStore.put`."""
-        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
-            raise ApplicationError("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes")
-        if type(value) is not bytes or (size := len(value)) > VALUE_BYTES_MAX:
-            raise ApplicationError("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes")
+        if type(key) is not bytes or not 0 < len(key) <= STORE_KEY_BYTES_MAX:
+            raise RefusalKind.STORE_KEY_LENGTH.error(bytes_max=STORE_KEY_BYTES_MAX)
+        if type(value) is not bytes or (size := len(value)) > STORE_VALUE_BYTES_MAX:
+            raise RefusalKind.STORE_VALUE_LENGTH.error(bytes_max=STORE_VALUE_BYTES_MAX)
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
-        if counts_as is not None and (type(counts_as) is not int or not 0 <= counts_as <= VALUE_BYTES_MAX):
-            raise ValueError(f"a value counts as 0..{VALUE_BYTES_MAX} bytes")
+        if counts_as is not None and (type(counts_as) is not int or not 0 <= counts_as <= STORE_VALUE_BYTES_MAX):
+            raise ValueError(f"a value counts as 0..{STORE_VALUE_BYTES_MAX} bytes")
         key = self._prefix + key
-        self.charge(_WRITE_WORK + (len(key) + size >> _BYTES_OF_WORK_SHIFT))
+        self.charge(self.prices.write + (len(key) + size) // self.prices.bytes_per_unit)
         if self._paid is not None:
             self.charge(self._tree.path_work(key, self._paid, is_write=True))
         size = len(key) + (size if counts_as is None else counts_as)
         if not key.startswith(self._uncounted):
             old = self._size_of(key)
             self.key_credit -= _PUT_DEBIT * size + _KEY_CREDIT * (old is None)
-            if grown := size + _KEY_OVERHEAD if old is None else size - old:
+            if grown := size + STORE_KEY_OVERHEAD_BYTES if old is None else size - old:
                 self.size += grown
                 if self._quotas is not None:
                     self._quotas.count(key, grown, old is None)
@@ -212,14 +205,14 @@ class KeySpace:
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
         key = self._prefix + key
-        self.charge(_WRITE_WORK)
+        self.charge(self.prices.write)
         if self._paid is not None:
             self.charge(self._tree.path_work(key, self._paid, is_write=True))
         old = self._size_of(key)
         if old is None:
             return False
         if not key.startswith(self._uncounted):
-            size = old + _KEY_OVERHEAD
+            size = old + STORE_KEY_OVERHEAD_BYTES
             self.size -= size
             self.key_credit += len(key) + _KEY_CREDIT
             if self._quotas is not None:
@@ -231,7 +224,7 @@ class KeySpace:
         """See `ReadWriteStore.defer`."""
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
-        self.charge(size >> _BYTES_OF_WORK_SHIFT)
+        self.charge(size // self.prices.bytes_per_unit)
         self.deferred.append(note)
         self.deferred_bytes += size
 
@@ -304,7 +297,7 @@ class KeySpace:
             if uncounted.startswith(prefix):
                 without = self._tree.usage(uncounted, _end_of(uncounted))
                 size, keys = size - without.bytes, keys - without.keys
-        return Usage(size + keys * _KEY_OVERHEAD, keys)
+        return Usage(size + keys * STORE_KEY_OVERHEAD_BYTES, keys)
 
     # --- a dry run ----------------------------------------------------------------------------------------------------
 

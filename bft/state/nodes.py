@@ -26,11 +26,11 @@ from typing import Annotated, Any, Final, TypeAlias
 from msgspec import Meta, Struct
 
 from bft.messagepack import pack, typed_reader
+from bft.rules.limits import PAGE_BYTES
 
 HASH_BYTES: Final = 32
 GENERATION_BYTES: Final = 8
 NAME_BYTES: Final = GENERATION_BYTES + HASH_BYTES
-PAGE_BYTES: Final = 4096
 RECORD: Final = b"\x00"
 LEAF: Final = b"\x01"
 INNER: Final = b"\x02"

@@ -11,26 +11,20 @@ The price follows from the keys in the nodes and from the calls of the batch, ne
 
 from typing import Final
 
-from bft.state.nodes import PAGE_BYTES, TreeNode
-
-EVEN_HEIGHT_MAX: Final = 4  # five levels hold a full store of short keys
-EVEN_LONG_KEYS_MAX: Final = 256  # their nodes stay in memory
-LONG_KEY_BYTES: Final = 512  # longer keys make nodes of several pages
-
-PAID_PATH_WORK: Final = 384  # to walk a path whose nodes are paid for
-_NODE_WORK: Final = 512  # to walk any other path, for each node
-_READ_BYTES: Final = 8  # of a node are one unit, to load the node
-_WRITTEN_BYTES: Final = 2  # likewise, to hash and store the node
-_INCLUDED_BYTES: Final = 2 * PAGE_BYTES  # the fixed prices cover a leaf and its parent
-# The nodes above are few, and stay in memory.  Without a limit, one put next to long keys would not be small.
-_PATH_BYTES_MAX: Final = 64 << 10
-_PAID_NODES_MAX: Final = 256  # fewer than a replica keeps in memory, however long the keys
+from bft.rules.limits import (
+    PAID_NODES_MAX,
+    PATH_BYTES_MAX,
+    PATH_INCLUDED_BYTES,
+)
+from bft.rules.prices import Prices
+from bft.state.nodes import TreeNode
 
 
 class PaidNodes:
     """The nodes that one batch, or one query, has paid for lately."""
 
-    def __init__(self) -> None:
+    def __init__(self, prices: Prices) -> None:
+        self.prices: Final = prices
         self._paid: Final[dict[tuple[int, bytes], bool]] = {}  # by height and first key: whether for a write
 
     def has(self, leaf: TreeNode, *, is_write: bool) -> bool:
@@ -40,7 +34,7 @@ class PaidNodes:
     def pay(self, path: list[TreeNode], *, is_write: bool) -> int:
         """Return the work of a path, and note that its nodes are paid for."""
         paid, read, written = self._paid, 0, 0
-        if len(paid) > _PAID_NODES_MAX:
+        if len(paid) > PAID_NODES_MAX:
             paid.clear()
         for node in reversed(path):
             place = node.height, node.keys[0]
@@ -50,8 +44,10 @@ class PaidNodes:
             size = node.disk_bytes
             read += size * (before is None)
             written += size * is_write
-        return _NODE_WORK * len(path) + _priced(read) // _READ_BYTES + _priced(written) // _WRITTEN_BYTES
+        loading = _priced(read) // self.prices.loaded_node_bytes_per_unit
+        writing = _priced(written) // self.prices.written_node_bytes_per_unit
+        return self.prices.path_node * len(path) + loading + writing
 
 
 def _priced(size: int) -> int:
-    return min(size, _PATH_BYTES_MAX) - _INCLUDED_BYTES if size > _INCLUDED_BYTES else 0
+    return min(size, PATH_BYTES_MAX) - PATH_INCLUDED_BYTES if size > PATH_INCLUDED_BYTES else 0

@@ -3,8 +3,6 @@
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
-QUOTAS_MAX: Final = 100
-
 Limits: TypeAlias = tuple[int | None, int | None]  # bytes and keys at most; None: any number
 
 

@@ -6,7 +6,7 @@ from hashlib import sha256
 from typing import Final, Self
 
 from bft.invariants import invariant
-from bft.service import OPERATION_WORK_MAX
+from bft.rules.limits import OPERATION_WORK_MAX
 from bft.state.blocks import Blocks
 from bft.state.garbage import GarbageCollector
 from bft.state.keyspace import KeySpace

@@ -6,7 +6,7 @@ from typing import Final
 
 from bft.state.blocks import Blocks
 from bft.state.nodes import TreeNode, name_of, record_value
-from bft.state.path_work import PAID_PATH_WORK, PaidNodes
+from bft.state.path_work import PaidNodes
 from bft.state.quotas import Usage
 
 
@@ -68,7 +68,7 @@ class Tree:
     def path_work(self, key: bytes, paid: PaidNodes, *, is_write: bool) -> int:
         """Pay for the path to the leaf in which `key` is, or would be: see `bft.state.path_work`."""
         if paid.has(self._leaf_for(key), is_write=is_write):
-            return PAID_PATH_WORK
+            return paid.prices.paid_path
         path = [node := self._node(self._top)]
         while node.height:
             path.append(node := self._node(node.links[child_for(node, key)]))

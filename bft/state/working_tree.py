@@ -15,11 +15,21 @@ from hashlib import sha256
 from itertools import chain
 from typing import Any, Final
 
+from bft.rules.limits import (
+    CHILD_ENTRY_BYTES,
+    EVEN_HEIGHT_MAX,
+    EVEN_LONG_KEYS_MAX,
+    INLINE_VALUE_BYTES_MAX,
+    LEAF_ENTRY_BYTES,
+    LONG_KEY_BYTES,
+    NODE_BYTES_MAX,
+    PAGE_BYTES,
+    PART_ENTRIES_MIN,
+)
 from bft.state.blocks import Blocks
 from bft.state.nodes import (
     ENTRY_MEMORY_BYTES,
     NODE_MEMORY_BYTES,
-    PAGE_BYTES,
     TreeNode,
     encode_node,
     encode_record,
@@ -27,20 +37,12 @@ from bft.state.nodes import (
     name_of,
     record_outline,
 )
-from bft.state.path_work import EVEN_HEIGHT_MAX, EVEN_LONG_KEYS_MAX, LONG_KEY_BYTES
 from bft.state.snapshot import Snapshot
 from bft.state.tree import Tree, child_for
 
-# These decide the shape, so a change is a change of the execution's version.
-_SHORT_VALUE_BYTES_MAX: Final = 512
-_NODE_BYTES_MAX: Final = 4000  # with its headers, less than PAGE_BYTES
-_RECORD_BYTES: Final = 40  # that a record takes in a leaf, besides key and short value
-_CHILD_BYTES: Final = 50  # that a child takes in an inner node, besides the key
-_PART_ENTRIES_MIN: Final = 4
-
 CHANGED_BYTES_MAX: Final = 32 << 20  # of memory, for the changed nodes
 _HOT_KEYS_MAX: Final = 16_384
-HOT_BYTES_MAX: Final = _HOT_KEYS_MAX * (_SHORT_VALUE_BYTES_MAX + 200)  # of memory; the key is the leaf's
+HOT_BYTES_MAX: Final = _HOT_KEYS_MAX * (INLINE_VALUE_BYTES_MAX + 200)  # of memory; the key is the leaf's
 
 
 class WorkingTree(Tree):
@@ -82,7 +84,7 @@ class WorkingTree(Tree):
     @property
     def unstored_bytes(self) -> int:
         """About the space that the changed nodes will take."""
-        return len(self._changed) * PAGE_BYTES * (1 if self.long_keys <= EVEN_LONG_KEYS_MAX else 2 * _PART_ENTRIES_MIN)
+        return len(self._changed) * PAGE_BYTES * (1 if self.long_keys <= EVEN_LONG_KEYS_MAX else 2 * PART_ENTRIES_MIN)
 
     def foresee(self, writes: Mapping[bytes, bytes | None]) -> tuple[int, int]:
         """About how much these writes (None: a delete) would add to `grown`, and at most to `replaced`."""
@@ -94,9 +96,9 @@ class WorkingTree(Tree):
                 leaves.add(first)
                 replaced += leaf.disk_bytes
             if at < len(leaf.keys) and leaf.keys[at] == key:
-                grown -= _RECORD_BYTES + len(key) + _length_at(leaf, at)
+                grown -= LEAF_ENTRY_BYTES + len(key) + _length_at(leaf, at)
                 replaced += _length_at(leaf, at) if type(leaf.values[at]) is int else 0
-            grown += 0 if value is None else _RECORD_BYTES + len(key) + len(value)
+            grown += 0 if value is None else LEAF_ENTRY_BYTES + len(key) + len(value)
         return grown, replaced
 
     def find(self, key: bytes) -> tuple[bytes, int] | tuple[None, None]:
@@ -123,7 +125,7 @@ class WorkingTree(Tree):
         if held is not None:
             leaf.values[at] = hot.pop(key)[0]
         is_new = at == len(leaf.keys) or leaf.keys[at] != key
-        link = sha256(record_outline(key, value)).digest() if len(value) > _SHORT_VALUE_BYTES_MAX else None
+        link = sha256(record_outline(key, value)).digest() if len(value) > INLINE_VALUE_BYTES_MAX else None
         is_same = not is_new and (leaf.values[at] == value if link is None else leaf.links[at] == link)
         if is_same and leaf.sizes[at] == size:
             return
@@ -137,7 +139,7 @@ class WorkingTree(Tree):
             leaf.values.insert(at, b"")
             leaf.links.insert(at, None)
             self._grow(leaf, ENTRY_MEMORY_BYTES + len(key))
-            self.grown += _RECORD_BYTES + len(key)
+            self.grown += LEAF_ENTRY_BYTES + len(key)
             if len(key) > LONG_KEY_BYTES:
                 self.long_keys += 1
         if not is_same:
@@ -182,7 +184,7 @@ class WorkingTree(Tree):
         self.long_keys -= len(key) > LONG_KEY_BYTES
         node = self._open_path(key)
         old = node.values[at]
-        self.grown -= _RECORD_BYTES + len(key) + (self._drop_long_value(node, at) if type(old) is int else len(old))
+        self.grown -= LEAF_ENTRY_BYTES + len(key) + (self._drop_long_value(node, at) if type(old) is int else len(old))
         self._note_change(node, key, -node.sizes[at], -1)
         self._remove_entries(node, slice(at, at + 1))
         while not node.keys and (parent := self._changed[node]) is not None:
@@ -263,9 +265,9 @@ class WorkingTree(Tree):
 
     def _split_if_large(self, node: TreeNode, at: int) -> None:
         """Split after the entry `at`, but not before the middle.  So keys that come in order leave full nodes."""
-        if len(node.keys) < 2 * _PART_ENTRIES_MIN or _bytes_of(node) <= _NODE_BYTES_MAX:
+        if len(node.keys) < 2 * PART_ENTRIES_MIN or _bytes_of(node) <= NODE_BYTES_MAX:
             return
-        moved = slice(min(max(at + 1, len(node.keys) // 2), len(node.keys) - _PART_ENTRIES_MIN), None)
+        moved = slice(min(max(at + 1, len(node.keys) // 2), len(node.keys) - PART_ENTRIES_MIN), None)
         entries = (node.keys[moved], node.sizes[moved], node.values[moved], node.counts[moved], node.links[moved])
         right = TreeNode(self.generation, node.height, *entries)
         self._grow(right, NODE_MEMORY_BYTES + self._remove_entries(node, moved))
@@ -337,7 +339,7 @@ def _entry_memory_bytes(keys: list[bytes], values: list[Any]) -> int:
 
 def _bytes_of(node: TreeNode) -> int:
     """About the length of a changed node's block.  That decides on splits, so `memory_bytes` has to be exact."""
-    each = _CHILD_BYTES if node.height else _RECORD_BYTES
+    each = CHILD_ENTRY_BYTES if node.height else LEAF_ENTRY_BYTES
     return node.memory_bytes - NODE_MEMORY_BYTES - (ENTRY_MEMORY_BYTES - each) * len(node.keys)
 
 

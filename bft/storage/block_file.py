@@ -21,8 +21,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import lmdb
 
 from bft.errors import BftError, EnvironmentFailure, ForeignDataError, StorageFailure
+from bft.rules.limits import PAGE_BYTES
 from bft.state.blocks import Blocks, StateDamage
-from bft.state.nodes import PAGE_BYTES
 from bft.storage import files
 from bft.storage.block_format import (
     BLOCKS_FILE,

@@ -11,8 +11,8 @@ there are.  Each gap has two rows that have to agree, so a damaged row is found 
 import struct
 from typing import Any, Final, NamedTuple
 
+from bft.rules.limits import PAGE_BYTES
 from bft.state.blocks import StateDamage
-from bft.state.nodes import PAGE_BYTES
 
 SPACE: Final = b"\xff"  # after the names of all blocks, and before the rows of all gaps
 _BY_END: Final = SPACE + b"e"

@@ -218,7 +218,7 @@ def _run_incarnation(
     """Run a replica from start to stop, with nothing but the store's blocks; return trail, result, blocks, records."""
     state = ReplicatedState(load_service(name))
     bugs: list[BaseException] = []
-    state.on_bug = bugs.append
+    state.calls.on_bug = bugs.append
     if held is not None:
         state.checkpoints.restore(0, held)
     else:

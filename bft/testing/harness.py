@@ -41,19 +41,19 @@ class ServiceHarness:
             )
         self._state: Final = ReplicatedState(service)
         self._bugs: Final[list[BaseException]] = []  # the service's exceptions, which no client sees
-        self._state.on_bug = self._bugs.append
-        self._state.interrupts = (KeyboardInterrupt,)
+        self._state.calls.on_bug = self._bugs.append
+        self._state.calls.interrupts = (KeyboardInterrupt,)
         self._seq = 0
         self.time_ns = 1_800_000_000 * SECOND  # the agreed time; an increase shows with the next call, see also `wait`
 
     @property
     def version(self) -> int:
         """The version of the service's rules in force; set an earlier version to test the earlier behaviour."""
-        return self._state.versions.service
+        return self._state.in_force.versions.service
 
     @version.setter
     def version(self, version: int) -> None:
-        self._state.versions = self._state.versions._replace(service=version)
+        self._state.in_force.versions = self._state.in_force.versions._replace(service=version)
 
     def service(self, service: type[S], *, client: str = "alice") -> type[S]:
         """The typed service as `client` sees it, like `bft.sync`'s.  A subscription ends with the last event so far."""
@@ -82,7 +82,7 @@ class ServiceHarness:
 
     def query(self, operation: bytes, *, client: str = "alice") -> bytes:
         """The answer to a read that is not ordered.  Raises as `call` does."""
-        return self._result(self._state.query(operation, client=_key(client), client_name=client))
+        return self._result(self._state.reads.query(operation, client=_key(client), client_name=client))
 
     def subscribe(
         self, topic_prefix: bytes | str = b"", *, offset: int = 1, client: str = "alice"
@@ -91,7 +91,7 @@ class ServiceHarness:
         events: list[ServiceEvent] = []
         asked = Subscription(offset, offset, as_bytes(topic_prefix))
         while True:
-            poll = self._state.poll_events(asked.encode(), client=_key(client), client_name=client)
+            poll = self._state.reads.poll_events(asked.encode(), client=_key(client), client_name=client)
             page = decode_answer(self._result(poll.answer))
             if isinstance(page, int):
                 raise EventsGone(page)
@@ -104,7 +104,7 @@ class ServiceHarness:
         """Let time pass as in an idle cluster: `on_due` is called whenever something is due.  Raises as `call` does."""
         until_ns = self.time_ns + round(seconds * SECOND)
         while self.time_ns < until_ns:
-            due_ns = self._state.due_ns
+            due_ns = self._state.timers.due_ns
             self._seq += 1
             self.time_ns = min(until_ns, until_ns if due_ns is None else max(due_ns, self.time_ns + _IDLE_BATCH_GAP_NS))
             self._state.pass_time(seq=self._seq, time_ns=self.time_ns)
@@ -157,7 +157,7 @@ def _refusal(code: str, message: str) -> ApplicationError:
 def grant(state: ReplicatedState, client: str, role: str) -> None:
     """Give a client a role, and enable access control."""
     rules: list[Rule] = [("access-control",), ("grant", client, role), *([("role", role)] if role != ROOT else [])]
-    state.set_policy(Policy([*state.policy.rules, *rules]))
+    state.set_policy(Policy([*state.in_force.policy.rules, *rules]))
 
 
 def _key(client: str) -> bytes:

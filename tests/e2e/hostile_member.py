@@ -16,7 +16,7 @@ from bft.codec import Limits, MessageType
 from bft.config import Address, ClusterConfig, load_cluster
 from bft.config.cards import Card
 from bft.errors import ExitCode
-from bft.governance.pending_commands import PER_MEMBER_MAX, CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy, PolicyChange
 from bft.messagepack import pack
 from bft.ops import founding, launcher
@@ -28,6 +28,7 @@ from bft.proofs.changes import MemberChange
 from bft.proofs.envelope import statement_in
 from bft.proofs.receipt import Receipt, Voucher
 from bft.protocol.messages import Request
+from bft.rules.limits import PROPOSALS_PER_MEMBER_MAX
 from bft.storage.directory import begin
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role
@@ -127,7 +128,7 @@ class HostileMember:
                 epoch, policy = own.cluster.epoch, await victim.admin.policy()
                 everything = PolicyChange(policy.revision, (("access-control",),), ()).encode()
                 commands = [(CommandKind.MEMBERS, change.encode()) for change in changes]
-                commands += [(CommandKind.POLICY, everything)] * (PER_MEMBER_MAX - len(commands))
+                commands += [(CommandKind.POLICY, everything)] * (PROPOSALS_PER_MEMBER_MAX - len(commands))
                 proposals = [await own.admin.propose(*command, own.key) for command in commands]
                 for proposal in proposals[: len(changes) + 1]:
                     assert list((await own.approve(proposal)).approvals) == [self.own.name]

@@ -20,7 +20,8 @@ from bft.config import Address, ClusterConfig, Durability, ReplicaConfig, dump_r
 from bft.config.cards import Card
 from bft.config.policy import load_policy, policy_document
 from bft.core import effects as fx
-from bft.execution.replicated_state import ReplicatedState, restored_state
+from bft.execution.position import restored_state
+from bft.execution.replicated_state import ReplicatedState
 from bft.governance.audit_trail import Restore
 from bft.governance.pending_commands import CommandKind, decode_decision, encode_decision
 from bft.governance.policy import PolicyChange
@@ -302,12 +303,12 @@ def _load(h: History, seq: int, blocks: Iterable[bytes]) -> dict[str, object]:
         return decoded.value
 
     def ask(operation: bytes) -> bytes:
-        return value_of(state.query(operation, client=D, client_name="north/ada"))
+        return value_of(state.reads.query(operation, client=D, client_name="north/ada"))
 
     keys = dict(kv.decode_range(ask(kv.encode_range())).items)
     before = kv.encode_range(b"greeting", b"h", revision=keys[b"greeting"].mod_revision - 1)
-    old = decode_result(state.query(before, client=D, client_name="north/ada"))
-    emitted = state.poll_events(events.Subscription(1, 1, b"").encode(), client=D, client_name="north/ada").answer
+    old = decode_result(state.reads.query(before, client=D, client_name="north/ada"))
+    emitted = state.reads.poll_events(events.Subscription(1, 1, b"").encode(), client=D, client_name="north/ada").answer
     page = events.decode_answer(value_of(emitted))
     assert isinstance(page, events.EventPage)
     eve = Certificate.from_der(certificate_of("north/eve"))
@@ -316,8 +317,8 @@ def _load(h: History, seq: int, blocks: Iterable[bytes]) -> dict[str, object]:
         "earlier greeting": kv.decode_range(old.value).items[0][1].value if isinstance(old, Ok) else old.code,
         "keys of lease 7": kv.decode_lease_status(ask(kv.encode_lease_status(7))).keys,
         "events": [event[1:] for event in page.events],
-        "rules": state.policy.rules,
-        "versions": state.versions,
+        "rules": state.in_force.policy.rules,
+        "versions": state.in_force.versions,
         "clocks": (executor.time_ns, executor.wall_ns),
         "audit trail": [line.kind.name for line in audit.AuditAnswer.decode(commands.trail.after(0, time_ns=0)).lines],
         "eve is revoked": commands.revocations.is_revoked(key_of("CA of north").public.raw, eve.serial),
@@ -402,7 +403,7 @@ def _of_an_own_service() -> Snapshot:
     """A state with the records that the built-in service never causes."""
     state = ReplicatedState(_FailingTimer())
     state.pass_time(seq=1, time_ns=START_NS)
-    state.upgrade(UpgradeCommand(FIRST, "c0de" * 10))
+    state.in_force.upgrade(UpgradeCommand(FIRST, "c0de" * 10))
     state.finish_batch()
     state.checkpoints.take(1)
     snapshot = state.checkpoints.snapshot_at(1)

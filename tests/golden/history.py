@@ -109,7 +109,7 @@ class Announcing(kv.KeyValue):
 
 def executor_of(config: ClusterConfig) -> BatchExecutor:
     state = ReplicatedState(Announcing())
-    state.known_versions = Versions(1, 2)
+    state.in_force.known_versions = Versions(1, 2)
     state.set_initial_versions(FIRST)
     return BatchExecutor(config.parameters, CertifiedMemberKeys(config), state)
 

@@ -5,7 +5,7 @@ import shutil
 import sys
 
 import bft
-from tests.golden import clusters, history, interface
+from tests.golden import clusters, history, interface, rules
 from tests.golden.examples import examples
 from tests.golden.executions import compare
 from tests.golden.files import GOLDEN, PRESENT, RELEASES, is_released, newest
@@ -41,6 +41,8 @@ def main() -> int:
             path.write_bytes(example.written)
     PRESENT.mkdir(exist_ok=True)
     compare.record_missing()
+    if not (path := PRESENT / rules.NAME).exists():
+        path.write_text("".join([f"{line}\n" for line in rules.lines()]))
     for name, record in (("key-value", clusters.record_key_value), ("own-service", clusters.record_own_service)):
         if not (archive := PRESENT / f"{name}.tar.xz").exists():
             record(archive)

@@ -26,6 +26,7 @@ from bft.sim.linearizability.history import (
     RecordedCall,
 )
 from bft.state.store import application_key
+from tests.altered_reads import AlteredReads
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     PATIENT,
@@ -47,7 +48,7 @@ def no_read_is_ordered_because_the_machine_is_slow(monkeypatch):
     monkeypatch.setattr("bft.client._fast_reads.TIMEOUT_S", 60)
 
 
-class LivesInThePast(ReplicatedState):
+class LivesInThePast(AlteredReads):
     """Repeats the first answer to a query for ever."""
 
     def __init__(self, service) -> None:
@@ -58,7 +59,7 @@ class LivesInThePast(ReplicatedState):
         return self._said.setdefault(operation, super().query(operation, client=client, client_name=client_name))
 
 
-class MakesUp(ReplicatedState):
+class MakesUp(AlteredReads):
     """Every key holds a value that was never written, and every range is empty."""
 
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:

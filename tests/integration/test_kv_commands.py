@@ -115,7 +115,8 @@ def test_a_revocation_returns_when_all_keys_are_gone(client, command, monkeypatc
     client.txn([], [kv.Put(b"%d" % number, b"", lease=7) for number in range(12)])
     assert client.get(b"0")  # waits for the execution, which an early reply does not
     monkeypatch.setattr(table, "REVISION_EVENTS_MAX", 8)
-    monkeypatch.setattr(table, "_EXPIRED_MAX", expiring)
+    monkeypatch.setattr(table, "SPENT_EVENTS", 7)
+    monkeypatch.setattr(table, "EXPIRED_PER_BATCH", expiring)
     done = json.loads(command("lease", "revoke", 7, "--json"))
     assert done["deleted"] == (8 if expiring else 12)
     assert client.range(revision=done["revision"]).items == ()

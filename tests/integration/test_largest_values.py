@@ -45,6 +45,6 @@ async def test_the_largest_value_is_written_read_watched_and_proven_and_reaches_
         late = await stack.enter_async_context(running(replica_config(tmp_path, 3), make_state=make_state))
         await until(lambda: late.core.last_executed >= 40)
         assert late.counters.executed_batches < 40
-        answer = decode_result(states[0].query(kv.encode_get(KEY), client=bytes(32), client_name="test"))
+        answer = decode_result(states[0].reads.query(kv.encode_get(KEY), client=bytes(32), client_name="test"))
         assert isinstance(answer, Ok)
         assert kv.decode_get(answer.value) == entry

@@ -15,6 +15,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.service import StateMachine
 from bft.service.results import Ok, decode_result, encode_error, encode_ok
 from bft.service.store_hooks import Poll
+from tests.altered_reads import AlteredReads
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.test_sdk_nodes import client_of
 
@@ -74,7 +75,7 @@ def leads_back(events: RawEvents, since: int, following: int) -> tuple[RawEvents
     return [], max(since - 1, 0)
 
 
-class LiesToWatchers(ReplicatedState):
+class LiesToWatchers(AlteredReads):
     """Executes correctly, but answers every watch at once with the events as altered by `lie`."""
 
     def __init__(self, service, lie: Lie) -> None:
@@ -93,7 +94,7 @@ class LiesToWatchers(ReplicatedState):
         return Poll(encode_ok(answer))
 
 
-class Says(ReplicatedState):
+class Says(AlteredReads):
     """Gives a fixed answer to every watch."""
 
     def __init__(self, service, answer: bytes) -> None:

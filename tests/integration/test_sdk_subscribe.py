@@ -9,11 +9,11 @@ import pytest
 import bft
 from bft.cli import main
 from bft.client import _watch
-from bft.execution.replicated_state import ReplicatedState
 from bft.service import Offset, ServiceEvent
 from bft.service.events import EventPage, Subscription, encode_answer
 from bft.service.results import encode_ok
 from bft.service.store_hooks import Poll
+from tests.altered_reads import AlteredReads
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster
 from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread
@@ -21,7 +21,7 @@ from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread
 SERVICE = "tests.emitter:Emitter"
 
 
-class Liar(ReplicatedState):
+class Liar(AlteredReads):
     """Invents an event for the topic `invents`, hides all events of `hides`, and calls any other subscriber late."""
 
     def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:

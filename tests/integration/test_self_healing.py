@@ -76,7 +76,7 @@ async def test_a_replica_that_goes_wrong_again_stops_and_says_so(tmp_path, monke
                 ctx.store.put(b"hidden input", ctx.seq.to_bytes(8))
                 return super().apply(ctx, operation)
 
-        monkeypatch.setattr(flaky._state, "_service", Flaky())
+        monkeypatch.setattr(flaky._state.calls, "service", Flaky())
 
         async def load():
             while True:
@@ -117,7 +117,7 @@ async def test_a_bit_that_flips_on_disk_is_found_by_the_scrub_and_healed_from_th
             assert not healed.core.readable
             await fill(client, 2 * INTERVAL)
             await until(lambda: agree([*nodes, healed]) and healed.status()["snapshot_seq"] > 3 * INTERVAL)
-            assert value in healed._state.query(encode_get(b"key"), client=b"", client_name="test")
+            assert value in healed._state.reads.query(encode_get(b"key"), client=b"", client_name="test")
             assert not healed.core.is_amnesiac
             assert [each.core.evidence for each in nodes] == [[]] * 3
 

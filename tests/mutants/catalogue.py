@@ -49,6 +49,10 @@ _SUSPICION = "bft/core/liveness/suspicion.py"
 _REJOIN_HELP = "bft/core/recovery/rejoin_help.py"
 _SLOW_PRIMARY = "bft/core/liveness/slow_primary.py"
 _POLICY = "bft/governance/policy.py"
+_IN_FORCE = "bft/execution/in_force.py"
+_OPERATIONS = "bft/execution/operations.py"
+_READS = "bft/execution/reads.py"
+_WORKSPACE = "bft/execution/workspace.py"
 _STATE = "bft/execution/replicated_state.py"
 _KEY_VALUE = "bft/kv/service.py"
 _KEY_VALUE_TABLE = "bft/kv/table.py"
@@ -575,8 +579,8 @@ MUTANTS = (
     Mutant(
         "members: an impossible change ends the epoch",
         _ADMIN_COMMANDS,
-        "elif error := self._member_keys.change_error(proposal.command, proposal.proposer):",
-        "elif error := None:",
+        "if error := self._member_keys.change_error(proposal.command, proposal.proposer):",
+        "if error := None:",
     ),
     Mutant(
         "a replica answers reads after the end of its epoch",
@@ -644,8 +648,10 @@ MUTANTS = (
     Mutant(
         "roll call: an old statement counts", _ROLL_CALL, " and abs(statement.number - wall_ns) <= spans.age_ns_max", ""
     ),
-    Mutant("roll call: shorter than the timeout", _ROLL_CALL, "3 * in_force.request_timeout_ns", "0"),
-    Mutant("roll call: a shifted clock ages a statement", _ROLL_CALL, " + 4 * in_force.clock_bound_ns", ""),
+    Mutant("roll call: shorter than the timeout", _ROLL_CALL, "ROLL_CALL_TIMEOUTS * in_force.request_timeout_ns", "0"),
+    Mutant(
+        "roll call: a shifted clock ages a statement", _ROLL_CALL, " + READY_CLOCK_BOUNDS * in_force.clock_bound_ns", ""
+    ),
     Mutant("roll call: the state of any epoch asks", "bft/rounds/readiness.py", "if not core.readable:", "if False:"),
     Mutant(
         "roll call: a backup leaves a peer's statement to the primary",
@@ -704,7 +710,7 @@ MUTANTS = (
     Mutant(
         "members: approvals count after the members have changed",
         _PENDING_COMMANDS,
-        "self.close(proposal, _VOID)",
+        "self.close(proposal, RefusalKind.VOID_AFTER_EPOCH.error())",
         "pass",
     ),
     Mutant(
@@ -720,7 +726,7 @@ MUTANTS = (
         "if False:",
     ),
     Mutant("members: a restart forgets the proposals", _ADMIN_COMMANDS, "        self.proposals.load()\n", ""),
-    Mutant("long lists cost nothing", _ADMIN_COMMANDS, "_LIST_BYTE_WORK * len(encoded)", "0"),
+    Mutant("long lists cost nothing", _ADMIN_COMMANDS, "self._prices.revocation_byte * len(encoded)", "0"),
     Mutant(
         "a forged VIEW-CHANGE convicts",
         _CONTEXT,
@@ -1060,9 +1066,9 @@ MUTANTS = (
     Mutant("access control: a foreign key blocks a lease", _PERMISSIONS, 'foreign=access == "read"', "foreign=True"),
     Mutant(
         "access control: a proof shows its neighbours to everybody",
-        _STATE,
+        _READS,
         "if not self.may_read_all_state(client_name):",
-        'if (grants := self.policy.of(client_name)) and not grants.may("read", key[1:], key[1:] + b"\\0"):',
+        'if (grants := self._in_force.policy.of(client_name)) and not grants.may("read", key[1:], key[1:] + b"\\0"):',
     ),
     Mutant(
         "quotas: a delete counts twice",
@@ -1137,25 +1143,28 @@ MUTANTS = (
     ),
     Mutant(
         "the store's limit stays the initial one",
-        _STATE,
-        "return self.policy.store_bytes_max",
-        "return Policy().store_bytes_max",
+        _WORKSPACE,
+        "self.keys.size > self.in_force.policy.store_bytes_max",
+        "self.keys.size > 2 << 30",
     ),
     Mutant(
         "access control: an administrator reads the journal whatever the policy says",
-        _STATE,
-        "if self.policy.enabled else is_administrator",
+        _READS,
+        "if policy.enabled else is_administrator",
         "or is_administrator",
     ),
     Mutant(
         "access control: without it every client reads the journal",
-        _STATE,
-        "if self.policy.enabled else is_administrator",
-        "if self.policy.enabled else True",
+        _READS,
+        "if policy.enabled else is_administrator",
+        "if policy.enabled else True",
     ),
     Mutant("the store's limit may be any number", _POLICY, " and 0 < size <= STORE_LIMIT_MAX", ""),
     Mutant(
-        "the policy is not in the state", _STATE, "        self.records.put(SystemRecord.POLICY, policy.record)\n", ""
+        "the policy is not in the state",
+        _IN_FORCE,
+        "        self.records.put(SystemRecord.POLICY, policy.record)\n",
+        "",
     ),
     Mutant(
         "access control: a fetched state brings no access rights",
@@ -1264,7 +1273,7 @@ MUTANTS = (
     Mutant(
         "history: a replaced long value counts for no tenant",
         _HISTORY_WRITER,
-        "beside += size + _STORE_KEY_BYTES",
+        "beside += size + HISTORY_KEY_BYTES",
         "pass",
     ),
     Mutant(
@@ -1556,11 +1565,11 @@ MUTANTS = (
     # --- versions of execution
     Mutant(
         "replicas take new rules in the middle of a batch",
-        _STATE,
+        _IN_FORCE,
         "self._pending_versions = command.versions\n",
         "self.versions = command.versions\n",
     ),
-    Mutant("code: a replica votes for an upgrade to other code", _STATE, " and code == self.code", ""),
+    Mutant("code: a replica votes for an upgrade to other code", _IN_FORCE, " and code == self.code", ""),
     Mutant("code: a patch lowers the version", _ADMIN_COMMANDS, "is_patch = wanted.versions == now and", "is_patch ="),
     Mutant(
         "an upgrade skips a version",
@@ -1570,8 +1579,8 @@ MUTANTS = (
     ),
     Mutant(
         "a replica goes on by rules that it does not know",
-        _STATE,
-        "if not self.known_versions.includes(self.versions):",
+        _IN_FORCE,
+        "if not self.known_versions.includes(versions):",
         "if False:",
     ),
     Mutant("a certificate may have any shape", _CERTIFICATES, "if self.body != expected:", "if False:"),
@@ -1604,9 +1613,9 @@ MUTANTS = (
     ),
     Mutant(
         "a state is taken over without its version",
-        _STATE,
-        "self.versions, self._pending_versions = versions, None",
-        "self._pending_versions = None",
+        _IN_FORCE,
+        "        self.use_versions(versions)\n",
+        "        self.use_versions(self.versions)\n",
     ),
     Mutant(
         "keys sign beyond the end of their epoch",
@@ -1645,7 +1654,10 @@ MUTANTS = (
         "self._context.parameters.begins.seq",
     ),
     Mutant(
-        "a replica votes for rules that it does not know", _EXECUTOR, "if not self.state.knows(upgrade):", "if False:"
+        "a replica votes for rules that it does not know",
+        _EXECUTOR,
+        "if not self.state.in_force.knows(upgrade):",
+        "if False:",
     ),
     Mutant("a backup votes for an upgrade to a version that it does not know", _REPLICA, " or is_too_new:", ":"),
     Mutant(
@@ -1792,7 +1804,7 @@ MUTANTS = (
     Mutant(
         "state: a split may leave one entry",
         _WORKING_TREE,
-        "len(node.keys) - _PART_ENTRIES_MIN), None)",
+        "len(node.keys) - PART_ENTRIES_MIN), None)",
         "len(node.keys) - 1), None)",
     ),
     Mutant(
@@ -1940,14 +1952,17 @@ MUTANTS = (
     Mutant("dry run: executes a request twice", _EXECUTOR, "            session.mark(m.number, m.acked)\n", ""),
     Mutant("dry run: marks the real session", _EXECUTOR, "replace(session, outcomes={})", "session"),
     Mutant("dry run: a result of any size", _EXECUTOR, " or size > EARLY_RESULT_BYTES_MAX", ""),
-    Mutant("dry run: a range misses earlier writes", _EXECUTOR, " or not state.is_exact", ""),
+    Mutant("dry run: a range misses earlier writes", _EXECUTOR, " or not dry_run.is_exact", ""),
     Mutant("dry run: writes to the real tree", _KEY_SPACE, "overlay, False", "self._tree, False"),
     Mutant("dry run: prices a path after a write", "bft/state/overlay.py", "&= not self._written", "&= True"),
     Mutant(
         "work: a restart forgets the long keys", _STATE, 'long_keys=int.from_bytes(long_keys or b"")', "long_keys=0"
     ),
     Mutant(
-        "work: a query pays for the batch", _KEY_SPACE, "0, None if is_even else PaidNodes()", "0, self._paid_by_batch"
+        "work: a query pays for the batch",
+        _KEY_SPACE,
+        "0, None if is_even else PaidNodes(self.prices)",
+        "0, self._paid_by_batch",
     ),
     Mutant("dry run: uses up the real quotas", _KEY_SPACE, "else self._quotas.copy()", "else self._quotas"),
     Mutant("late votes: behind any COMMIT", _LATE_VOTES, "self._context.id in before.commits", "bool(before.commits)"),
@@ -2255,10 +2270,10 @@ MUTANTS = (
         "if not changeable[key].admits(value)",
         "if False",
     ),
-    Mutant("settings: an adopted state's are not used", _STATE, "self._use_settings(settings)", "pass"),
+    Mutant("settings: an adopted state's are not used", _IN_FORCE, "self._use_settings(settings)", "pass"),
     Mutant(
         "settings: a second change in a batch undoes the first",
-        _STATE,
+        _IN_FORCE,
         "(self._pending_settings or self.settings)",
         "self.settings",
     ),
@@ -2411,14 +2426,17 @@ MUTANTS = (
     ),
     # --- a wrong service
     Mutant(
-        "service: the depth counts from the bottom of the stack", _CALL_STACK, "_depth() + DEPTH_MAX", "2 * DEPTH_MAX"
+        "service: the depth counts from the bottom of the stack",
+        _CALL_STACK,
+        "_depth() + CALL_DEPTH_MAX",
+        "2 * CALL_DEPTH_MAX",
     ),
     Mutant("service: the store's calls count as depth", _CALL_STACK, "limit + _STORE_DEPTH", "limit"),
     Mutant(
         "service: the pause of a failing timer is lost with the process",
-        _STATE,
-        "_TIMER_PAUSE.unpack(pause) if pause else (0, 0)",
-        "0, 0",
+        "bft/execution/timers.py",
+        "_PAUSE.unpack(record) if record else _NO_PAUSE",
+        "_NO_PAUSE",
     ),
     Mutant(
         "service: a replay may change the writes",
@@ -2454,7 +2472,7 @@ MUTANTS = (
     Mutant(
         "service: any administrator gets values",
         _EXAMINATION,
-        "if not state.may_read(question.key, client_name=name):",
+        "if not state.reads.may_read(question.key, client_name=name):",
         "if False:",
     ),
     Mutant(
@@ -2585,8 +2603,8 @@ MUTANTS = (
     Mutant(
         "typed: a short call's check is free",
         "bft/service/calls.py",
-        "> _UNCOUNTED_WORK:",
-        "> _UNCOUNTED_WORK and len(call) > SHORT_BYTES:",
+        "> prices.free_check:",
+        "> prices.free_check and len(call) > DIGITS_MAX:",
     ),
     Mutant("typed: a call has any depth", "bft/service/canonical.py", "not is_shallow(data) or ", ""),
     Mutant(
@@ -2648,26 +2666,21 @@ MUTANTS = (
         "typed: a timer can be set in the past", "bft/service/timers.py", "max(at_ns, ctx.time_ns + 1)", "max(at_ns, 0)"
     ),
     # --- ordered queries
-    Mutant(
-        "an ordered query goes to apply",
-        "bft/execution/replicated_state.py",
-        "(self._query_one if is_query else self._apply_one)",
-        "self._apply_one",
-    ),
-    Mutant("ordered queries go to apply_many", "bft/execution/replicated_state.py", " and not is_query", ""),
+    Mutant("an ordered query goes to apply", _OPERATIONS, "            if is_query:\n", "            if False:\n"),
+    Mutant("ordered queries go to apply_many", _OPERATIONS, " and not is_query", ""),
     Mutant(
         "a query's dry run misses the writes before it",
-        "bft/execution/replicated_state.py",
-        "        scratch._lend_store()\n",
-        "",
+        _WORKSPACE,
+        "        return scratch\n",
+        "        scratch.read_view = self.read_view\n        return scratch\n",
     ),
     # --- disk space
     Mutant("disk: the no-op is judged", _EXECUTOR, " or (request.kind, request.operations) == NO_OP", ""),
     Mutant(
         "disk: a request without a session passes",
         _EXECUTOR,
-        "            return None\n        state = self.state.scratch()",
-        "            return DiskCost()\n        state = self.state.scratch()",
+        "            return None\n        dry_run = self",
+        "            return DiskCost()\n        dry_run = self",
     ),
     Mutant(
         "disk: unsaved blocks grow on a full disk",

@@ -11,6 +11,7 @@ from msgspec import structs
 from bft import kv
 from bft.kv import Compare, Delete, DeleteRange, EventKind, Get, Put, Range, Relation, Target, Txn, records
 from bft.kv.types import first_position, last_position, revision_at
+from bft.rules.limits import SHORT_VALUE_BYTES_MAX
 from bft.service import CLOCK_ERROR_NS
 from bft.service.results import NotOk, Ok
 from tests.checkpoints import blocks_at
@@ -19,7 +20,7 @@ from tests.unit.kv.kv_client import SECOND, Client
 ROOT, TENANT = "admin", "bob"
 KEYS = [b"a", b"b", b"b\0", b"b\xff", b"c", b"\xff"]
 TENANT_KEYS = [key for key in KEYS if key.startswith(b"b")]
-SIZES = [0, 1, 1, records.SHORT_VALUE_BYTES_MAX, records.SHORT_VALUE_BYTES_MAX + 1, 3000]
+SIZES = [0, 1, 1, SHORT_VALUE_BYTES_MAX, SHORT_VALUE_BYTES_MAX + 1, 3000]
 LEASES = [1, -1, kv.LEASE_MAX]
 HISTORY_SECONDS = 60
 SMALL_HISTORY_BYTES = 30_000
@@ -339,7 +340,7 @@ class Run:
             model.compacted[name] = max(model.compacted[name], revision)
 
     def transact(self) -> None:
-        while (due_ns := self.client.state.due_ns) is not None and due_ns <= self.client.time_ns + 1:
+        while (due_ns := self.client.state.timers.due_ns) is not None and due_ns <= self.client.time_ns + 1:
             self.batch([])  # so that the transaction's batch removes no history
         kept = range(min(self.oldest(b"", None), self.model.revision), self.model.revision + 1)
         asked = self.a_transaction([self.model.revision, self.random.choice(kept)])
@@ -362,8 +363,8 @@ class Run:
         self.twin = Client(**old.options)
         self.twin.seq, self.twin.time_ns = old.seq, old.time_ns
         self.twin.state.checkpoints.restore(old.seq, blocks_at(old.state, old.seq))
-        assert self.twin.state.store_bytes == self.client.state.store_bytes
-        assert self.twin.state.quotas == self.client.state.quotas
+        assert self.twin.state.reads.store_bytes == self.client.state.reads.store_bytes
+        assert self.twin.state.reads.quotas == self.client.state.reads.quotas
 
     # --- what holds after any step
 
@@ -378,7 +379,7 @@ class Run:
         assert (status.keys, status.expiring) == (len(model.entries), expiring)
         sizes = {key: KEY_COSTS + len(key) + len(entry.value) for key, entry in model.entries.items()}
         assert status.size == sum(sizes.values())
-        for prefix, usage, _ in self.client.state.quotas:
+        for prefix, usage, _ in self.client.state.reads.quotas:
             under = [size for key, size in sizes.items() if key.startswith(prefix)]
             assert usage == (sum(under), len(under))
         assert kv.decode_range(self.client.answer(kv.encode_range())) == model.page(Range())
@@ -428,7 +429,7 @@ class Run:
         counts = {
             records.HEAD: 1,
             records.TABLE: len(entries),
-            records.VALUES: sum(len(entry.value) > records.SHORT_VALUE_BYTES_MAX for entry in entries),
+            records.VALUES: sum(len(entry.value) > SHORT_VALUE_BYTES_MAX for entry in entries),
             records.KEYS_OF_LEASE: sum(entry.lease != 0 for entry in entries),
             records.LEASES: leases,
             records.EXPIRY_QUEUE: leases,

@@ -17,7 +17,7 @@ PUTS = st.builds(kv.encode_put, KEYS, st.sampled_from([b"1", bytes(700), bytes(5
 BROKEN = st.sampled_from(
     [
         kv.encode_put(b"", b"1"),
-        kv.encode_put(b"a", bytes(kv.types.VALUE_BYTES_MAX + 1)),
+        kv.encode_put(b"a", bytes(kv.VALUE_BYTES_MAX + 1)),
         kv.encode_put(b"a", b"1")[:-1],
         kv.encode_put(b"a", b"1") + b"\0",
         bytes((0x93, kv.types.Opcode.PUT, 0xA1, 0x61, 0xC4, 0x00)),  # a key of text
@@ -59,7 +59,7 @@ def outcome(service: Callable[..., kv.KeyValue], bundles: list[tuple[list[bytes]
                 0
             ]
         state.finish_batch()
-        told += [done, state.store_bytes, read(state, kv.encode_range()), read(state, kv.encode_status())]
+        told += [done, state.reads.store_bytes, read(state, kv.encode_range()), read(state, kv.encode_status())]
     for revision in range(1, kv.decode_status(read(state, kv.encode_status())).revision + 1):
         told.append(read(state, kv.encode_range(revision=revision)))
         told.append(read(state, kv.encode_events(revision, previous=True, until=revision)))
@@ -67,7 +67,7 @@ def outcome(service: Callable[..., kv.KeyValue], bundles: list[tuple[list[bytes]
 
 
 def read(state: ReplicatedState, operation: bytes) -> bytes:
-    result = decode_result(state.query(operation, client=bytes(32), client_name="ada"))
+    result = decode_result(state.reads.query(operation, client=bytes(32), client_name="ada"))
     assert isinstance(result, Ok), result
     return result.value
 

@@ -108,7 +108,9 @@ class World:
         self.hear(replica, peer, answer)
 
     def execute(self, replica, seq, batch, *operations):
-        self.hosts[replica].state.applied += [(seq, batch.time_ns, b"client", operation) for operation in operations]
+        self.hosts[replica].state.operations.applied += [
+            (seq, batch.time_ns, b"client", operation) for operation in operations
+        ]
         self.step(replica, Executed(seq, 0, batch, len(operations), seen_ns=0), last_executed=seq)
 
     def header(self, digest, view=0, seq=1):

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from bft.governance.admin_commands import AdminCommands
-from bft.governance.pending_commands import PER_MEMBER_MAX, PendingCommands
+from bft.governance.pending_commands import PendingCommands
 from bft.governance.policy import Policy
 from bft.governance.revocations import Revocations
-from bft.governance.settings import TIMEOUTS
+from bft.rules.limits import PROPOSALS_PER_MEMBER_MAX, TIMEOUTS
 from bft.service import ApplicationError
 from bft.sim.checkers import governance
 from bft.sim.members import HOSTILE
@@ -39,7 +39,7 @@ def test_a_hostile_member_gains_nothing_and_stops_nobody():
     world = consortium(byzantine=((0, "equivocate_one"),), restarts=2, session_requests=1)
     assert world.run().accepted == 24
     proposals = world.correct[0].executor.admin_commands.proposals
-    assert sum(proposal.proposer == HOSTILE for proposal in proposals) == PER_MEMBER_MAX
+    assert sum(proposal.proposer == HOSTILE for proposal in proposals) == PROPOSALS_PER_MEMBER_MAX
     assert len(world.clients[-1].keys) > world.options.parameters.sessions_max
 
 
@@ -95,7 +95,7 @@ def _count_for_the_next_member(self, proposal, member, signature, **_):
         (AdminCommands, "_count_approvals", _apply_at_once, "the threshold is 3"),
         (PendingCommands, "approve", _count_for_the_next_member, "member-1 never signed"),
         (PendingCommands, "add", _one_capacity_for_all, "can no longer change the policy"),
-        (governance, "PER_MEMBER_MAX", 2, "more than 2 proposals"),
+        (governance, "PROPOSALS_PER_MEMBER_MAX", 2, "more than 2 proposals"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -116,5 +116,5 @@ def test_a_session_that_outlives_its_members_ca_is_noticed(monkeypatch):
 def test_the_members_change_the_settings_while_replicas_crash() -> None:
     simulation = Simulation(SimOptions(seed=1, n=4, clients=3, threshold=2, requests=20, crashes=3, new_settings=3))
     simulation.run()
-    (in_force,) = {tuple(sorted(host.state.settings.items())) for host in simulation.correct}
+    (in_force,) = {tuple(sorted(host.state.in_force.settings.items())) for host in simulation.correct}
     assert dict(in_force).keys() > TIMEOUTS.keys()

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.execution.sessions import Sessions
-from bft.service.state_machine import STORE_BYTES_MAX
+from bft.rules.limits import STORE_BYTES_MAX
 from bft.sim.options import SimOptions
 from bft.sim.simulation import Run, scenario
 from bft.sim.violation import Violation

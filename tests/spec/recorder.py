@@ -99,7 +99,7 @@ class Recorder(AccountabilityChecker):
     # --- which batch a result is of
 
     def on_step(self, host: Host, event: Event | None, done: list[effects.Effect]) -> None:
-        host.state.applied.clear()
+        host.state.operations.applied.clear()
         for effect in done if host.correct else ():
             match effect:
                 case effects.Persist(record) if (found := effects.batch_in(record)) is not None:

@@ -17,8 +17,9 @@ from msgspec import Struct
 
 from bft.core.context import CurrentView, ReplicaContext
 from bft.protocol.messages import Authenticated, Request, RequestId
+from bft.rules.prices import SMALL
 from bft.scheduling.admission import TENANTS, RelayBudget
-from bft.scheduling.cost import SMALL, Estimate, ExpectedCosts, Tenant, pace_ns
+from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, pace_ns
 from bft.scheduling.request_pool import PendingRequest, RequestPool
 
 _BYTES_A_TIMEOUT = 1 << 20  # the slowest link carries at least so much in a timeout

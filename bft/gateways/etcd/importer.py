@@ -23,8 +23,8 @@ from bft.config import Address
 from bft.errors import ApplicationError, BftError, ConfigurationError, EnvironmentFailure, Timeout
 from bft.gateways.etcd.errors import GrpcStatus
 from bft.gateways.etcd.leases import TTL_MIN_S
-from bft.kv.types import IMPORTED_REVISION_MAX
 from bft.net.resolver import resolve
+from bft.rules.limits import IMPORTED_REVISION_MAX
 
 PAGE_KEYS_MAX: Final = 1000
 RESPONSE_BYTES_MAX: Final = 32 << 20  # etcd bounds a page by keys alone, so a larger page is dropped and read in parts

@@ -31,8 +31,9 @@ from bft.gateways.listener import GatewayListener
 from bft.gateways.process import GRACE_S, POSITIONS_S
 from bft.ops.escaping import field
 from bft.ops.interface import Interface, interface_of, parse_json
-from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
-from bft.service.grants import DENIED
+from bft.rules.limits import TOPIC_BYTES_MAX
+from bft.rules.refusals import DENIED
+from bft.service.events import ServiceEvent
 from bft.service.loader import KEY_VALUE
 
 # A call counts from the headers until the caller has taken the response.  The cluster's limits bound its bytes.

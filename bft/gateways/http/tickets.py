@@ -15,7 +15,7 @@ from bft.gateways.http.failures import HttpFailure
 from bft.proofs.envelope import statement_in
 from bft.proofs.receipt import Receipt
 from bft.protocol.messages import Request
-from bft.service.grants import DENIED
+from bft.rules.refusals import DENIED
 from bft.service.results import encode_ok
 from bft_crypto.digests import tagged
 

@@ -24,11 +24,11 @@ def examine(
 ) -> dict[str, Any]:
     """The answer for the administrator `name`, as JSON; bytes are in hexadecimal."""
     if question.key:
-        if not state.may_read(question.key, client_name=name):
+        if not state.reads.may_read(question.key, client_name=name):
             return {}
-        value = state.stored(question.key)
+        value = state.reads.stored(question.key)
         return {"is_readable": True, "value": None if value is None else value[:_VALUE_BYTES_MAX].hex()}
-    reads_all = state.may_read_all_state(name)
+    reads_all = state.reads.may_read_all_state(name)
     if not (has_replica or reads_all):
         return {}
     if not question.seq:

@@ -96,9 +96,9 @@ class StatusReport:
             "cluster": config.cluster.cluster,
             "epoch": config.cluster.epoch,
             "version": __version__,
-            "execution": {"active": str(state.versions), "known": str(state.known_versions)},
+            "execution": {"active": str(state.in_force.versions), "known": str(state.in_force.known_versions)},
             "runtime": None if self.runtime is None else {"python": self.runtime.python, "code": self.runtime.code},
-            "approved_code": state.approved_code,
+            "approved_code": state.in_force.approved_code,
             "service_failures": self.watch.failures(),
             "pid": os.getpid(),
             "uptime_s": round((time.monotonic_ns() - self.started_ns) / 1e9, 3),
@@ -112,7 +112,7 @@ class StatusReport:
             "snapshot_seq": rounds.saves.durable,
             "scrubs": self.scrubber.passes,
             "state_root": core.state_root.hex(),
-            "store": {"bytes": state.store_bytes, "bytes_max": state.store_bytes_max},
+            "store": {"bytes": state.reads.store_bytes, "bytes_max": state.in_force.policy.store_bytes_max},
             "quotas": self._quotas(),
             "proposals": self._proposals(),
             "transferring": core.transferring,
@@ -235,11 +235,11 @@ class StatusReport:
         """Usage and limit of each quota: bytes and keys under some prefixes, and limits of the service."""
         under_prefixes = [
             (prefix.decode(errors="backslashreplace"), unit, used, limit)
-            for prefix, usage, limits in self.executor.state.quotas
+            for prefix, usage, limits in self.executor.state.reads.quotas
             for unit, used, limit in zip(usage._fields, usage, limits, strict=True)
             if limit is not None
         ]
         return [
             {"scope": scope, "unit": unit, "used": used, "limit": limit}
-            for scope, unit, used, limit in (*under_prefixes, *self.executor.state.nearly_full)
+            for scope, unit, used, limit in (*under_prefixes, *self.executor.state.reads.nearly_full)
         ]

@@ -12,7 +12,7 @@ from typing import Final
 from bft.config import Member
 from bft.config.cards import Card, CardReplica
 from bft.errors import ConfigurationError, InvalidArgument, InvalidMessage
-from bft.governance.pending_commands import BESIDE_BYTES_MAX, CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy
 from bft.ops import gateway_certificates
 from bft.ops.certificates import CertificateRegistry, held_certificates
@@ -31,6 +31,7 @@ from bft.ops.governance.policy_file import change_from_file
 from bft.ops.journal.reach import endangered
 from bft.ops.status.observation import observe
 from bft.proofs.changes import MemberChange
+from bft.rules.limits import BESIDE_BYTES_MAX
 from bft_crypto import ca, files
 from bft_crypto.certificates import Certificate, Role, Subject, pem_of
 from bft_crypto.key_files import SigningKey, create_key, open_key, protection_of

@@ -5,8 +5,8 @@ from pathlib import Path
 from bft.client.admin import Admin
 from bft.config.policy import load_policy
 from bft.errors import ConfigurationError
-from bft.governance.pending_commands import COMMAND_BYTES_MAX
 from bft.governance.policy import Policy, PolicyChange
+from bft.rules.limits import COMMAND_BYTES_MAX
 
 
 async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChange]:

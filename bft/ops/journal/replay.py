@@ -93,7 +93,7 @@ def replay_archive(
             requests, time_ns = requests + len(batch.batch.requests), batch.entry.time_ns
             compared = batch.entry.seq - 1 if batch.entry.state else compared
             progress(run.seq - first, last - first)
-        versions = run.state.versions, run.state.known_versions
+        versions = run.state.in_force.versions, run.state.in_force.known_versions
         return Replayed(first, last, time_ns, requests, compared, runtime_of(run.service), *versions)
 
 
@@ -168,7 +168,7 @@ def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
         raise JournalDiffers(text, entry.seq, [])
     if forged := list(_forgeries(recorded, config)):
         raise JournalDiffers(f"the replicas executed a forgery in {where}", entry.seq, forged)
-    approved = run.state.approved_code
+    approved = run.state.in_force.approved_code
     leaf, record = run.execute(recorded.batch)
     if leaf != entry.encode():
         recomputed = read_batch(JournalEntry.decode(leaf), record, Limits.of(config.parameters))

@@ -8,11 +8,11 @@ from typing import Annotated, Any, Final
 
 from msgspec import Meta, convert
 
-from bft.config.members import REPLICAS_MAX
 from bft.config.status import Accusation, EssentialStatus, PeerLink, ProcessIdentity
 from bft.governance.versions import Versions
 from bft.ops.escaping import plain
 from bft.protocol.samples import INTERVAL_S, Sample
+from bft.rules.limits import REPLICAS_MAX
 
 _NATURAL_END: Final = 1 << 64
 _TIME_END: Final = 1 << 33  # seconds since 1970; as far as dates are sure to go

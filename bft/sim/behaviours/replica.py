@@ -9,7 +9,9 @@ from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import Event, Instant, Received, Start
 from bft.core.ports import Executor, Signer, TransferableState, WrittenBatches
 from bft.core.replica import Replica
+from bft.execution.reads import Reads
 from bft.execution.replicated_state import ReplicatedState
+from bft.execution.workspace import Workspace
 from bft.protocol.messages import Authenticated, Batch, Evidence, Prepare, ReplicaId
 from bft.protocol.parameters import Parameters
 from bft.service import StateMachine
@@ -127,6 +129,12 @@ class ByzantineState(ReplicatedState):
 
     def __init__(self, service: StateMachine, behaviour: Behaviour) -> None:
         super().__init__(service)
+        self.reads = _ByzantineReads(self._workspace, behaviour)
+
+
+class _ByzantineReads(Reads):
+    def __init__(self, workspace: Workspace, behaviour: Behaviour) -> None:
+        super().__init__(workspace)
         self._behaviour = behaviour
 
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:

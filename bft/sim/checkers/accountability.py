@@ -31,7 +31,7 @@ class AccountabilityChecker(Checker):
     def on_step(self, host: Host, event: Event | None, effects: list[Effect]) -> None:
         self.events += 1
         self._trace.add(self._scheduler.now_ns, host.id, event, effects)
-        host.state.applied.clear()
+        host.state.operations.applied.clear()
         if not host.correct:
             return
         for effect in effects:
@@ -53,7 +53,7 @@ class AccountabilityChecker(Checker):
         pass
 
     def on_restart(self, host: Host) -> None:
-        host.state.applied.clear()
+        host.state.operations.applied.clear()
 
     def on_accepted(self, *_: Any) -> None:
         pass

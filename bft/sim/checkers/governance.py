@@ -10,10 +10,11 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from bft.execution.executor import BatchExecutor
-from bft.governance.pending_commands import PER_MEMBER_MAX, PendingCommands
+from bft.governance.pending_commands import PendingCommands
 from bft.governance.settings import encode_settings
 from bft.governance.versions import FIRST
 from bft.protocol.messages import Authenticated, Digest, Outcome, Request, Seq
+from bft.rules.limits import PROPOSALS_PER_MEMBER_MAX
 from bft.service.results import Ok, decode_result
 from bft.sim.members import HOSTILE, TRESPASS, Members
 from bft.sim.signatures.symbolic import symbolic_change
@@ -52,13 +53,15 @@ class GovernanceChecker:
         self._checked_until = executor.last_executed
         members, state = self._members, executor.state
         members.clock_ns = executor.time_ns
-        if state.policy not in (members.policy, members.first_policy):
-            self._require_threshold(state.policy.record, f"revision {state.policy.revision} of the policy")
-            members.policy = state.policy
-        if state.versions != FIRST:
-            self._require_threshold(str(state.versions).encode(), "the upgrade")
-        if state.settings:
-            self._require_threshold(encode_settings(state.settings), "the change of settings")
+        if state.in_force.policy not in (members.policy, members.first_policy):
+            self._require_threshold(
+                state.in_force.policy.record, f"revision {state.in_force.policy.revision} of the policy"
+            )
+            members.policy = state.in_force.policy
+        if state.in_force.versions != FIRST:
+            self._require_threshold(str(state.in_force.versions).encode(), "the upgrade")
+        if state.in_force.settings:
+            self._require_threshold(encode_settings(state.in_force.settings), "the change of settings")
         if executor.epoch_end is not None:
             self._require_threshold(symbolic_change(members.begun), "the change of members")
         self._check_proposals(executor.admin_commands.proposals)
@@ -72,8 +75,8 @@ class GovernanceChecker:
         held: Counter[str] = Counter()
         for proposal in proposals:
             held[proposal.proposer] += 1
-            if held[proposal.proposer] > PER_MEMBER_MAX:
-                self._fail(f"the state holds more than {PER_MEMBER_MAX} proposals of {proposal.proposer}")
+            if held[proposal.proposer] > PROPOSALS_PER_MEMBER_MAX:
+                self._fail(f"the state holds more than {PROPOSALS_PER_MEMBER_MAX} proposals of {proposal.proposer}")
             for member in proposal.approvals:
                 if not self._members.has_signed(member, proposal.digest):
                     self._fail(f"an approval counts that {member} never signed")

@@ -171,7 +171,7 @@ class Checker(HostObserver):
         self._trace.add(self._scheduler.now_ns, host.id, event, effects)
         core = host.core
         if not host.correct or core is None:
-            host.state.applied.clear()
+            host.state.operations.applied.clear()
             return
         self.coverage.add(core, event, self.active_faults.now)
         if self._options.rollbacks:
@@ -184,7 +184,7 @@ class Checker(HostObserver):
             self.delays.on_step(host.id, effects, view=self._view[host.id])
         if self._doubtful:
             self._check_doubtful(host)
-        if host.state.applied:
+        if host.state.operations.applied:
             self._fail(f"replica {host.id} executed operations outside any batch")
         self.governance.on_step(host.executor)
         replica, view, last_executed = host.id, core.view, core.last_executed
@@ -273,9 +273,9 @@ class Checker(HostObserver):
     def on_restart(self, host: Host) -> None:
         core = host.core
         if not host.correct or core is None:
-            host.state.applied.clear()
+            host.state.operations.applied.clear()
             return
-        applied = host.state.applied
+        applied = host.state.operations.applied
         for seq in sorted({entry[0] for entry in applied}):
             self._check_applied(host, seq)
         applied.clear()
@@ -382,9 +382,9 @@ class Checker(HostObserver):
 
     def _check_applied(self, host: Host, seq: Seq) -> None:
         """Check the operations that reached the service for `seq`: equal everywhere, and none a second time."""
-        mine = tuple(client + operation for at, _, client, operation in host.state.applied if at == seq)
-        times = {time_ns for at, time_ns, _, _ in host.state.applied if at == seq}
-        host.state.applied = [entry for entry in host.state.applied if entry[0] != seq]
+        mine = tuple(client + operation for at, _, client, operation in host.state.operations.applied if at == seq)
+        times = {time_ns for at, time_ns, _, _ in host.state.operations.applied if at == seq}
+        host.state.operations.applied = [entry for entry in host.state.operations.applied if entry[0] != seq]
         if seq not in self._applied:
             self._applied[seq] = mine
             for operation in mine:

@@ -294,7 +294,7 @@ class Host:
 
     def read(self, operation: bytes, client: ClientKey) -> tuple[Seq, bytes]:
         """For a liar: the last executed sequence number, and the result of the query there."""
-        result = self.state.query(operation, client=client, client_name=self._members.name_of(client))
+        result = self.state.reads.query(operation, client=client, client_name=self._members.name_of(client))
         return self.executor.last_executed, result
 
     # --- time, and the process ----------------------------------------------------------------------------------------
@@ -354,7 +354,7 @@ class Host:
             if type(effect) is Persist and effect.is_late and type(effect.record) is Accepted:
                 self._late_votes.add(id(effect.record.prepare or effect.record.proposal))
             elif type(effect) is Executed and self._work_ns:
-                size, self.state.work = self.state.work + effect.batch.size, 0
+                size, self.state.operations.work = self.state.operations.work + effect.batch.size, 0
                 self._work(size * self._work_ns + effect.operations * _OPERATION_NS)
             elif type(effect) is CannotRepair:
                 raise _CannotRepair

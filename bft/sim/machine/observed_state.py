@@ -5,10 +5,11 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Callable, Sequence
-from typing import Self
 
+from bft.execution.operations import Operations
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.state_fetch import StateFetch
+from bft.execution.workspace import Workspace
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions
 from bft.invariants import invariant
@@ -66,37 +67,13 @@ class _CheckedFetch(StateFetch):
         invariant(stored & self._fetched <= held, "a fetched block stays on disk, though no snapshot has the block")
 
 
-class ObservedState(ReplicatedState):
-    """The replicated state; keeps the executed operations until the checker has read them."""
+class ObservedOperations(Operations):
+    """Keeps the executed operations until the checker has read them.  A dry run has lists of its own."""
 
-    def __init__(self, policy: Policy, *, old_code: bool, has_ballast: bool) -> None:
-        options = ballast.SHORT_HISTORY if has_ballast else {}
-        service = (KeyValue if old_code else _NextKeyValue)(**options)
-        service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
-        super().__init__(service)
-        self.interrupts = (KeyboardInterrupt,)
-        self._has_ballast = has_ballast
-        self._scrub: Scrub | None = None
-        self._blocks = MemoryBlockStore()
-        self.fetch = _CheckedFetch(self._store, self._adopt, self._copy_blocks)
-        self.checkpoints.keep_blocks_in(self._blocks)
-        if policy.rules:
-            self.set_policy(policy)
-        self.set_initial_versions(FIRST)
+    def __init__(self, workspace: Workspace) -> None:
+        super().__init__(workspace)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
         self.work = 0  # of the executed operations, until the host has taken the time for the work
-        self.damaged = False  # in this life of the replica
-
-    def pass_time(self, *, seq: int, time_ns: int) -> None:
-        super().pass_time(seq=seq, time_ns=time_ns)
-        if self._has_ballast:
-            ballast.change(self._store.application, seq)
-
-    def scratch(self) -> Self:
-        """A dry run executes nothing."""
-        scratch = super().scratch()
-        scratch.applied = []
-        return scratch
 
     def apply_all(
         self,
@@ -109,6 +86,7 @@ class ObservedState(ReplicatedState):
         budget: int,
         work_max: int | None = None,
         is_query: bool = False,
+        number: int = 0,
     ) -> tuple[list[bytes], int]:
         if isinstance(first := operations[0], Padded):
             if work_max is not None and first.work > work_max:
@@ -126,10 +104,39 @@ class ObservedState(ReplicatedState):
             budget=budget,
             work_max=work_max,
             is_query=is_query,
+            number=number,
         )
         self.work += work
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work
+
+
+class ObservedState(ReplicatedState):
+    """The replicated state, with a disk in memory."""
+
+    operations: ObservedOperations
+
+    def __init__(self, policy: Policy, *, old_code: bool, has_ballast: bool) -> None:
+        options = ballast.SHORT_HISTORY if has_ballast else {}
+        service = (KeyValue if old_code else _NextKeyValue)(**options)
+        service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
+        super().__init__(service)
+        self.calls.interrupts = (KeyboardInterrupt,)
+        self.operations = ObservedOperations(self._workspace)
+        self._has_ballast = has_ballast
+        self._scrub: Scrub | None = None
+        self._blocks = MemoryBlockStore()
+        self.fetch = _CheckedFetch(self._store, self._adopt, self._copy_blocks)
+        self.checkpoints.keep_blocks_in(self._blocks)
+        if policy.rules:
+            self.set_policy(policy)
+        self.set_initial_versions(FIRST)
+        self.damaged = False  # in this life of the replica
+
+    def pass_time(self, *, seq: int, time_ns: int) -> None:
+        super().pass_time(seq=seq, time_ns=time_ns)
+        if self._has_ballast:
+            ballast.change(self._store.application, seq)
 
     def scrub_slice(self, bytes_max: int) -> None:
         """Continue the scrub and collect garbage, as `bft.node.scrub` does.  Raises StateDamage."""

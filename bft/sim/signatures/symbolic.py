@@ -9,8 +9,8 @@ from typing import Any, Self, TypeVar, cast
 from bft.codec import FrameMessage, Replies
 from bft.codec.frames import frame_type
 from bft.core.quorum import Quorums
-from bft.errors import InvalidMessage
-from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision
+from bft.errors import ApplicationError, InvalidMessage
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.messagepack import pack_strict
 from bft.protocol.messages import (
@@ -42,6 +42,8 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.rounds.ports import Opener, Remote
+from bft.rules.limits import VALID_NS_MAX
+from bft.rules.refusals import RefusalKind
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.digests import tagged
 from bft_crypto.names import OWNER, prefix_of
@@ -323,8 +325,8 @@ class SymbolicMemberKeys:
         is_member = symbolic_authority(member) in self._members
         return is_member and signature == symbolic_approval(digest, member, begun=self._begun)
 
-    def change_error(self, command: bytes, proposer: str) -> str | None:
-        return None if command.startswith(symbolic_change(self._begun)) else "this is no change of the members"
+    def change_error(self, command: bytes, proposer: str) -> ApplicationError | None:
+        return None if command.startswith(symbolic_change(self._begun)) else RefusalKind.CHANGE_MALFORMED.error()
 
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
         keys = tuple([symbolic_replica(replica).key for replica in range(self._n)])

@@ -171,7 +171,7 @@ def _limits(script: Script) -> Iterator[str]:
     yield batch("results too large", call("ada", kv.encode_txn((), (Get(b"big0"), Get(b"big1")))))
     compares = [Compare.value(b"big0", "!=", b"other")] * 100
     yield batch("conditions on a large value", call("ada", kv.encode_txn(compares)))
-    yield batch("a limit", *script.policy(("store-limit", state.store_bytes + 1500)))
+    yield batch("a limit", *script.policy(("store-limit", state.reads.store_bytes + 1500)))
     yield batch("a full store", *[call("ada", kv.encode_put(b"f%d" % i, b"f" * 200)) for i in range(4)])
     yield batch("the status of a full store", call("ada", kv.encode_status()))
     yield batch(
@@ -179,7 +179,7 @@ def _limits(script: Script) -> Iterator[str]:
         call("ada", kv.encode_delete(b"big0"), kv.encode_delete_range(b"big"), kv.encode_put(b"f9", b"")),
     )
     yield batch("too much history", call("ada", kv.encode_status(), kv.encode_events(50)))
-    yield batch("a higher limit", *script.policy(("store-limit", state.store_bytes_max + (1 << 20))))
+    yield batch("a higher limit", *script.policy(("store-limit", state.in_force.policy.store_bytes_max + (1 << 20))))
 
 
 def _access_control(script: Script) -> Iterator[str]:
@@ -198,7 +198,7 @@ def _access_control(script: Script) -> Iterator[str]:
         ("quota", b"a", 18_000, 60),
     )
     yield batch("roles, and a change that comes too late", *policy(*rules), *policy())
-    wrong = PolicyChange(script.state.policy.revision, (), (("grant", "eve", "nobody"),)).encode()
+    wrong = PolicyChange(script.state.in_force.policy.revision, (), (("grant", "eve", "nobody"),)).encode()
     yield batch("no policy", *script.agreed(CommandKind.POLICY, wrong), *script.agreed(CommandKind.POLICY, b"x"))
     yield batch("who sees which rules", *[call(name, b"", kind=RequestKind.POLICY) for name in NAMES])
     writes = [kv.encode_put(b"a1", b"w"), kv.encode_put(b"b1", b"w"), kv.encode_get(b"b1"), kv.encode_range()]
@@ -243,7 +243,7 @@ def _proposals(script: Script) -> Iterator[str]:
 
 def _what_pythons_read_differently(script: Script) -> Iterator[str]:
     """Characters that Unicode 15 made printable or a digit, and nesting beyond some Pythons' recursion limit."""
-    batch, call, revision = script.batch, script.call, script.state.policy.revision
+    batch, call, revision = script.batch, script.call, script.state.in_force.policy.revision
     for text in ("\U0001fa77", "1.\U00011f51"):
         for rule in (("role", text), ("grant", text, "clerk")):
             change = PolicyChange(revision, (), (rule,)).encode()

@@ -11,7 +11,8 @@ from bft import kv
 from bft.config.addresses import Address
 from bft.config.cards import Card, CardReplica
 from bft.config.members import Member
-from bft.execution.replicated_state import ReplicatedState, restored_state
+from bft.execution.position import restored_state
+from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.governance.policy import PolicyChange, Rule
 from bft.governance.roll_call import ready_statement
@@ -86,7 +87,7 @@ class _Scene(Script):
         return first if first[0] else last if last[0] else PendingCommand.decode(last[1:]).outcome
 
     def subscription(self, question: bytes) -> bytes:
-        return self.state.poll_events(question, client=bytes(32), client_name="ada").answer
+        return self.state.reads.poll_events(question, client=bytes(32), client_name="ada").answer
 
 
 def lines(version: int) -> Iterator[str]:

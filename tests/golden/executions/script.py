@@ -1,6 +1,7 @@
 """Executes fixed batches without a cluster, and without anything that differs from run to run."""
 
 from bft.codec.auth import KeySigner
+from bft.errors import ApplicationError
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
@@ -50,8 +51,8 @@ class Authority:
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
         return (KEYS["ada"].public.raw, KEYS["bob"].public.raw), 2
 
-    def change_error(self, command: bytes, proposer: str) -> str | None:
-        return None if command else "no change"
+    def change_error(self, command: bytes, proposer: str) -> ApplicationError | None:
+        return None if command else ApplicationError("bad_change", "no change")
 
 
 class Script:
@@ -108,7 +109,7 @@ class Script:
         return request, self.decide("north/admin", "approve", digest, b"north")
 
     def policy(self, *rules: Rule) -> tuple[Request, Request]:
-        return self.agreed(CommandKind.POLICY, self.state.policy.change_to(Policy(rules)).encode())
+        return self.agreed(CommandKind.POLICY, self.state.in_force.policy.change_to(Policy(rules)).encode())
 
     def batch(self, subject: str, *requests: Request, wait_s: float = 0.01, evidence: tuple[Evidence, ...] = ()) -> str:
         """Execute a batch, and return its line: the subject, the state's root, and a hash of the outcomes."""

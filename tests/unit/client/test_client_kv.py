@@ -60,7 +60,7 @@ async def test_a_count_that_takes_several_operations_is_that_of_the_whole_range(
     await sdk.delete(b"k3")
     for number in range(5, 25):
         await sdk.put(b"k%d" % number, b"")
-    monkeypatch.setattr(table, "OPERATION_WORK_MAX", 20_000)
+    monkeypatch.setattr(table, "SPENT_WORK", 15_000)
     sdk.calls = 0
     page = await sdk.range(prefix=b"k", limit=1, revision=revision, count=True)
     assert (len(page.items), page.count, page.uncounted) == (1, 5, 0)
@@ -109,9 +109,9 @@ async def test_a_replica_whose_true_proof_lacks_the_long_value_is_passed_over(sd
         return StateProof.of(CLUSTER, certificate(0, 1, 2, state=snapshot), snapshot, kv.stored_key(b"k"), refers_to)
 
     await sdk.put(b"k", LONG.upper())
-    previous = proof_at(1, state.referred_key).referred_key
+    previous = proof_at(1, state.reads.referred_key).referred_key
     await sdk.put(b"k", LONG)
-    good = proof_at(2, state.referred_key)
+    good = proof_at(2, state.reads.referred_key)
     bad = proof_at(3, lambda *_: None if lie == "leaves the value out" else previous)
     bad.verify(CLUSTER)
     sdk.replicas = Replicas(bad.encode(), good.encode())

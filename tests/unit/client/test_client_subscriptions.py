@@ -18,8 +18,9 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.parameters import Parameters
 from bft.rounds.ports import Remote
 from bft.rounds.watches import Watches
+from bft.rules.limits import PAGE_EVENTS_MAX
 from bft.service import DENIED, Context, Offset, ReadContext, ServiceEvent
-from bft.service.events import PAGE_EVENTS_MAX, EventPage, EventRetention, Subscription, decode_answer, encode_answer
+from bft.service.events import EventPage, EventRetention, Subscription, decode_answer, encode_answer
 from bft.service.results import Ok, decode_result, encode_ok
 from bft_crypto.certificates import Role, Subject
 from tests.emitter import Emitter
@@ -84,7 +85,7 @@ class Replica:
         if self.lie is None or not watch.operation:
             self.watches.on_watch(self.connection, watch, _now_ns())
             return
-        true = self.state.poll_events(watch.operation, client=b"", client_name="ada").answer
+        true = self.state.reads.poll_events(watch.operation, client=b"", client_name="ada").answer
         if (result := self.lie(true, Subscription.decode(watch.operation).since)) is not None:
             self._answer(WatchProgress(tuple(range(max(0, watch.nonce - 9), watch.nonce + 9)), 1 << 60, 1 << 60))
             self._answer(WatchAnswer(watch.nonce, self.last_executed, result))
@@ -188,7 +189,11 @@ def silence(true: bytes, since: int) -> None:
 
 def refusal(true: bytes = b"", since: int = 0) -> bytes:
     """The very bytes with which a correct replica refuses."""
-    return ReplicatedState(Club()).poll_events(Subscription(1, 1, b"a").encode(), client=b"", client_name="ada").answer
+    return (
+        ReplicatedState(Club())
+        .reads.poll_events(Subscription(1, 1, b"a").encode(), client=b"", client_name="ada")
+        .answer
+    )
 
 
 def random_lies(rng: random.Random) -> Lie:
@@ -218,7 +223,7 @@ def test_a_subscriber_gets_each_event_once_and_in_order_through_lies_lag_lost_co
     operations.append(b"emit a=last")
     state = ReplicatedState(Club())
     state.apply_all([b"open", *operations], client=b"", client_name="ada", seq=1, time_ns=1, budget=1 << 20)
-    answer = state.poll_events(Subscription(1, 1, b"a").encode(), client=b"", client_name="ada").answer
+    answer = state.reads.poll_events(Subscription(1, 1, b"a").encode(), client=b"", client_name="ada").answer
     true = cast("EventPage", decode_answer(answer[1:])).events
 
     def corrupt(cluster: Cluster) -> None:
@@ -405,7 +410,7 @@ def test_a_question_waits_for_room_on_its_connection():
 def test_an_answer_with_more_events_than_a_correct_replica_gives_is_not_decoded():
     state = ReplicatedState(Club())
     state.apply_all([b"open", b"emit" + b" =" * 600], client=b"", client_name="", seq=1, time_ns=1, budget=1 << 30)
-    fullest = state.poll_events(Subscription(1, 1, b"").encode(), client=b"", client_name="").answer[1:]
+    fullest = state.reads.poll_events(Subscription(1, 1, b"").encode(), client=b"", client_name="").answer[1:]
     assert 0 < len(cast("EventPage", decode_answer(fullest)).events) < 600
     with pytest.raises(ValueError, match="length"):
         decode_answer(encode_answer(EventPage((ServiceEvent(Offset(1), b"", b""),) * (PAGE_EVENTS_MAX + 1), 2)))

@@ -7,9 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.config import Address, Member
-from bft.config.cards import BYTES_MAX, Card, CardReplica
+from bft.config.cards import Card, CardReplica
 from bft.errors import ConfigurationError
 from bft.messagepack import pack, unpack
+from bft.rules.limits import CARD_BYTES_MAX
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain, MemberStatement
@@ -101,7 +102,7 @@ def test_an_address_that_could_deceive_an_approver_is_refused(card, host):
 
 def test_a_card_that_would_not_fit_into_an_epoch_change_proof_is_refused(card):
     with pytest.raises(ValueError, match="at most"):
-        Card.signed(card.member, [OFFER._replace(proof=bytes(BYTES_MAX))], ADMINISTRATOR, made_ns=7)
+        Card.signed(card.member, [OFFER._replace(proof=bytes(CARD_BYTES_MAX))], ADMINISTRATOR, made_ns=7)
 
 
 def test_a_proof_of_possession_counts_for_one_key_and_one_member():

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from bft.protocol.messages import Batch, Batches, CertifiedBatch, CheckpointCertificate, Prepare, ReplyStable, Status
-from bft.protocol.parameters import CLOCK_ERROR_NS, SECOND
+from bft.protocol.parameters import SECOND
+from bft.rules.limits import CLOCK_ERROR_NS
 from tests.paper.stage import Stage, executed, sent
 
 

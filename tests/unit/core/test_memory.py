@@ -26,6 +26,7 @@ from bft.protocol.messages import (
     Status,
 )
 from bft.protocol.parameters import SECOND
+from bft.rules.limits import MESSAGE_FOOTPRINT_BYTES
 from bft.sim.signatures.symbolic import Padded
 from tests.paper.stage import CLIENT, Stage, sent
 
@@ -72,7 +73,7 @@ def decide(
 def is_within_budget(stage: Stage) -> bool:
     """But for the batch of the last step."""
     most = (
-        stage.parameters.batch_memory_bytes_max + footprint.of_request_max(stage.parameters) + footprint.MESSAGE_BYTES
+        stage.parameters.batch_memory_bytes_max + footprint.of_request_max(stage.parameters) + MESSAGE_FOOTPRINT_BYTES
     )
     return stage.replica.sizes["batch_bytes"] <= most
 

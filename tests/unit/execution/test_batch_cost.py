@@ -9,7 +9,8 @@ from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Authenticated, Batch, Request
 from bft.protocol.parameters import Parameters
-from bft.scheduling.cost import SMALL, declared
+from bft.rules.prices import SMALL
+from bft.scheduling.cost import declared
 from bft.service import ApplicationError, Context, StateMachine
 from bft.service.results import Ok, decode_result
 from bft.sim.signatures.symbolic import SymbolicMemberKeys, symbolic_name

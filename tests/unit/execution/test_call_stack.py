@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from bft.execution.call_stack import DEPTH_MAX
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Batch
+from bft.rules.limits import CALL_DEPTH_MAX
 from bft.service import Context, ReadContext, StateMachine
 from bft.service.results import NotOk, decode_result
 from tests.checkpoints import blocks_at
@@ -56,7 +56,9 @@ def apply(state: ReplicatedState, operation: bytes) -> bytes:
 
 def boundary(kind: bytes, execute: Callable[[bytes], bytes]) -> int:
     """The least depth that is refused."""
-    return bisect_left(range(2 * DEPTH_MAX), True, 1, key=lambda depth: is_refused(execute(b"%s %d" % (kind, depth))))
+    return bisect_left(
+        range(2 * CALL_DEPTH_MAX), True, 1, key=lambda depth: is_refused(execute(b"%s %d" % (kind, depth)))
+    )
 
 
 def below(frames: int, function: Callable[[], Any]) -> Any:
@@ -71,7 +73,9 @@ def test_the_boundary_does_not_depend_on_the_depth_of_the_caller(kind: bytes) ->
 
 
 def test_a_service_gets_nearly_the_promised_depth_and_no_more() -> None:
-    assert DEPTH_MAX - 10 < boundary(b"calls", lambda each: apply(ReplicatedState(Nested()), each)) <= DEPTH_MAX
+    assert (
+        CALL_DEPTH_MAX - 10 < boundary(b"calls", lambda each: apply(ReplicatedState(Nested()), each)) <= CALL_DEPTH_MAX
+    )
 
 
 def test_the_boundary_is_the_same_whether_the_store_has_to_load_its_blocks_or_not() -> None:
@@ -84,10 +88,10 @@ def test_the_boundary_is_the_same_whether_the_store_has_to_load_its_blocks_or_no
         cold = ReplicatedState(Nested())
         cold.checkpoints.restore(1, blocks)
         cold._store.blocks.clear_cache()
-        return cold.query(operation, client=b"c", client_name="ada")
+        return cold.reads.query(operation, client=b"c", client_name="ada")
 
     assert boundary(b"calls", in_cold_store) == boundary(
-        b"calls", lambda each: warm.query(each, client=b"c", client_name="ada")
+        b"calls", lambda each: warm.reads.query(each, client=b"c", client_name="ada")
     )
 
 
@@ -112,4 +116,4 @@ def test_dry_run_execution_and_replay_agree_on_both_sides_of_the_boundary(kind: 
 def test_a_refusal_undoes_the_writes_and_leaves_the_interpreters_limit_as_it_was() -> None:
     state, limit = ReplicatedState(Nested()), sys.getrecursionlimit()
     assert is_refused(apply(state, b"calls 100000"))
-    assert (state.store_bytes, sys.getrecursionlimit()) == (0, limit)
+    assert (state.reads.store_bytes, sys.getrecursionlimit()) == (0, limit)

@@ -5,9 +5,12 @@ from collections.abc import Sequence
 import pytest
 
 import bft
-from bft.execution.replicated_state import ReplicatedState, restored_state
+from bft.execution.operations import Operations
+from bft.execution.position import restored_state
+from bft.execution.replicated_state import ReplicatedState
+from bft.rules.limits import EVENT_DATA_BYTES_MAX, TOPIC_BYTES_MAX
 from bft.service import ApplicationError, Context
-from bft.service.events import DATA_BYTES_MAX, TOPIC_BYTES_MAX, EventPage, Subscription, decode_answer
+from bft.service.events import EventPage, Subscription, decode_answer
 from bft.service.results import NotOk, Ok, decode_result
 from bft.testing import ServiceHarness
 from bft.testing.harness import SECOND
@@ -16,13 +19,13 @@ from tests.emitter import KEPT_S, Emitter
 TWO_EVENTS = 1100  # bytes for two small events, and not for three
 
 
-def run(state: ReplicatedState, *operations: bytes) -> list[bytes]:
+def run(state: ReplicatedState | Operations, *operations: bytes) -> list[bytes]:
     return state.apply_all(operations, client=b"", client_name="ada", seq=1, time_ns=1, budget=1 << 20)[0]
 
 
 def ask(state: ReplicatedState, since: int = 1, *, first: int | None = None) -> EventPage | int:
     question = Subscription(first or since, since, b"").encode()
-    result = decode_result(state.poll_events(question, client=b"", client_name="ada").answer)
+    result = decode_result(state.reads.poll_events(question, client=b"", client_name="ada").answer)
     assert isinstance(result, Ok)
     return decode_answer(result.value)
 
@@ -49,7 +52,7 @@ def test_each_event_has_a_offset_that_no_other_event_or_operation_has():
         b"refuse a=1",
         b"fail a=1",
         b"emit a=1 " + b"t" * (TOPIC_BYTES_MAX + 1),
-        b"emit a=1 a=" + b"d" * (DATA_BYTES_MAX + 1),
+        b"emit a=1 a=" + b"d" * (EVENT_DATA_BYTES_MAX + 1),
         b"emit" + b" a" * 6000,
     ],
     ids=["refused", "bug", "long topic", "long data", "too much work"],
@@ -81,8 +84,8 @@ def test_operations_that_emit_together_are_executed_one_by_one():
 def test_a_dry_run_has_the_results_of_the_execution_and_leaves_no_event():
     state = ReplicatedState(Emitter(TWO_EVENTS))
     root, operations = state.root(), (b"emit a b", b"emit", b"emit c")
-    early = run(state.scratch(), *operations)
-    assert (state.root(), state.due_ns, ask(state)) == (root, None, ((), 1))
+    early = run(state.operations.scratch(), *operations)
+    assert (state.root(), state.timers.due_ns, ask(state)) == (root, None, ((), 1))
     assert early == run(state, *operations)
     assert b"events_full" in early[2]
 
@@ -98,7 +101,7 @@ def test_a_replica_that_adopts_a_state_has_its_events_and_removes_them_at_the_sa
     state, other = ReplicatedState(Emitter()), ReplicatedState(Emitter())
     run(state, b"emit a=1 b=2")
     other.checkpoints.restore(1, checkpoint(state).export())
-    assert (ask(other), other.due_ns) == (ask(state), state.due_ns)
+    assert (ask(other), other.timers.due_ns) == (ask(state), state.timers.due_ns)
     for each in (state, other):
         each.pass_time(seq=2, time_ns=2 * KEPT_S * SECOND)
     assert (ask(other), other.checkpoints.take(2)) == (3, state.checkpoints.take(2))
@@ -108,7 +111,7 @@ def test_a_restored_cluster_has_the_events_of_the_backup_and_tells_a_subscriber_
     state, restored = ReplicatedState(Emitter()), ReplicatedState(Emitter())
     run(state, b"emit a=1 b=2")
     restored.checkpoints.restore(0, restored_state(checkpoint(state), now_ns=1_800_000_000 * SECOND).export())
-    first = restored.next_offset
+    first = restored.position.next_offset
     run(restored, b"emit c=3")
     assert ask(restored, 2) == (((2, b"b", b"2"), (first, b"c", b"3")), first + 1)
     assert ask(restored, 3) == ask(restored, 4, first=3) == (((first, b"c", b"3"),), first + 1)
@@ -142,9 +145,9 @@ def test_a_tenant_that_holds_too_much_is_refused_for_a_while_and_pushes_out_noth
 def test_operators_learn_of_a_tenant_that_holds_more_than_half():
     state = ReplicatedState(Emitter(TWO_EVENTS))
     run(state, b"emit a")
-    assert state.nearly_full == []
+    assert state.reads.nearly_full == []
     run(state, b"emit a")
-    assert [entry[:2] for entry in state.nearly_full] == [("ada", "bytes of events")]
+    assert [entry[:2] for entry in state.reads.nearly_full] == [("ada", "bytes of events")]
 
 
 def test_many_events_are_read_and_removed_in_steps_until_nothing_is_left():
@@ -157,7 +160,7 @@ def test_many_events_are_read_and_removed_in_steps_until_nothing_is_left():
     assert (len(harness.subscribe()), harness.subscribe(b"b")) == (2501, [(2501, b"b", b"last")])
     harness.wait(KEPT_S + 10)
     assert [key for key, _ in checkpoint(state).items() if key.startswith(b"e")] == [b"ef"]
-    assert state.due_ns is None
+    assert state.timers.due_ns is None
 
 
 def test_a_timer_emits_when_it_is_due_on_the_account_of_the_tenant_that_it_names():
@@ -181,6 +184,6 @@ def test_by_default_no_client_may_subscribe_once_access_control_is_enabled():
 
 @pytest.mark.parametrize("question", [b"", bytes(15), bytes(17 + TOPIC_BYTES_MAX)])
 def test_a_malformed_question_is_refused(question):
-    result = decode_result(ReplicatedState(Emitter()).poll_events(question, client=b"", client_name="ada").answer)
+    result = decode_result(ReplicatedState(Emitter()).reads.poll_events(question, client=b"", client_name="ada").answer)
     assert isinstance(result, NotOk)
     assert result.code == "bad_subscription"

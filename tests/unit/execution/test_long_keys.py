@@ -7,7 +7,8 @@ import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.scheduling.cost import SMALL
+from bft.rules.prices import SMALL
+from bft.rules.versions import NEWEST, RULES
 from bft.service.results import Ok
 from bft.state import path_work, working_tree
 from bft.state.blocks import Blocks
@@ -94,7 +95,9 @@ def test_short_keys_are_more_work_among_long_keys(name, short, long):
 
 def test_queries_among_long_keys_use_up_their_budget_sooner(short, long):
     gets = [kv.encode_get(group(number)) for number in range(200)]
-    answered = [len(each.state.query_all(gets, client=b"", client_name="m", budget=1 << 19)) for each in (short, long)]
+    answered = [
+        len(each.state.reads.query_all(gets, client=b"", client_name="m", budget=1 << 19)) for each in (short, long)
+    ]
     assert answered[0] == 200
     assert answered[1] < 50
 
@@ -126,9 +129,9 @@ def test_a_batch_pays_again_for_the_nodes_that_have_left_the_memory(long, monkey
         client.batch([ALL_OVER["get"]])
         return client.request([ALL_OVER["get"]])[1]
 
-    monkeypatch.setattr(path_work, "_PAID_NODES_MAX", 1000)
+    monkeypatch.setattr(path_work, "PAID_NODES_MAX", 1000)
     remembered = repeated(long)
-    monkeypatch.setattr(path_work, "_PAID_NODES_MAX", 100)
+    monkeypatch.setattr(path_work, "PAID_NODES_MAX", 100)
     assert repeated(long) > 2 * remembered
 
 
@@ -138,7 +141,7 @@ def test_a_dry_run_among_long_keys_is_exact_up_to_the_first_write(long):
         return state.apply_all([operation], client=b"", client_name="a", seq=seq, time_ns=long.time_ns, budget=1)
 
     operations = [kv.encode_get(group(1)), kv.encode_put(group(1), b""), kv.encode_get(group(2))]
-    scratch = long.state.scratch()
+    scratch = long.state.operations.scratch()
     foretold = [(run(scratch, operation), scratch.is_exact) for operation in operations]
     long.state.pass_time(seq=long.seq + 1, time_ns=long.time_ns)
     assert foretold[:2] == [(run(long.state, operation), True) for operation in operations[:2]]
@@ -163,7 +166,7 @@ def test_an_ordinary_operation_next_to_long_keys_is_small(operation, long):
 
 def test_many_writes_next_to_long_keys_pay_for_the_large_nodes_once(short, long):
     writes = [kv.encode_cas(NEIGHBOUR + b"%d" % number, None, b"v") for number in range(100)]
-    assert long.work(writes) - short.work(writes) < len(writes) * 5 * path_work.PAID_PATH_WORK
+    assert long.work(writes) - short.work(writes) < len(writes) * 5 * RULES[NEWEST].prices.paid_path
 
 
 def test_the_largest_transaction_of_etcd_succeeds_all_over_long_keys(long):

@@ -95,7 +95,7 @@ def test_an_ordered_query_has_the_limits_and_the_cost_of_a_call(expensive):
 def test_the_work_of_an_ordered_query_does_not_depend_on_earlier_fast_reads():
     work = b"ctx.store.get(b'a') or b'%d' % ctx.store.work"
     reading, idle = executor_of(Evaluating()), executor_of(Evaluating())
-    reading.state.query(work, client=bytes(32), client_name="ada")
+    reading.state.reads.query(work, client=bytes(32), client_name="ada")
     assert told(reading, query(1, work, work)) == told(idle, query(1, work, work))
     assert reading.root() == idle.root()
 

@@ -14,13 +14,13 @@ from typing import Any, cast
 import pytest
 
 from bft.errors import StorageFailure
-from bft.execution.replicated_state import RESULT_BYTES_MAX, ReplicatedState
+from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue, encode_put
+from bft.rules.limits import RESULT_BYTES_MAX, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX
 from bft.service import ApplicationError, Context, ReadContext, StateMachine
 from bft.service.results import NotOk, Ok, decode_result, encode_error, encode_ok
 from bft.service.store_hooks import StoreHooks
 from bft.state.blocks import StateDamage
-from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from bft.state.merkle_proof import prove, verify_proof
 from bft.state.nodes import is_record, names_in
 from bft.state.store import application_key
@@ -71,7 +71,7 @@ class Bench:
 
     def ask(self, function):
         self.service.functions[b"op"] = function
-        return decode_result(self.state.query(b"op", client=CLIENT, client_name="ada"))
+        return decode_result(self.state.reads.query(b"op", client=CLIENT, client_name="ada"))
 
     def put(self, key: bytes, value: bytes):
         return self.run(lambda ctx: ctx.store.put(key, value) or b"")
@@ -138,7 +138,7 @@ def test_a_store_kept_beyond_its_operation_cannot_be_written(bench):
 
 
 def test_a_service_without_queries_answers_with_an_error():
-    result = decode_result(ReplicatedState(Bare()).query(b"", client=CLIENT, client_name="ada"))
+    result = decode_result(ReplicatedState(Bare()).reads.query(b"", client=CLIENT, client_name="ada"))
     assert isinstance(result, NotOk)
     assert result.code == "no_queries"
 
@@ -176,7 +176,7 @@ def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
 @pytest.mark.parametrize("code", ["", "é", "a\nb", "x" * 33])
 def test_an_error_code_is_short_printable_ascii(bench, code):
     bugs: list[BaseException] = []
-    bench.state.on_bug = bugs.append
+    bench.state.calls.on_bug = bugs.append
     assert bench.run(raising(ApplicationError(code))) == INTERNAL
     assert "error code" in str(bugs[0])
 
@@ -184,7 +184,7 @@ def test_an_error_code_is_short_printable_ascii(bench, code):
 def test_a_bug_of_the_service_is_told_to_the_replica_and_leaves_no_word_of_python_in_the_state(bench):
     """Results are replicated state, and which exception a mistake raises depends on Python's version."""
     bugs: list[BaseException] = []
-    bench.state.on_bug = bugs.append
+    bench.state.calls.on_bug = bugs.append
 
     def fail(ctx):
         raise KeyError(f"at {id(ctx)}")
@@ -225,11 +225,11 @@ def write(state: ReplicatedState) -> bytes:
 
 WRITES = ("apply", "apply_many", "due_ns", "on_due")
 CALLS: dict[str, Callable[[ReplicatedState], object]] = dict.fromkeys(WRITES, write) | {
-    "query": lambda state: state.query(b"", client=CLIENT, client_name="ada"),
-    "poll": lambda state: state.poll(b"", client=CLIENT, client_name="ada"),
-    "nearly_full": lambda state: state.nearly_full,
-    "provable": lambda state: state.provable(b"k", client_name="ada"),
-    "referred_key": lambda state: state.referred_key(b"k", b"v"),
+    "query": lambda state: state.reads.query(b"", client=CLIENT, client_name="ada"),
+    "poll": lambda state: state.reads.poll(b"", client=CLIENT, client_name="ada"),
+    "nearly_full": lambda state: state.reads.nearly_full,
+    "provable": lambda state: state.reads.provable(b"k", client_name="ada"),
+    "referred_key": lambda state: state.reads.referred_key(b"k", b"v"),
 }
 
 
@@ -246,9 +246,9 @@ def test_a_panic_in_any_method_of_a_service_stays_there(method):
 
 def test_a_due_time_that_is_no_number_is_a_bug_of_the_service_and_stops_no_replica():
     state, bugs = with_method("due_ns", lambda _: b"soon"), list[BaseException]()
-    state.on_bug = bugs.append
+    state.calls.on_bug = bugs.append
     write(state)
-    assert (state.due_ns, type(bugs[0])) == (None, TypeError)
+    assert (state.timers.due_ns, type(bugs[0])) == (None, TypeError)
 
 
 @pytest.mark.parametrize("method", CALLS)
@@ -272,8 +272,8 @@ def test_a_failure_of_the_disk_becomes_no_result_even_if_the_service_raises_some
 def test_a_key_about_which_the_service_fails_is_not_provable(bench, monkeypatch):
     """Clients send the key: one that is no text must not end the replicas."""
     monkeypatch.setattr(bench.service, "provable", lambda key: key.decode().startswith("public/"))
-    assert bench.state.provable(b"public/a", client_name="ada")
-    assert not bench.state.provable(b"\xff", client_name="ada")
+    assert bench.state.reads.provable(b"public/a", client_name="ada")
+    assert not bench.state.reads.provable(b"\xff", client_name="ada")
 
 
 @pytest.mark.parametrize("method", WRITES)
@@ -368,10 +368,10 @@ def test_operations_are_executed_until_their_results_fill_the_budget(bench):
     ("key", "value", "code"),
     [
         (b"", b"v", "bad_key"),
-        (bytes(KEY_BYTES_MAX + 1), b"v", "bad_key"),
+        (bytes(STORE_KEY_BYTES_MAX + 1), b"v", "bad_key"),
         ("text", b"v", "bad_key"),
         (bytearray(b"k"), b"v", "bad_key"),
-        (b"k", bytes(VALUE_BYTES_MAX + 1), "bad_value"),
+        (b"k", bytes(STORE_VALUE_BYTES_MAX + 1), "bad_value"),
         (b"k", bytearray(b"v"), "bad_value"),
         (b"k", None, "bad_value"),
     ],
@@ -383,7 +383,7 @@ def test_a_write_outside_the_limits_is_refused(bench, key, value, code):
 
 
 def test_a_write_at_the_limits_is_taken(bench):
-    assert bench.put(bytes(KEY_BYTES_MAX), bytes(VALUE_BYTES_MAX)) == Ok(b"")
+    assert bench.put(bytes(STORE_KEY_BYTES_MAX), bytes(STORE_VALUE_BYTES_MAX)) == Ok(b"")
 
 
 def test_a_range_within_an_operation_that_fails_leaves_no_trace(bench):
@@ -612,7 +612,7 @@ def test_damage_is_no_result_of_an_operation_or_a_query(bench, way):
     with pytest.raises(StateDamage):
         getattr(bench, way)(lambda ctx: ctx.store.get(b"k"))
     with pytest.raises(StateDamage):
-        bench.state.require_intact()
+        bench.state.calls.require_intact()
 
 
 def test_a_state_whose_changes_could_not_be_written_is_not_intact(bench, monkeypatch):
@@ -620,9 +620,9 @@ def test_a_state_whose_changes_could_not_be_written_is_not_intact(bench, monkeyp
         raise OSError("the disk failed")
 
     bench.put(b"k", LONG)
-    bench.state.require_intact()
+    bench.state.calls.require_intact()
     monkeypatch.setattr(bench.state._store.blocks.store, "put", fail)
-    for call in (bench.state.root, bench.state.require_intact):
+    for call in (bench.state.root, bench.state.calls.require_intact):
         with pytest.raises(OSError, match="the disk failed"):
             call()
 

@@ -9,7 +9,7 @@ from bft.core.effects import SendReply
 from bft.core.events import ClientRequest
 from bft.kv import Range, encode_events, encode_get, encode_put, encode_txn
 from bft.protocol.messages import Authenticated, Proposal, ReplyStatus, Request
-from bft.scheduling.cost import SMALL
+from bft.rules.prices import SMALL
 from bft.state.system_records import SystemRecord
 from tests.paper.stage import TENANT, Stage, sent
 from tests.unit.core.requests import operation, outcomes, register

@@ -4,9 +4,9 @@ import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.policy import STORE_LIMIT_MAX, Policy
+from bft.governance.policy import Policy
+from bft.rules.limits import STORE_BYTES_MAX, STORE_LIMIT_MAX
 from bft.service.results import NotOk
-from bft.service.state_machine import STORE_BYTES_MAX
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
@@ -20,17 +20,17 @@ def full() -> Client:
     client.put(b"lease", b"alice", ttl=100)
     for number in range(9):
         client.put(b"%d" % number, bytes(1000))
-    client.limit_store(client.state.store_bytes + 100)
+    client.limit_store(client.state.reads.store_bytes + 100)
     return client
 
 
 def test_a_write_for_which_there_is_no_space_is_refused_and_leaves_nothing(full):
-    before = full.state.store_bytes
+    before = full.state.reads.store_bytes
     assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
     assert full.call(kv.encode_put(b"0", bytes(1200))) == NO_SPACE
     assert full.call(kv.encode_txn([], [kv.Delete(b"0"), kv.Put(b"0", bytes(1200))])) == NO_SPACE
     assert full.get(b"new") is None
-    assert full.state.store_bytes == before
+    assert full.state.reads.store_bytes == before
 
 
 def test_a_full_store_can_be_read_and_its_keys_written_anew(full):
@@ -45,7 +45,7 @@ def test_a_full_store_can_be_read_and_its_keys_written_anew(full):
 def test_a_full_store_can_be_emptied_and_is_written_to_again(full):
     for item in full.range().items:
         assert full.delete(item[0]).deleted
-    assert full.state.store_bytes == 0
+    assert full.state.reads.store_bytes == 0
     full.put(b"new", bytes(1000))
 
 
@@ -59,7 +59,7 @@ def test_small_keys_can_be_deleted_from_a_full_store_however_long_the_history():
 
 
 def test_keys_that_expire_free_space(full):
-    full.limit_store(full.state.store_bytes_max - 50)
+    full.limit_store(full.state.in_force.policy.store_bytes_max - 50)
     full.put(b"0", b"", ttl=1)
     full.pass_time(2)
     full.call(kv.encode_status())
@@ -78,7 +78,7 @@ def test_a_store_counts_as_full_from_a_refusal_until_the_store_has_more_space(fu
 
 def test_a_store_with_a_raised_limit_no_longer_counts_as_full(full):
     assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
-    full.limit_store(full.state.store_bytes_max + 1)
+    full.limit_store(full.state.in_force.policy.store_bytes_max + 1)
     assert not full.status().is_full
 
 
@@ -103,7 +103,7 @@ def test_puts_that_are_executed_together_stop_where_the_store_is_full():
                 operations, client=bytes(32), client_name="ada", seq=1, time_ns=SECOND, budget=1 << 20
             )[0]
         state.finish_batch()
-        return told, state.query(kv.encode_range(), client=bytes(32), client_name="ada")
+        return told, state.reads.query(kv.encode_range(), client=bytes(32), client_name="ada")
 
     puts = [kv.encode_put(b"%d" % number, bytes(100 * (number % 3))) for number in range(20)]
     assert results(puts) == results(*[[put] for put in puts])
@@ -135,13 +135,13 @@ def test_the_limit_that_was_set_goes_with_the_state(full, limit, way):
     other = ReplicatedState(kv.KeyValue())
     other.set_policy(Policy([("store-limit", 7)]))
     other.checkpoints.restore(1, restored_blocks(blocks, now_ns=0) if way == "restore" else blocks)
-    assert other.store_bytes_max == limit
+    assert other.in_force.policy.store_bytes_max == limit
 
 
 def test_a_replica_that_goes_back_to_a_checkpoint_before_the_command_has_the_limit_of_that_checkpoint(full):
-    before = full.state.store_bytes_max
+    before = full.state.in_force.policy.store_bytes_max
     full.state.checkpoints.take(1)
     blocks = blocks_at(full.state, 1)
     full.limit_store(1 << 20)
     full.state.checkpoints.restore(1, blocks)
-    assert full.state.store_bytes_max == before
+    assert full.state.in_force.policy.store_bytes_max == before

@@ -24,16 +24,16 @@ def pauses_s(state: ReplicatedState, count: int) -> list[int]:
     """Begin a batch whenever the timer is due."""
     pauses = []
     for _ in range(count):
-        now_ns = state.due_ns or 0
+        now_ns = state.timers.due_ns or 0
         state.pass_time(seq=1, time_ns=now_ns)
         state.finish_batch()
-        pauses.append(max(0, (state.due_ns or 0) - now_ns) // SECOND)
+        pauses.append(max(0, (state.timers.due_ns or 0) - now_ns) // SECOND)
     return pauses
 
 
 def test_the_pause_grows_up_to_a_minute_and_each_failure_is_reported_once() -> None:
     state, bugs = ReplicatedState(Alarm()), list[BaseException]()
-    state.on_bug = bugs.append
+    state.calls.on_bug = bugs.append
     assert pauses_s(state, 8) == [1, 2, 4, 8, 15, 30, 60, 60]
     assert len(bugs) == 8
 
@@ -52,4 +52,4 @@ def test_a_replica_that_takes_over_the_state_takes_over_the_pause() -> None:
     pauses_s(state, 3)
     state.checkpoints.take(1)
     other.checkpoints.restore(1, blocks_at(state, 1))
-    assert (other.due_ns, pauses_s(other, 1)) == (state.due_ns, [8])
+    assert (other.timers.due_ns, pauses_s(other, 1)) == (state.timers.due_ns, [8])

@@ -9,9 +9,10 @@ import pytest
 from msgpack import packb
 
 from bft import kv
-from bft.execution.replicated_state import _FREE_WORK, ReplicatedState
+from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
+from bft.rules.versions import NEWEST, RULES
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
 from bft.service.store_hooks import StoreHooks
@@ -23,6 +24,7 @@ from tests.golden.executions.script import Script
 REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
 RESULT_BYTES_MAX = Parameters(n=4).result_bytes_max
 OPERATIONS_MAX = 1024
+FREE_WORK = RULES[NEWEST].prices.free
 PUTS = [kv.encode_put(b"new%d" % i, b"v") for i in range(OPERATIONS_MAX)]
 LARGE = kv.encode_put(b"large", bytes(1_000_000))
 SMALL = [kv.encode_put(b"k%d" % i, b"") for i in range(3000)]
@@ -213,10 +215,10 @@ def test_a_query_that_does_too_much_is_refused_and_the_next_one_is_not_charged_f
     service = Service(ENDLESS["get"])
     replica = Replica(service)
     for _ in range(2):
-        answer = decode_result(replica.state.query(b"", client=bytes(32), client_name="mallory"))
+        answer = decode_result(replica.state.reads.query(b"", client=bytes(32), client_name="mallory"))
         assert answer == NotOk("too_much_work", "one operation reads or writes too much: divide it")
     service.do = count(1, lambda ctx, i: ctx.store.get(b"k"))
-    assert decode_result(replica.state.query(b"", client=bytes(32), client_name="ada")) == Ok(b"done")
+    assert decode_result(replica.state.reads.query(b"", client=bytes(32), client_name="ada")) == Ok(b"done")
 
 
 def test_puts_that_are_executed_together_stop_where_the_results_of_their_request_are_full():
@@ -255,12 +257,12 @@ def executed_together(work: int, budget: int, work_max: int | None = None) -> tu
 
 
 def test_operations_that_are_executed_together_count_for_their_work_beyond_the_free_work():
-    assert executed_together(2 * _FREE_WORK, 1000) == ([b"\0together"] * 6, 0)
-    assert executed_together(2 * _FREE_WORK + 100, 1000) == ([b"\0together"] * 6, 300)
+    assert executed_together(2 * FREE_WORK, 1000) == ([b"\0together"] * 6, 0)
+    assert executed_together(2 * FREE_WORK + 100, 1000) == ([b"\0together"] * 6, 300)
 
 
 def test_the_work_of_operations_that_are_executed_together_ends_their_request():
-    assert executed_together(2 * _FREE_WORK + 600, 1000) == ([b"\0together"] * 4, 1200)
+    assert executed_together(2 * FREE_WORK + 600, 1000) == ([b"\0together"] * 4, 1200)
 
 
 @pytest.mark.parametrize("work_max", [None, 100_000])
@@ -277,7 +279,7 @@ def test_a_query_sees_its_own_work():
 
     state = ReplicatedState(Service(do))
     for _ in range(2):
-        state.query(b"", client=bytes(32), client_name="ada")
+        state.reads.query(b"", client=bytes(32), client_name="ada")
     assert seen == [7, 7]
 
 
@@ -291,10 +293,10 @@ def test_keys_expire_after_an_operation_that_did_too_much():
             return super().apply(ctx, operation)
 
     replica = Replica(Greedy(), [kv.encode_put(b"lease", b"", 1)])
-    due_ns = replica.state.due_ns
+    due_ns = replica.state.timers.due_ns
     assert due_ns is not None
     replica.execute([b""])
-    assert replica.state.due_ns == due_ns
+    assert replica.state.timers.due_ns == due_ns
 
 
 def test_a_batch_with_requests_begins_with_the_work_that_is_due_even_if_the_requests_are_refused():
@@ -302,7 +304,9 @@ def test_a_batch_with_requests_begins_with_the_work_that_is_due_even_if_the_requ
     script.batch("session", script.register("ada"))
     script.batch("put", script.call("ada", kv.encode_put(b"k", b"v", 1)))
     script.batch("refused", script.call("ada", REFUSED), wait_s=5)
-    assert decode_result(script.state.query(kv.encode_get(b"k"), client=b"", client_name="ada")) == Ok(packb(None))
+    assert decode_result(script.state.reads.query(kv.encode_get(b"k"), client=b"", client_name="ada")) == Ok(
+        packb(None)
+    )
 
 
 def test_the_framework_may_always_read_its_own_records():

@@ -257,7 +257,7 @@ class Cluster:
         return self.ready(proposal, *[f"r{number}" for number in range(8)])
 
     def policy_change(self, *added: Rule, removed: Sequence[Rule] = ()) -> bytes:
-        policy = self.state.policy
+        policy = self.state.in_force.policy
         return policy.change_to(Policy([*(rule for rule in policy.rules if rule not in removed), *added])).encode()
 
     def change_policy(self, *added: Rule, removed: Sequence[Rule] = ()) -> None:
@@ -303,7 +303,7 @@ class Cluster:
 
     def _loaded(self, seq: int, blocks: list[bytes]) -> BatchExecutor:
         state = ReplicatedState(self._service())
-        state.known_versions = self.state.known_versions
+        state.in_force.known_versions = self.state.in_force.known_versions
         state.checkpoints.restore(seq, blocks)
         executor = self._executor(state)
         executor.adopt(seq)

@@ -149,16 +149,16 @@ ORDERED = {
     "compact": encode_compact(1),
 }
 UNORDERED: dict[str, Callable[[ReplicatedState, dict[str, Any]], bytes | bool]] = {
-    "watch": lambda state, who: state.poll(encode_events(1, b"order/", b"order0"), client=b"", **who).answer,
+    "watch": lambda state, who: state.reads.poll(encode_events(1, b"order/", b"order0"), client=b"", **who).answer,
     "watch with the values before": lambda state, who: (
-        state.poll(encode_events(1, b"order/", b"order0", previous=True), client=b"", **who).answer
+        state.reads.poll(encode_events(1, b"order/", b"order0", previous=True), client=b"", **who).answer
     ),
-    "watch over an edge": lambda state, who: state.poll(encode_events(1, b"order/"), client=b"", **who).answer,
-    "fast read": lambda state, who: state.query(encode_get(MINE), client=b"", **who),
-    "fast read over an edge": lambda state, who: state.query(OVER_THE_EDGE, client=b"", **who),
-    "fast read of a lease": lambda state, who: state.query(encode_lease_status(LEASE), client=b"", **who),
-    "prove": lambda state, who: state.provable(stored_key(MINE), **who),
-    "backup": lambda state, who: state.may_read_all_state(**who),
+    "watch over an edge": lambda state, who: state.reads.poll(encode_events(1, b"order/"), client=b"", **who).answer,
+    "fast read": lambda state, who: state.reads.query(encode_get(MINE), client=b"", **who),
+    "fast read over an edge": lambda state, who: state.reads.query(OVER_THE_EDGE, client=b"", **who),
+    "fast read of a lease": lambda state, who: state.reads.query(encode_lease_status(LEASE), client=b"", **who),
+    "prove": lambda state, who: state.reads.provable(stored_key(MINE), **who),
+    "backup": lambda state, who: state.reads.may_read_all_state(**who),
 }
 READS = {
     *("get", "range", "txn that compares a range", "status of a range", "ask for a lease"),
@@ -204,10 +204,10 @@ def test_each_way_to_the_data_is_open_to_those_with_the_right_alone(
 def test_a_watch_that_waits_ends_when_its_right_is_taken() -> None:
     cluster = with_rights(KeyValue)
     waiting = encode_events(10**6, b"order/", b"order0")
-    assert cluster.state.poll(waiting, client=b"", client_name="reader").quiet is not None
+    assert cluster.state.reads.poll(waiting, client=b"", client_name="reader").quiet is not None
     cluster.change_policy(removed=[("grant", "reader", "read")])
     cluster.call("admin", PUT)
-    answer, quiet = cluster.state.poll(waiting, client=b"", client_name="reader")
+    answer, quiet = cluster.state.reads.poll(waiting, client=b"", client_name="reader")
     assert (code(decode_result(answer)), quiet) == ("permission_denied", None)
 
 

@@ -97,6 +97,6 @@ def test_the_leases_of_one_name_take_no_place_from_another():
 def test_operators_see_whose_leases_are_half_used_up():
     client = Client(leases_per_tenant=3)
     client.grant(1, 100)
-    assert client.state.nearly_full == []
+    assert client.state.reads.nearly_full == []
     client.grant(2, 100)
-    assert client.state.nearly_full == [("ada", "leases", 2, 3)]
+    assert client.state.reads.nearly_full == [("ada", "leases", 2, 3)]

@@ -80,7 +80,7 @@ def test_a_key_that_is_a_prefix_itself_counts_once(client):
     set_quota(client, b"north/1/", None, 1)
     set_quota(client, b"north/1/more/", None, 1)
     client.put(b"north/1/", b"")
-    assert [used.keys for _, used, _ in client.state.quotas] == [2, 1, 0]
+    assert [used.keys for _, used, _ in client.state.reads.quotas] == [2, 1, 0]
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -104,6 +104,6 @@ def test_the_usage_is_what_a_replica_counts_that_fetches_the_state(seed):
     client.state.checkpoints.take(client.seq)
     other = ReplicatedState(kv.KeyValue())
     other.checkpoints.restore(client.seq, blocks_at(client.state, client.seq))
-    assert other.quotas == client.state.quotas
-    assert other.quotas[0][1].keys == present
-    assert other.store_bytes == client.state.store_bytes
+    assert other.reads.quotas == client.state.reads.quotas
+    assert other.reads.quotas[0][1].keys == present
+    assert other.reads.store_bytes == client.state.reads.store_bytes

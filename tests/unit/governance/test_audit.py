@@ -123,7 +123,7 @@ def test_no_line_can_be_invented_changed_or_left_out(
 
 
 def test_lines_that_the_cluster_gave_up_before_they_were_saved_are_a_gap_and_no_lie(trail, saved, monkeypatch):
-    monkeypatch.setattr(audit_trail, "BYTES_MAX", 200)
+    monkeypatch.setattr(audit_trail, "AUDIT_TRAIL_BYTES_MAX", 200)
     trail.change(*[b"%d" % number for number in range(10)])
     found, *_ = verified([*saved, trail.save(5)], CLUSTER)
     assert changes(found) == [b"a", b"b", b"c", b"d", b"e", Gap(6, 12), b"7", b"8", b"9"]

@@ -21,7 +21,7 @@ def cluster() -> Cluster:
 
 def test_what_changed_is_told_with_proposer_and_approvers_and_what_changed_nothing_is_not():
     cluster = Cluster()
-    cluster.state.known_versions = Versions(1, 2)
+    cluster.state.in_force.known_versions = Versions(1, 2)
     cluster.change_policy(("role", "orders"), ("permit", "orders", "readwrite", b"order/", b"order0"))
     cluster.agree(CommandKind.UPGRADE, b"1.2")
     cluster.agree(CommandKind.UPGRADE, b"1.2")  # refused
@@ -52,7 +52,7 @@ def test_an_admin_certificate_shows_the_trail_and_no_role_does(cluster):
 
 
 def test_a_long_trail_is_told_in_parts_that_leave_nothing_out(cluster, monkeypatch):
-    monkeypatch.setattr(audit_trail, "ANSWER_BYTES_MAX", 300)
+    monkeypatch.setattr(audit_trail, "AUDIT_ANSWER_BYTES_MAX", 300)
     for number in range(10):
         cluster.change_policy(("role", f"role-{number}"))
     after, numbers = 0, []
@@ -65,7 +65,7 @@ def test_a_long_trail_is_told_in_parts_that_leave_nothing_out(cluster, monkeypat
 
 
 def test_the_oldest_lines_go_when_the_trail_is_full_and_leave_nothing_in_the_state(cluster, monkeypatch):
-    monkeypatch.setattr(audit_trail, "BYTES_MAX", 300)
+    monkeypatch.setattr(audit_trail, "AUDIT_TRAIL_BYTES_MAX", 300)
     for number in range(10):
         cluster.change_policy(("role", f"role-{number}"))
     numbers = [line.number for line in cluster.trail().lines]

@@ -5,21 +5,15 @@ from dataclasses import replace
 import pytest
 
 from bft.core.ports import Upgrade
-from bft.governance.pending_commands import (
-    COMMAND_BYTES_MAX,
-    PER_MEMBER_MAX,
-    VALID_NS_MAX,
-    CommandKind,
-    PendingCommand,
-    encode_decision,
-)
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.governance.policy import PolicyChange
 from bft.governance.versions import FIRST, Versions
 from bft.kv import encode_get, encode_put
 from bft.messagepack import unpack
 from bft.proofs.changes import MemberChange
 from bft.protocol.messages import Request, RequestKind
-from bft.scheduling.cost import SMALL
+from bft.rules.limits import COMMAND_BYTES_MAX, PROPOSALS_PER_MEMBER_MAX, VALID_NS_MAX
+from bft.rules.prices import SMALL
 from bft.service.results import Ok
 from bft.state.system_records import SystemRecord
 from bft_crypto.certificates import Role, der_of_pem
@@ -63,16 +57,16 @@ def listed(cluster: Cluster) -> list[bytes]:
 def test_a_command_is_applied_with_the_approval_that_reaches_the_threshold(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
     assert code(cluster.approve("south", proposal)) == "open"
-    assert not cluster.state.policy.roles
+    assert not cluster.state.in_force.policy.roles
     assert code(cluster.approve("east", proposal)) == ""
-    assert "clerk" in cluster.state.policy.roles
+    assert "clerk" in cluster.state.in_force.policy.roles
     assert code(cluster.approve("west", proposal)) == "proposal_over"
 
 
 def test_with_a_threshold_of_one_a_proposal_is_applied_at_once():
     cluster = Cluster.of_one()
     assert code(cluster.propose("owner", POLICY, ADD_ROLE)) == ""
-    assert "clerk" in cluster.state.policy.roles
+    assert "clerk" in cluster.state.in_force.policy.roles
 
 
 @pytest.mark.parametrize(
@@ -242,7 +236,7 @@ def test_a_withdrawn_proposal_does_not_come_back_by_a_replay_even_after_its_evic
     withdrawn = cluster.propose("north", POLICY, ADD_ROLE)
     cluster.withdraw("north", withdrawn)
     assert code(cluster.submit(withdrawn)) == "overtaken"
-    for _ in range(PER_MEMBER_MAX):
+    for _ in range(PROPOSALS_PER_MEMBER_MAX):
         cluster.withdraw("north", cluster.propose("north", POLICY, ADD_ROLE))
     cluster.take_in()
     assert withdrawn.digest not in listed(cluster)
@@ -363,7 +357,7 @@ def test_an_impossible_change_is_refused_at_once_with_the_reason(cluster):
 # --- floods
 
 
-@pytest.mark.parametrize(("command", "most"), [(ADD_ROLE, PER_MEMBER_MAX), (LARGE, 2)], ids=["many", "large"])
+@pytest.mark.parametrize(("command", "most"), [(ADD_ROLE, PROPOSALS_PER_MEMBER_MAX), (LARGE, 2)], ids=["many", "large"])
 def test_a_member_fills_only_its_own_capacity(cluster, command, most):
     first, *_ = [cluster.propose("north", POLICY, command) for _ in range(most)]
     assert code(cluster.submit(cluster.draft("north", POLICY, command))) == "too_many_proposals"
@@ -463,16 +457,16 @@ def verdict(cluster: Cluster, name: str, *words: str | bytes | int) -> Upgrade |
 def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_that_it_knows(
     cluster, name, versions, expected
 ):
-    cluster.state.known_versions = Versions(1, 2)
+    cluster.state.in_force.known_versions = Versions(1, 2)
     assert verdict(cluster, name, *cluster.proposing(cluster.draft("north", UPGRADE, versions))) is expected
 
 
 def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster):
     """Replicas had gone back to the old code, and the approval stopped all of them at once."""
-    cluster.state.known_versions = Versions(1, 2)
+    cluster.state.in_force.known_versions = Versions(1, 2)
     words = "approve", cluster.propose("north", UPGRADE, b"1.2").digest, b""
     assert verdict(cluster, "south/admin", *words) is Upgrade.PERMITTED
-    cluster.state.known_versions = FIRST
+    cluster.state.in_force.known_versions = FIRST
     assert verdict(cluster, "south/admin", *words) is Upgrade.UNKNOWN_VERSION
 
 

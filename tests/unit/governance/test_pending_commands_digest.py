@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from bft.governance.pending_commands import COMMAND_BYTES_MAX, CommandKind, PendingCommand
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.rules.limits import COMMAND_BYTES_MAX
 
 SHOWN = PendingCommand("north", 1, 9, CommandKind.POLICY, bytes(COMMAND_BYTES_MAX))
 

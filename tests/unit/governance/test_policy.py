@@ -67,7 +67,7 @@ def test_a_plain_client_sees_only_its_own_rights_and_an_administrator_all(cluste
 
     assert seen("north/bob") == {*ORDERS, ("grant", "north/bob", "orders")}
     assert seen("south/bob") == {("access-control",)}
-    assert seen("west/admin") == set(cluster.state.policy.rules)
+    assert seen("west/admin") == set(cluster.state.in_force.policy.rules)
 
 
 @pytest.mark.parametrize(
@@ -85,10 +85,10 @@ def test_a_plain_client_sees_only_its_own_rights_and_an_administrator_all(cluste
     ids=["grant", "permit", "role in use", "removes nothing", "adds nothing", "both", "two limits", "two quotas"],
 )
 def test_a_change_with_one_wrong_part_changes_nothing(cluster, removed, added):
-    before = cluster.state.policy
+    before = cluster.state.in_force.policy
     change = PolicyChange(1, removed, tuple(sorted([*added, ("role", "fine")], key=pack_strict)))
     assert code(cluster.agree(POLICY, change.encode())) == "bad_policy"
-    assert (cluster.state.policy, len(cluster.trail().lines)) == (before, 1)
+    assert (cluster.state.in_force.policy, len(cluster.trail().lines)) == (before, 1)
 
 
 def test_a_change_fits_only_the_revision_that_its_approvers_saw(cluster):
@@ -100,7 +100,7 @@ def test_a_change_fits_only_the_revision_that_its_approvers_saw(cluster):
     assert code(cluster.decide("north", "show", waiting.digest)) == "void"
     assert code(cluster.approve("south", waiting)) == "proposal_over"
     assert code(cluster.submit(cluster.draft("west", POLICY, command))) == "policy_changed"
-    assert "late" not in cluster.state.policy.roles
+    assert "late" not in cluster.state.in_force.policy.roles
 
 
 def test_all_rules_together_are_bounded():

@@ -134,9 +134,9 @@ def test_the_proof_of_a_change_holds_although_an_approver_has_voted_against_it_s
 
 def test_a_member_gets_its_rights_when_it_joins_and_no_earlier(cluster):
     proposal = approved(cluster, policy=cluster.policy_change(("grant", "centre/*", "root")))
-    assert not cluster.state.policy.holders
+    assert not cluster.state.in_force.policy.holders
     cluster.all_ready(proposal)
-    assert list(cluster.state.policy.holders) == ["centre/*"]
+    assert list(cluster.state.in_force.policy.holders) == ["centre/*"]
     assert [line.kind for line in cluster.trail().lines] == [CommandKind.POLICY, CommandKind.MEMBERS]
 
 

@@ -6,11 +6,12 @@ import pytest
 
 from bft import kv
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
-from bft.governance.settings import TIMEOUTS, decode_settings
+from bft.governance.settings import decode_settings
 from bft.ops.descriptions import describe_command
 from bft.proofs.changes import MemberChange
 from bft.protocol.messages import RequestKind
 from bft.protocol.parameters import SECOND
+from bft.rules.limits import TIMEOUTS
 from bft.service import Context, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
 from tests.unit.governance.consortium import Cluster, approval, code
@@ -56,7 +57,7 @@ def test_the_rest_of_the_batch_has_the_old_limits_and_two_changes_in_one_batch_b
     grants = [kv.encode_lease_grant(lease, 3600) for lease in range(1, 111)]
     executed = cluster.execute(*last, cluster.request("north/ada", *grants, kind=RequestKind.APPLICATION))
     assert all(isinstance(decode_result(result), Ok) for result in executed.outcomes[-1].results)
-    assert (cluster.state.settings, granted(cluster, range(111, 112))) == (decode_settings(CHANGE), 0)
+    assert (cluster.state.in_force.settings, granted(cluster, range(111, 112))) == (decode_settings(CHANGE), 0)
 
 
 @pytest.mark.parametrize(("key", "bounds"), [*TIMEOUTS.items(), *kv.KeyValue.limit_bounds.items()])
@@ -67,7 +68,7 @@ def test_a_value_may_be_anything_from_the_floor_to_the_ceiling_and_nothing_else(
         assert isinstance(cluster.call("ada", kv.encode_put(b"key", b"value")), Ok)
     for value in (bounds.floor - 1, bounds.ceiling + 1):
         assert code(cluster.agree(SETTINGS, f"{key}={value}".encode())) == "bad_setting"
-    assert cluster.state.settings == {key: bounds.ceiling}
+    assert cluster.state.in_force.settings == {key: bounds.ceiling}
 
 
 @pytest.mark.parametrize(

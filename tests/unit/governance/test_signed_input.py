@@ -211,7 +211,7 @@ def decided(kind: CommandKind, command: bytes) -> PendingCommand | NotOk:
     cluster = with_twin()
     proposal = cluster.submit(cluster.draft("north", kind, command))
     if isinstance(proposal, PendingCommand):
-        shown = summary(proposal, cluster.now_ns, cluster.config, cluster.state.policy)
+        shown = summary(proposal, cluster.now_ns, cluster.config, cluster.state.in_force.policy)
         assert shown.replace("\n", "").isprintable()
         cluster.take_in()
         cluster.approve("south", proposal)
@@ -295,5 +295,5 @@ def test_any_request_of_one_member_gets_the_same_result_at_every_replica_and_cha
             cluster.executor.upgrade_in(request.message)
             assert len(cluster.execute(request).outcomes) == 1
     cluster.take_in()
-    assert cluster.state.policy.revision == 0
+    assert cluster.state.in_force.policy.revision == 0
     assert code(cluster.decide("south", "show", waiting.digest)) == "open"

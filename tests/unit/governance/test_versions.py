@@ -6,7 +6,7 @@ from bft.core.effects import Executed, Rejection, Send
 from bft.core.events import ClientRequest
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand
-from bft.governance.versions import FIRST, NEWEST, UnknownVersion, UpgradeCommand, Versions
+from bft.governance.versions import FIRST, UnknownVersion, UpgradeCommand, Versions
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -20,6 +20,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import SECOND
+from bft.rules.versions import NEWEST
 from bft.service import Context, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
 from bft.sim.signatures.symbolic import symbolic_proposal
@@ -46,7 +47,7 @@ class Teller(StateMachine):
 def stage_at(versions: Versions) -> Stage:
     """Replica 1 of 4, with one client, in a cluster that executes by these versions."""
     stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
-    state_of(stage).versions = versions
+    state_of(stage).in_force.versions = versions
     stage.order(1, register())
     return stage
 
@@ -85,15 +86,15 @@ def test_an_admin_command_counts_from_the_next_batch_on(old: Stage) -> None:
     before, upgraded, after = outcomes(old.order(2, operation(1), upgrade(2, NEXT), operation(3)))
     assert (results([before, after]), codes([upgraded])) == ([Ok(b"1")] * 2, [""])
     assert results(outcomes(old.order(3, operation(4)))) == [Ok(b"2")]
-    assert old.executor.state.versions == NEXT
+    assert old.executor.state.in_force.versions == NEXT
 
 
 @pytest.mark.parametrize("second", [NEXT, Versions(2, 1)], ids=str)
 def test_a_second_upgrade_in_the_batch_or_later_does_not_undo_the_first(old: Stage, second: Versions) -> None:
-    state_of(old).known_versions = Versions(9, 9)
+    state_of(old).in_force.known_versions = Versions(9, 9)
     assert codes(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, second)))) == ["", "wrong_version"]
     assert codes(outcomes(old.order(3, upgrade(3, second)))) == ["wrong_version"]
-    assert old.executor.state.versions == NEXT
+    assert old.executor.state.in_force.versions == NEXT
 
 
 @pytest.mark.parametrize(
@@ -101,9 +102,9 @@ def test_a_second_upgrade_in_the_batch_or_later_does_not_undo_the_first(old: Sta
 )
 def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
     stage = stage_at(NEXT)
-    state_of(stage).known_versions = Versions(9, 9)
+    state_of(stage).in_force.known_versions = Versions(9, 9)
     assert codes(outcomes(stage.order(2, upgrade(1, wanted)))) in (["wrong_version"], ["bad_version"])
-    assert stage.executor.state.versions == NEXT
+    assert stage.executor.state.in_force.versions == NEXT
 
 
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
@@ -132,7 +133,7 @@ def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -
 def test_no_upgrade_costs_a_view_while_all_replicas_have_the_same_code(versions: Versions) -> None:
     """A backup waits only for a request that the primary takes, and that the backup votes for."""
     backup = stage_at(FIRST)
-    state_of(backup).known_versions = NEXT
+    state_of(backup).in_force.known_versions = NEXT
     if not rejections(backup.step(ClientRequest(upgrade(1, versions), TENANT))):
         assert sent(backup.order(2, upgrade(1, versions)), Prepare)
     backup.wait(4 * backup.parameters.request_timeout_ns)
@@ -162,14 +163,14 @@ def test_every_way_to_take_over_a_state_takes_over_its_versions(versions: Versio
     for adopted in (blocks, restored_blocks(blocks, now_ns=1)):
         other = ReplicatedState(Teller())
         other.checkpoints.restore(8, adopted)
-        assert other.versions == versions
+        assert other.in_force.versions == versions
     other = ReplicatedState(Teller())
     assert other.checkpoints.restore(8, blocks) == root == other.root()
 
 
 def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() -> None:
     ahead = ReplicatedState(Teller())
-    ahead.versions = BEYOND
+    ahead.in_force.versions = BEYOND
     ahead.checkpoints.take(8)
     with pytest.raises(UnknownVersion):
         ReplicatedState(Teller()).checkpoints.restore(8, blocks_at(ahead, 8))
@@ -178,7 +179,7 @@ def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() 
 def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_administrators_session() -> None:
     """Execution judges sessions and rights.  Otherwise one administrator could have correct primaries deposed."""
     stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
-    state_of(stage).versions = FIRST
+    state_of(stage).in_force.versions = FIRST
     proposal = stage.proposal(seq=2, batch=Batch(stage.now.wall_ns, (upgrade(1, NEXT),)))
     assert [vote.seq for vote in sent(stage.receive(0, proposal), Prepare)] == [2]
 
@@ -189,7 +190,7 @@ def test_only_an_administrators_upgrade_reaches_replicas_that_do_not_know_the_ne
 ) -> None:
     """In the middle of an upgrade any client could have the view changed, again and again."""
     stage = stage_at(versions)
-    state_of(stage).known_versions = Versions(NEWEST, 3)
+    state_of(stage).in_force.known_versions = Versions(NEWEST, 3)
     stranger = upgrade(1, following, session=SESSION + 1)
     assert rejections(stage.step(ClientRequest(stranger, TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert rejections(stage.step(ClientRequest(upgrade(1, following), TENANT))) == []
@@ -201,30 +202,30 @@ def with_code(number: int, versions: Versions, digest: str) -> Authenticated[Req
 
 @pytest.mark.parametrize("named", [OTHER_CODE, ""])
 def test_no_replica_helps_to_an_upgrade_that_does_not_name_its_code(old: Stage, named: str) -> None:
-    state_of(old).code = CODE
+    state_of(old).in_force.code = CODE
     assert rejections(old.step(ClientRequest(with_code(1, NEXT, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert sent(old.order(2, with_code(1, NEXT, named)), Prepare) == []
 
 
 def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
-    state_of(old).code = CODE
+    state_of(old).in_force.code = CODE
     assert sent(old.order(2, with_code(1, NEXT, CODE)), Prepare)
     state_of(old).checkpoints.take(8)
     other = ReplicatedState(Teller())
     other.checkpoints.restore(8, blocks_at(state_of(old), 8))
-    assert other.approved_code == CODE
+    assert other.in_force.approved_code == CODE
 
 
 def test_other_code_is_approved_for_the_versions_in_force_once(old: Stage) -> None:
-    state_of(old).code = CODE
+    state_of(old).in_force.code = CODE
     found = [codes(outcomes(old.order(seq, with_code(seq, FIRST, CODE)))) for seq in (2, 3)]
     assert found == [[""], ["wrong_version"]]
-    assert (state_of(old).versions, state_of(old).approved_code) == (FIRST, CODE)
+    assert (state_of(old).in_force.versions, state_of(old).in_force.approved_code) == (FIRST, CODE)
 
 
 def test_a_patch_lowers_no_version() -> None:
     stage = stage_at(NEXT)
-    state_of(stage).code = CODE
+    state_of(stage).in_force.code = CODE
     assert codes(outcomes(stage.order(2, with_code(1, FIRST, CODE)))) == ["wrong_version"]
 
 

@@ -3,7 +3,8 @@
 import pytest
 
 from bft.execution.executor import BatchExecutor
-from bft.execution.replicated_state import ReplicatedState, restored_state
+from bft.execution.position import restored_state
+from bft.execution.replicated_state import ReplicatedState
 from bft.journal.entries import JournalEnd, JournalEntry
 from bft.journal.records import NewOutcome
 from bft.journal.tree import edge_in

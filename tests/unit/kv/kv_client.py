@@ -38,7 +38,7 @@ class Client:
         """Let exactly that much time pass, with the empty batches that an idle cluster orders for what is due."""
         end_ns = self.time_ns + round(seconds * SECOND)
         for _ in range(1000):
-            due_ns = self.state.due_ns
+            due_ns = self.state.timers.due_ns
             self.seq += 1
             self.time_ns = end_ns if due_ns is None else min(max(due_ns, self.time_ns), end_ns)
             self.state.pass_time(seq=self.seq, time_ns=self.time_ns)
@@ -80,7 +80,7 @@ class Client:
 
     def change_policy(self, *added: Rule, without: Rule | None = None) -> None:
         """Add rules to the policy, after removing the rules that begin with `without`."""
-        kept = [rule for rule in self.state.policy.rules if without is None or rule[: len(without)] != without]
+        kept = [rule for rule in self.state.in_force.policy.rules if without is None or rule[: len(without)] != without]
         self.state.set_policy(Policy([*kept, *added]))
 
     def limit_store(self, size: int) -> None:
@@ -111,7 +111,7 @@ class Client:
         return result.code
 
     def query(self, operation: bytes) -> Ok | NotOk:
-        return decode_result(self.state.query(operation, client=bytes(32), client_name=self.name))
+        return decode_result(self.state.reads.query(operation, client=bytes(32), client_name=self.name))
 
     def answer(self, operation: bytes) -> bytes:
         """The answer to a query, which has to succeed.  Unlike an operation, a query lets nothing expire."""

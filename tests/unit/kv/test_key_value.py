@@ -6,9 +6,8 @@ import msgpack
 import pytest
 
 from bft import kv
-from bft.kv.records import SHORT_VALUE_BYTES_MAX
 from bft.kv.types import last_position
-from bft.kv.writes import ALARMS_MAX
+from bft.rules.limits import ALARMS_MAX, SHORT_VALUE_BYTES_MAX
 from bft.service.results import NotOk
 from tests.unit.kv.kv_client import Client
 
@@ -279,7 +278,7 @@ def test_no_hostile_value_in_any_field_makes_the_service_fail(valid):
     for fields in spoiled(msgpack.unpackb(valid)):
         if client is None:
             client = Client()
-            client.state.on_bug = bugs.append
+            client.state.calls.on_bug = bugs.append
             if kv.Opcode(valid[1]).name.startswith("IMPORT"):
                 client.value(kv.encode_import_begin(9))
             else:
@@ -417,7 +416,7 @@ def test_only_root_sets_or_clears_an_alarm(client, is_set):
 
 def test_the_store_is_full_from_a_refused_write_until_there_is_more_space(client):
     client.put(b"k")
-    client.limit_store(client.state.store_bytes)
+    client.limit_store(client.state.reads.store_bytes)
     assert not client.status().is_full
     assert client.code(kv.encode_put(b"j", b"v")) == "no_space"
     assert client.status().is_full

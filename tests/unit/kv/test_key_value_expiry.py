@@ -143,7 +143,7 @@ def test_where_nothing_expires_any_more_nothing_is_due_or_stored_for_expiry():
     client.put(b"k", b"v", 1000)
     client.delete(b"k")
     client.wait(400)
-    assert client.state.due_ns is None
+    assert client.state.timers.due_ns is None
     assert list(client.records()) == [HEAD, TABLE + b"a"]
 
 
@@ -161,7 +161,7 @@ def test_a_ttl_that_makes_no_sense_is_refused(client, ttl):
 
 def test_a_batch_without_operations_removes_what_has_expired(client):
     client.put(b"lock", b"dead", 20)
-    due_ns = client.state.due_ns
+    due_ns = client.state.timers.due_ns
     assert due_ns is not None
     client.state.pass_time(seq=2, time_ns=due_ns - 1)
     assert client.query(kv.encode_get(b"lock")) != client.query(kv.encode_get(b"none"))

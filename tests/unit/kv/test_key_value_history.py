@@ -6,7 +6,7 @@ import pytest
 from bft import kv
 from bft.kv import EventKind, Put
 from bft.kv.records import HEAD, TABLE
-from bft.kv.types import REVISION_EVENTS_MAX
+from bft.rules.limits import REVISION_EVENTS_MAX
 from bft.service.results import Ok, decode_result
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
 
@@ -91,12 +91,12 @@ def test_old_events_are_said_to_be_gone_and_leave_nothing_in_the_store():
     assert client.status().oldest == last + 1
     assert kv.decode_events(client.answer(kv.encode_events(last))) == last + 1
     assert list(client.records()) == [HEAD, TABLE + b"0"]
-    assert client.state.due_ns is None
+    assert client.state.timers.due_ns is None
 
 
 def test_history_does_not_go_by_age_unless_the_operator_asks(client):
     client.put(b"k")
-    assert client.state.due_ns is None
+    assert client.state.timers.due_ns is None
     client.wait(10**8)
     assert len(client.events()) == 1
 
@@ -188,10 +188,10 @@ def test_a_revision_of_which_some_events_were_removed_is_not_given_in_part():
 
 def test_a_question_to_be_asked_later_does_not_look_at_the_same_events_again(client):
     last = [client.put(b"a") for _ in range(50)][-1]
-    answer, quiet = client.state.poll(kv.encode_events(1, b"b"), client=bytes(32), client_name="ada")
+    answer, quiet = client.state.reads.poll(kv.encode_events(1, b"b"), client=bytes(32), client_name="ada")
     assert quiet == (b"b", None, last + 1)
     client.put(b"b")
-    answer, nothing = client.state.poll(kv.encode_events(1), last + 1, client=bytes(32), client_name="ada")
+    answer, nothing = client.state.reads.poll(kv.encode_events(1), last + 1, client=bytes(32), client_name="ada")
     assert nothing is None
     decoded = decode_result(answer)
     assert isinstance(decoded, Ok)
@@ -202,7 +202,7 @@ def test_a_question_to_be_asked_later_does_not_look_at_the_same_events_again(cli
 
 def test_only_a_question_for_events_is_ever_asked_later(client):
     for operation in (kv.encode_get(b"k"), kv.encode_range(), kv.encode_status(), b"nonsense"):
-        answer, later = client.state.poll(operation, client=bytes(32), client_name="ada")
+        answer, later = client.state.reads.poll(operation, client=bytes(32), client_name="ada")
         assert later is None
         assert decode_result(answer) == client.query(operation)
 

@@ -110,7 +110,10 @@ def test_an_interrupted_import_leaves_nothing_when_another_begins(imported):
     assert [kv.decode_import_begin(again.value(BEGIN)) for _ in range(2)] == [False, True]
     again.work([KEYS, LEASES, END])
     assert again.range() == imported.range()
-    assert (len(again.records()), again.state.store_bytes) == (len(imported.records()), imported.state.store_bytes)
+    assert (len(again.records()), again.state.reads.store_bytes) == (
+        len(imported.records()),
+        imported.state.reads.store_bytes,
+    )
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 from bft import kv
 from bft.kv import EventKind
 from bft.kv.records import HEAD
-from bft.kv.types import TTL_NS_MAX
+from bft.rules.limits import TTL_NS_MAX
 from bft.service.results import NotOk
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, SECOND, Client
 
@@ -153,11 +153,11 @@ def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_on
 
 def test_leases_can_be_kept_alive_and_revoked_while_the_store_is_full(client):
     client.put(b"a", lease=7)
-    client.limit_store(client.state.store_bytes)
+    client.limit_store(client.state.reads.store_bytes)
     assert client.code(kv.encode_lease_grant(8, 5)) == "no_space"
     client.value(kv.encode_lease_keep_alive(7))
     assert client.revoke(7).deleted == 1
-    assert client.state.store_bytes == 0
+    assert client.state.reads.store_bytes == 0
 
 
 def test_numbers_and_times_that_make_no_sense_are_refused(client):

@@ -5,7 +5,7 @@ import pytest
 from bft import kv
 from bft.kv import history_writer
 from bft.kv.records import UNCOUNTED
-from bft.scheduling.cost import SMALL
+from bft.rules.prices import SMALL
 from bft.service.results import NotOk, Ok
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
 
@@ -34,7 +34,7 @@ def history_bytes(client: Client) -> int:
 def test_a_member_with_many_names_has_the_leases_of_one_tenant_and_takes_none_from_another_member(client):
     results = [client.batch([kv.encode_lease_grant(1 + at, 60)], name)[0][0] for at, name in enumerate(NORTH)]
     assert set(results[3:]) == {NotOk("too_many_leases", "north/ has 3 leases, and may have 3: revoke some")}
-    assert client.state.nearly_full == [("north/", "leases", 3, 3)]
+    assert client.state.reads.nearly_full == [("north/", "leases", 3, 3)]
     client.grant(100, 60)
 
 
@@ -83,8 +83,8 @@ def test_a_member_with_many_names_holds_the_history_of_one_tenant_and_shortens_n
 
 
 def test_a_member_far_beyond_its_history_is_refused_under_every_name_and_another_member_is_not(client, monkeypatch):
-    monkeypatch.setattr(history_writer, "OVERSHOOT_BYTES_MAX", 0)
-    monkeypatch.setattr(history_writer, "_EXCESS_WORK", -1)  # removal does not keep up
+    monkeypatch.setattr(history_writer, "HISTORY_OVERSHOOT_BYTES_MAX", 0)
+    monkeypatch.setattr(history_writer, "HISTORY_EXCESS_WORK", -1)  # removal does not keep up
     client.work([kv.encode_txn([], [kv.Put(key_of(NORTH[0]), bytes(2 * HISTORY_BYTES))])] * 2, NORTH[0])
     results = [client.batch([kv.encode_put(key_of(name), b"")], name)[0][0] for name in (NORTH[1], SOUTH)]
     assert [getattr(result, "code", "") for result in results] == ["history_full", ""]

@@ -92,7 +92,7 @@ def test_removal_keeps_up_with_batches_that_add_more_than_a_batch_removes(load):
     sizes = set()
     for turn in range(3):
         client.work(LOADS[load](turn))
-        sizes.add(client.state.store_bytes)
+        sizes.add(client.state.reads.store_bytes)
         client.pass_time(2)
     assert len(sizes) == 1
 
@@ -232,9 +232,9 @@ def test_root_that_overflows_shortens_only_the_history_of_the_keys_that_it_wrote
 
 
 def test_a_name_far_beyond_its_limit_of_history_may_delete_but_not_put(tenants, monkeypatch):
-    monkeypatch.setattr(history_writer, "OVERSHOOT_BYTES_MAX", HISTORY_BYTES)
+    monkeypatch.setattr(history_writer, "HISTORY_OVERSHOOT_BYTES_MAX", HISTORY_BYTES)
     with monkeypatch.context() as slow:
-        slow.setattr(history_writer, "_EXCESS_WORK", -1)  # removal does not keep up
+        slow.setattr(history_writer, "HISTORY_EXCESS_WORK", -1)  # removal does not keep up
         tenants.work([kv.encode_put(b"m", bytes(HISTORY_BYTES))] * 4, "mallory")
     results, _ = tenants.batch([kv.encode_put(b"m", b""), kv.encode_delete(b"m")], "mallory")
     assert [getattr(result, "code", "") for result in results] == ["history_full", ""]
@@ -323,4 +323,4 @@ def test_deletes_work_in_a_full_store_at_the_limit_of_the_history(tenants):
     assert tenants.code(kv.encode_put(b"a-new", b"")) == "no_space"
     tenants.work([kv.encode_delete(b"a%d" % number) for number in range(10)])
     assert tenants.delete_range(*ADAS).deleted == 11
-    assert tenants.state.store_bytes == 0
+    assert tenants.state.reads.store_bytes == 0

@@ -5,7 +5,8 @@ import pytest
 
 from bft import kv
 from bft.kv import Compare, Delete, Get, Put, Range, Txn
-from bft.kv.types import TXN_DEPTH_MAX, TXN_NESTED_MAX, TXN_RESULT_BYTES_MAX, first_position
+from bft.kv.types import first_position
+from bft.rules.limits import TXN_DEPTH_MAX, TXN_NESTED_MAX, TXN_RESULT_BYTES_MAX
 from tests.unit.kv.kv_client import Client
 
 

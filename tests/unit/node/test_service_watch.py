@@ -38,13 +38,17 @@ class Watched:
     def __init__(self, data: Path) -> None:
         self.service = Scripted()
         self.state = ReplicatedState(self.service)
-        self.state.request_number = 7
+        self.request_number = 7
         self.watch = ServiceWatch(self.state, data)
         self.close = self.watch.close
 
     def call(self, action: Callable[[], object], operation: bytes = PAY, name: str = "ada", seq: int = 3) -> None:
         self.service.action = action
-        self.state.apply(operation, client=b"c", client_name=name, seq=seq, time_ns=1)
+        self.state.pass_time(seq=seq, time_ns=1)
+        self.state.apply_all(
+            [operation], client=b"c", client_name=name, seq=seq, time_ns=1, budget=1, number=self.request_number
+        )
+        self.state.finish_batch()
 
     def counts(self) -> dict[str, int]:
         return {each["occasion"]: each["count"] for each in self.watch.failures()}
@@ -68,7 +72,7 @@ def test_every_failure_is_counted_and_each_place_is_logged_once(watched: Watched
     with capture_logs() as logs:
         for _ in range(3):
             watched.call(raising(KeyError("secret")))
-        watched.state.query(PAY, client=b"c", client_name="ada")
+        watched.state.reads.query(PAY, client=b"c", client_name="ada")
     assert watched.counts() == {"call": 3, "query": 1, "timer": 0}
     assert [line["error"] for line in logs] == ["KeyError: 'secret'"] * 2
 
@@ -121,7 +125,7 @@ def test_the_data_directory_names_the_request_only_while_the_service_runs(watche
 
 
 def test_the_longest_request_fits_into_the_record(watched: Watched, tmp_path: Path) -> None:
-    watched.state.request_number, name = (1 << 64) - 1, "n" * NAME_LENGTH_MAX
+    watched.request_number, name = (1 << 64) - 1, "n" * NAME_LENGTH_MAX
     last = recorded(watched, tmp_path, bytes(1 << 20), name=name, seq=(1 << 64) - 1)
     assert f"of {name} ({1 << 20} bytes)" in last.activity.describe()
 

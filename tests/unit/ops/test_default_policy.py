@@ -4,8 +4,8 @@ import pytest
 
 from bft.kv import KeyValue
 from bft.kv.encoding import decode_status, encode_lease_new, encode_put, encode_status
-from bft.kv.service import LEASES_PER_TENANT
 from bft.ops.founding import default_policy
+from bft.rules.limits import LEASES_PER_TENANT
 from bft.testing import ServiceHarness
 
 
@@ -24,6 +24,6 @@ def test_members_that_use_up_their_quotas_and_leases_do_not_fill_the_store(count
 
     growth(encode_lease_new(60))  # the tenant's own records come only once
     of_lease, of_key = growth(encode_lease_new(60)), growth(encode_put(f"{member}/".encode(), b"", 60))
-    ((used, quota),) = [(used.bytes, limits[0]) for _, used, limits in harness._state.quotas if used.keys]
+    ((used, quota),) = [(used.bytes, limits[0]) for _, used, limits in harness._state.reads.quotas if used.keys]
     assert quota is not None
     assert count * (quota // used * of_key + LEASES_PER_TENANT * of_lease) < policy.store_bytes_max

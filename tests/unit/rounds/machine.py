@@ -8,7 +8,6 @@ from bft.core.effects import Effect, Record
 from bft.core.events import Event, Start
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
-from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.roll_call import ready_statement
 from bft.kv import KeyValue
@@ -43,6 +42,7 @@ from bft.sim.signatures.symbolic import (
 from bft_crypto.certificates import Role, Subject
 from bft_crypto.digests import sha256
 from bft_crypto.names import OWNER
+from tests.altered_reads import AlteredReads
 
 _BEGINS_NS = 100 * SECOND
 
@@ -114,7 +114,7 @@ def seal(message: FrameMessage) -> Sealed:
     return Sealed(message, len(encode_frame(message)))
 
 
-class SlowState(ReplicatedState):
+class SlowState(AlteredReads):
     """Reads take the time that the test sets."""
 
     on_read: Callable[[], None]

@@ -4,11 +4,12 @@ import pytest
 from msgspec.structs import replace
 
 from bft.core.replica import Replica
-from bft.governance.pending_commands import VALID_NS_MAX, CommandKind
+from bft.governance.pending_commands import CommandKind
 from bft.governance.roll_call import ready_statement
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.rounds.readiness import REPEAT_NS
+from bft.rules.limits import VALID_NS_MAX
 from bft.sim.signatures.symbolic import symbolic_change, symbolic_proposal, symbolic_replica
 from tests.unit.rounds.machine import Machine
 

@@ -172,7 +172,7 @@ def test_every_event_is_found_by_its_offset_across_segments(scene):
         scene.machine.order(scene.request("ada", b"emit" + b" ada/=x" * (number % 3 + 1)))
         if not scene.machine.core.last_executed % INTERVAL:
             scene.sign()
-    offsets = range(1, scene.machine.state.next_offset)
+    offsets = range(1, scene.machine.state.position.next_offset)
     assert [JournalEvent.of_leaf(EventReceipt.decode(scene.event("ada", at)).leaf).offset for at in offsets] == [
         *offsets
     ]
@@ -242,7 +242,7 @@ def test_a_record_that_cannot_be_read_does_not_stop_the_replica(paid, monkeypatc
 
 
 def test_an_offset_from_before_a_restore_is_not_kept(paid, monkeypatch):
-    monkeypatch.setattr(paid.machine.state, "_lost_offsets", range(1, 2))
+    monkeypatch.setattr(paid.machine.state.position, "lost_offsets", range(1, 2))
     assert paid.event("ada", 1) is Unproven.NOT_KEPT
     assert b"plus-30" in paid.event("bob", 2)
 

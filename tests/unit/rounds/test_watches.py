@@ -32,18 +32,18 @@ def machine() -> Machine:
 @pytest.fixture
 def polls(machine, monkeypatch) -> list[int]:
     """The `since` of each poll."""
-    polled, poll = [], machine.state.poll
+    polled, poll = [], machine.state.reads.poll
 
     def counted(operation, since, **client):
         polled.append(since)
         return poll(operation, since, **client)
 
-    monkeypatch.setattr(machine.state, "poll", counted)
+    monkeypatch.setattr(machine.state.reads, "poll", counted)
     return polled
 
 
 def revision(machine: Machine) -> int:
-    return kv.decode_status(machine.state.query(kv.encode_status(), client=b"", client_name="")[1:]).revision
+    return kv.decode_status(machine.state.reads.query(kv.encode_status(), client=b"", client_name="")[1:]).revision
 
 
 def watch(machine: Machine, number: int = 1, prefix: bytes = b"", *, nonce: int | None = None) -> Watch:
@@ -156,7 +156,7 @@ def test_a_change_is_polled_only_by_the_watches_of_its_key_and_from_its_revision
 def test_no_change_is_read_back_while_no_watch_is_quiet(machine, monkeypatch):
     quiet(machine, b"a").say(Watch(0, 0, b""))
     machine.run()
-    monkeypatch.setattr(machine.state, "changes", None)
+    monkeypatch.setattr(machine.state.reads, "changes", None)
     machine.write(encode_put(b"a", b""))
 
 
@@ -167,7 +167,7 @@ def test_a_watch_of_a_future_revision_hides_no_change_from_another_watch(machine
 
 
 def test_many_changes_at_once_are_matched_over_several_rounds(machine, monkeypatch, polls):
-    monkeypatch.setattr(reads, "_PAGE_WORK_MAX", 0)
+    monkeypatch.setattr(reads, "PAGE_WORK_MAX", 0)
     ada = quiet(machine, b"a", b"b")
     execute_unseen(machine, *[encode_put(b"other", b"")] * 5, encode_put(b"b", b""))
     machine.order()

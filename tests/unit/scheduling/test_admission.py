@@ -5,8 +5,9 @@ import random
 import pytest
 
 from bft.protocol.parameters import MS, SECOND, Parameters
+from bft.rules.prices import SMALL
 from bft.scheduling.admission import TENANTS, RelayBudget, make_capacity
-from bft.scheduling.cost import SMALL, Estimate
+from bft.scheduling.cost import Estimate
 from bft.scheduling.request_pool import ENTRY_BYTES, RequestPool, size_of
 from tests.unit.core.requests import operation
 

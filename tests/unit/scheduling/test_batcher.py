@@ -6,8 +6,9 @@ import pytest
 
 from bft.protocol.messages import Authenticated, Request
 from bft.protocol.parameters import MS, SECOND, Parameters
+from bft.rules.prices import SMALL
 from bft.scheduling.batcher import Batcher
-from bft.scheduling.cost import SMALL, ExpectedCosts, declared
+from bft.scheduling.cost import ExpectedCosts, declared
 from bft.scheduling.request_pool import RequestPool
 from tests.unit.core.requests import operation
 

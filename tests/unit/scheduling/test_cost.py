@@ -3,7 +3,8 @@
 import pytest
 
 from bft.protocol.parameters import SECOND
-from bft.scheduling.cost import SESSIONLESS_MAX, SMALL, ExpectedCosts, declared, pace_ns, surplus
+from bft.rules.prices import SMALL
+from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, declared, pace_ns, surplus
 from tests.unit.core.requests import operation, register
 
 TIMEOUT_NS = 2 * SECOND

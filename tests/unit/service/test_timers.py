@@ -122,7 +122,7 @@ def rung_by_batch(scheduled: list[tuple[str, str, int]], batches: int) -> list[s
     for seq in range(2, 2 + batches):
         state.pass_time(seq=seq, time_ns=1000 * SECOND + seq)
         state.finish_batch()
-    log = state.query(Alarms.log.encode(), client=bytes(32), client_name="alice")
+    log = state.reads.query(Alarms.log.encode(), client=bytes(32), client_name="alice")
     return [client for client, _ in vars(Alarms)["log"].decode(log[1:])]
 
 
@@ -135,4 +135,4 @@ def test_a_tenants_timer_waits_for_one_timer_of_another_tenant_however_many_name
 def test_a_time_in_the_past_does_not_put_a_timer_ahead_of_those_that_are_due():
     state = ReplicatedState(Alarms())
     state.apply(Alarms.set.encode("a", -5), client=bytes(32), client_name="alice", seq=1, time_ns=10 * SECOND)
-    assert state.due_ns == 10 * SECOND + 1
+    assert state.timers.due_ns == 10 * SECOND + 1

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bft.service import ApplicationError, Context, ReadContext, Record, Service, Table, Topic, operation, query
-from bft.service.calls import NO_CALL
+from bft.service.calls import malformed_call
 from bft.service.typed import DESCRIBE
 from bft.testing import ServiceHarness
 from tests.registry import Item, Registry
@@ -126,7 +126,7 @@ def harness() -> ServiceHarness:
     ],
 )
 def test_a_call_in_another_encoding_is_refused(harness, call):
-    assert refusal(harness.call, call) == ("bad_operation", NO_CALL)
+    assert refusal(harness.call, call) == ("bad_operation", malformed_call().message)
 
 
 def test_an_unknown_operation_is_refused_with_the_known_ones_and_a_timer_is_none_of_them(harness):

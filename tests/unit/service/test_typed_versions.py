@@ -82,7 +82,7 @@ def write(note: str = '"text":"a","count":1', ending: str = "", numbers: str = "
 def outcome(service: Service, call: bytes) -> tuple[list[bytes], bytes]:
     """The results of a call and of an ordered query, and the root after the timers."""
     state = ReplicatedState(service)
-    state.versions = state.versions._replace(service=1)
+    state.in_force.versions = state.in_force.versions._replace(service=1)
     result = state.apply(call, client=bytes(32), client_name="alice", seq=1, time_ns=1)
     state.pass_time(seq=2, time_ns=2)
     read, _ = state.apply_all([call], client=bytes(32), client_name="alice", seq=2, time_ns=2, budget=1, is_query=True)

@@ -64,8 +64,8 @@ def test_a_byzantine_replica_neither_receives_nor_spreads_evidence_against_itsel
 
 def test_a_query_may_be_answered_from_an_old_state():
     state = ByzantineState(KeyValue(), parse("stale_reads"))
-    first = state.query(encode_get(b"k"), client=b"c" * 32, client_name="c")
-    assert state.query(encode_get(b"k"), client=b"c" * 32, client_name="c") is first
+    first = state.reads.query(encode_get(b"k"), client=b"c" * 32, client_name="c")
+    assert state.reads.query(encode_get(b"k"), client=b"c" * 32, client_name="c") is first
 
 
 @pytest.mark.parametrize("spec", ["nonsense", "silent@soon", "after(2s)"])

@@ -2,8 +2,9 @@
 
 import pytest
 
+from bft.rules.limits import STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX
 from bft.service import ApplicationError
-from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX, KeySpace
+from bft.state.keyspace import KeySpace
 from bft.state.store import Store
 from tests.unit.state.trees import LONG, content_of, copy_of, key, operate
 
@@ -112,7 +113,7 @@ def test_a_value_counts_as_the_given_size_also_after_a_restart(value):
         assert each.application.size == 0
 
 
-@pytest.mark.parametrize("size", [-1, VALUE_BYTES_MAX + 1, 1.5, True])
+@pytest.mark.parametrize("size", [-1, STORE_VALUE_BYTES_MAX + 1, 1.5, True])
 def test_a_value_counts_as_no_impossible_size(space, size):
     with pytest.raises(ValueError, match="counts as"):
         space.put(b"k", b"", counts_as=size)
@@ -122,8 +123,8 @@ def test_a_long_key_is_more_work_than_a_short_key(space):
     space.work = 0
     space.put(b"k", b"")
     short, space.work = space.work, 0
-    space.put(bytes(KEY_BYTES_MAX), b"")
-    assert space.work > short + KEY_BYTES_MAX // 4
+    space.put(bytes(STORE_KEY_BYTES_MAX), b"")
+    assert space.work > short + STORE_KEY_BYTES_MAX // 4
 
 
 def test_nothing_is_written_outside_an_operation(space):
@@ -134,7 +135,9 @@ def test_nothing_is_written_outside_an_operation(space):
         space.delete(b"b")
 
 
-@pytest.mark.parametrize(("key_bytes", "value_bytes"), [(0, 0), (KEY_BYTES_MAX + 1, 0), (1, VALUE_BYTES_MAX + 1)])
+@pytest.mark.parametrize(
+    ("key_bytes", "value_bytes"), [(0, 0), (STORE_KEY_BYTES_MAX + 1, 0), (1, STORE_VALUE_BYTES_MAX + 1)]
+)
 def test_a_key_or_value_outside_the_limits_is_refused(space, key_bytes, value_bytes):
     with pytest.raises(ApplicationError, match=r"a (key|value) is"):
         space.put(bytes(key_bytes), bytes(value_bytes))

@@ -9,7 +9,7 @@ from bft.codec import encode_body
 from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.errors import DataDirectoryError, EnvironmentFailure, VerificationFailed
-from bft.execution.replicated_state import restored_state
+from bft.execution.position import restored_state
 from bft.proofs.envelope import Provenance
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters

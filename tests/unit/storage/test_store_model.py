@@ -271,7 +271,7 @@ class Replica:
 @pytest.fixture
 def replica(tmp_path, monkeypatch, seed):
     chance = random.Random(seed)
-    monkeypatch.setattr(working_tree, "_NODE_BYTES_MAX", chance.choice((300, 1000)))
+    monkeypatch.setattr(working_tree, "NODE_BYTES_MAX", chance.choice((300, 1000)))
     monkeypatch.setattr(store_module, "_HASHED_A_BATCH", 2)
     monkeypatch.setattr(blocks, "CACHE_BYTES_MAX", chance.choice((0, 50_000, 1 << 30)))
     monkeypatch.setattr(transfer, "_SEARCHED_BYTES_MAX", chance.choice((50_000, 1 << 30)))

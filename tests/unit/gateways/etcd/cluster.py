@@ -21,10 +21,10 @@ class Harness(ServiceHarness):
     """A service whose policy a test sets."""
 
     def add_rules(self, *rules: Rule) -> None:
-        self._state.set_policy(Policy([*self._state.policy.rules, *rules]))
+        self._state.set_policy(Policy([*self._state.in_force.policy.rules, *rules]))
 
     def remove_rule(self, rule: Rule) -> None:
-        self._state.set_policy(Policy(set(self._state.policy.rules) - {rule}))
+        self._state.set_policy(Policy(set(self._state.in_force.policy.rules) - {rule}))
 
 
 class HarnessCluster:

@@ -1,0 +1,223 @@
+"""Executes the operations of one request."""
+
+import sys
+from collections.abc import Iterable, Sequence
+from enum import Enum, auto
+from itertools import accumulate
+from typing import Final, Self
+
+from bft.execution.activity import Activity, Occasion
+from bft.execution.service_calls import checked_result
+from bft.execution.workspace import Workspace
+from bft.rules.limits import OPERATION_WORK_MAX
+from bft.rules.refusals import RefusalKind, quoted_key
+from bft.service import Context
+from bft.service.results import encode_refusal, is_ok
+from bft.state.store import application_key
+
+
+class _Verdict(Enum):
+    """What happens to an operation's changes."""
+
+    KEEP = auto()
+    UNDO = auto()
+    UNDO_FOR_SPACE = auto()
+
+
+_KEEP, _UNDO, _UNDO_FOR_SPACE = _Verdict
+
+
+class Operations:
+    """Each operation is a transaction of its own: its writes and events last only if the service returns."""
+
+    def __init__(self, workspace: Workspace) -> None:
+        self._workspace: Final = workspace
+        self._calls: Final = workspace.calls
+        self._keys: Final = workspace.keys
+
+    def scratch(self) -> Self:
+        """Return the operations of a dry run, whose changes reach neither this state nor the disk."""
+        return type(self)(self._workspace.scratch())
+
+    @property
+    def is_exact(self) -> bool:
+        """In a dry run: whether the results so far are those of the real state, with any higher limit on work."""
+        return self._keys.is_exact
+
+    @property
+    def tally(self) -> tuple[int, int, int]:
+        """See `Store.tally`."""
+        return self._workspace.store.tally
+
+    def apply_all(
+        self,
+        operations: Sequence[bytes],
+        *,
+        client: bytes,
+        client_name: str,
+        seq: int,
+        time_ns: int,
+        budget: int,
+        work_max: int | None = None,
+        is_query: bool = False,
+        number: int = 0,
+    ) -> tuple[list[bytes], int]:
+        """Execute the operations of the request `number` in order, until the results or the work exhaust `budget`.
+
+        Returns the encoded results (refusals where the service refused or failed) and the work.  Each operation has a
+        little work free, so that only expensive operations count.  An operation whose work or result exceeds
+        `work_max` is undone and has no result, and ends the request; without `work_max` there is at least one result.
+        With `is_query` the operations go to the service's `query`: they change nothing and use up no offset.
+
+        Raises nothing that an operation can cause.  MemoryError comes from the host's condition: other replicas may
+        have continued, so this replica has to stop in order not to diverge.
+        """
+        workspace, keys = self._workspace, self._keys
+        occasion: Occasion = "query" if is_query else "call"
+        first = operations[0] if operations else b""
+        self._calls.on_activity(Activity(occasion, seq, client_name, number, first, len(operations)))
+        position = workspace.position
+        position.seq = seq
+        position.time_ns = time_ns
+        grants = workspace.in_force.policy.of(client_name)
+        results: list[bytes] = []
+        work = 0
+        together = len(operations) > 1 and self._calls.has_hooks and not is_query  # one operation gains nothing by it
+        keys.work_max = work_max or OPERATION_WORK_MAX
+        while budget > 0 and len(results) < len(operations):
+            context = workspace.context(client, client_name, grants)
+            if together:
+                done = self._apply_many(context, operations, len(results), budget)
+                # Not after a failure: otherwise a client could have operations executed and undone many times.
+                together = done is not None
+                if done:
+                    counted = self._counted_work(operations[len(results) :][: len(done)])
+                    position.offset += len(done)
+                    results += done
+                    work += counted
+                    budget -= max(sum(map(len, done)), counted)
+                    continue
+            operation = operations[len(results)]
+            keys.begin()
+            workspace.events.begin(context)
+            if is_query:
+                result, verdict = self._query_one(context, operation), _UNDO
+            else:
+                result, verdict = self._apply_one(context, operation)
+            is_too_much = work_max is not None and max(keys.work, len(result)) > work_max
+            is_kept = verdict is _KEEP and not is_too_much
+            if is_kept:
+                keys.commit()
+            else:
+                keys.rollback()
+            position.offset += workspace.events.end(is_kept=is_kept, operation=len(results))
+            if is_too_much:
+                break
+            if verdict is _UNDO_FOR_SPACE:
+                workspace.note_refusal()
+            counted = self._counted_work((operation,))
+            position.offset += not is_query
+            results.append(result)
+            work += counted
+            budget -= max(len(result), counted)
+        keys.work_max = OPERATION_WORK_MAX
+        self._calls.on_activity(None)
+        return results, work
+
+    def _counted_work(self, operations: Iterable[bytes]) -> int:
+        """The work of the operations that were just executed, less their free work."""
+        prices, work = self._keys.prices, self._keys.work
+        for operation in operations:
+            work -= prices.free + len(operation) // prices.operation_bytes_per_free_unit
+        return max(0, work)
+
+    def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
+        """Let the service execute several operations together, no more than would fit separately.
+
+        On failure returns None and changes nothing: the caller then has to execute the operations separately.
+        """
+        keys = self._keys
+        keys.begin()
+        results = self._calls.guarded(
+            self._calls.hooks.apply_many,
+            (context, operations, start),
+            check=_checked_results,
+            on_failure=_no_results,
+            is_ordered=True,
+        )
+        if results == [] and keys.work <= keys.prices.free:  # the usual answer for anything but a plain write
+            keys.rollback()
+            return results
+        if not results or self._workspace.exceeds_limit() or keys.excess or start + len(results) > len(operations):
+            keys.rollback()
+            return None
+        if sum(map(len, results)) >= budget:
+            sizes = accumulate(map(len, results))
+            fitting = next((count for count, size in enumerate(sizes, start=1) if size >= budget), len(results))
+            if fitting < len(results):
+                keys.rollback()
+                return self._apply_many(context, operations[: start + fitting], start, budget)
+        keys.commit()
+        return results
+
+    def _apply_one(self, context: Context, operation: bytes) -> tuple[bytes, _Verdict]:
+        calls = self._calls
+        result = calls.guarded(
+            calls.service.apply,
+            (context, operation),
+            check=checked_result,
+            on_failure=self._failure_result,
+            is_ordered=True,
+        )
+        if not is_ok(result):
+            return result, _UNDO
+        if self._workspace.exceeds_limit():
+            return encode_refusal(RefusalKind.STORE_FULL.error(), self._workspace.in_force.rules), _UNDO_FOR_SPACE
+        if excess := self._keys.excess:
+            prefix = quoted_key(excess.prefix[len(application_key(calls.hooks.quota_prefix)) :])
+            error = RefusalKind.QUOTA_EXCEEDED.error(
+                prefix=prefix, limit=excess.most, unit=excess.unit, used=excess.used
+            )
+            return encode_refusal(error, self._workspace.in_force.rules), _UNDO
+        return result, _KEEP
+
+    def _query_one(self, context: Context, operation: bytes) -> bytes:
+        """Answer an ordered query.  Its work counts as an operation's does, and so is the same at all replicas."""
+        read_only = self._workspace.read_context(context.client, context.client_name)
+        return self._calls.guarded(
+            self._calls.service.query,
+            (read_only, operation),
+            check=checked_result,
+            on_failure=self._failure_result,
+            is_ordered=True,
+        )
+
+    def _failure_result(self, error: BaseException) -> bytes:
+        return self._calls.failure_result(error, self._workspace.in_force.rules)
+
+    # --- the end of a batch; an exception here stops the replica, because the operations have their results by now
+
+    def write_deferred(self) -> None:
+        """Let the service write what the batch's operations have deferred."""
+        keys = self._keys
+        keys.begin()
+        keys.work_max = sys.maxsize
+        self._calls.hooks.end_batch(self._workspace.context())
+        self._calls.require_intact()
+        keys.work_max = OPERATION_WORK_MAX
+        keys.commit()
+        keys.forget_deferred()
+
+    def on_new_settings(self) -> None:
+        """Let the service write what follows from a change of its limits."""
+        self._keys.begin()
+        self._calls.hooks.on_new_limits(self._workspace.context())
+        self._keys.commit()
+
+
+def _checked_results(values: Iterable[object]) -> list[bytes] | None:
+    return [checked_result(value) for value in values]
+
+
+def _no_results(_: BaseException) -> None:
+    return None

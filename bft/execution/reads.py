@@ -1,0 +1,195 @@
+"""Everything that one replica answers without ordering.  Nothing here changes the replicated state."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import chain, islice
+from typing import Final, TypeVar
+
+from bft.execution.activity import Activity
+from bft.execution.service_calls import checked_result, unchecked
+from bft.execution.workspace import Workspace
+from bft.service import ReadContext, Service
+from bft.service.results import encode_ok
+from bft.service.store_hooks import Changes, Poll
+from bft.service.typed import DESCRIBE
+from bft.state.quotas import Limits, Usage
+from bft.state.store import application_key
+
+T = TypeVar("T")
+
+_NEARLY_FULL_MAX: Final = 100
+
+
+class Reads:
+    """Reads the state after the last executed operation.  No exception of the service leaves these methods."""
+
+    def __init__(self, workspace: Workspace) -> None:
+        self._workspace: Final = workspace
+        self._calls: Final = workspace.calls
+        self._in_force: Final = workspace.in_force
+
+    # --- queries
+
+    def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
+        """Return the encoded answer to a fast read."""
+        calls, context = self._calls, self._begin(client, client_name)
+        calls.on_activity(Activity("query", context.seq, client_name, 0, operation, 1))
+        result = calls.guarded(
+            self._describe if operation == DESCRIBE else calls.service.query,
+            (context, operation),
+            check=checked_result,
+            on_failure=self._failure_result,
+            is_ordered=False,
+        )
+        calls.on_activity(None)
+        return result
+
+    def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
+        """Answer reads in order, until the results or the work exhaust `budget`; there is at least one result."""
+        results: list[bytes] = []
+        for operation in operations:
+            result = self.query(operation, client=client, client_name=client_name)
+            results.append(result)
+            budget -= max(len(result), self._workspace.keys.work)
+            if budget <= 0:
+                break
+        return results
+
+    def _describe(self, context: ReadContext, _: bytes) -> bytes:
+        """With the docstrings, which an ordered query must not show: they may differ between replicas."""
+        service = self._calls.service
+        return service.describe(context.version, documented=True) if isinstance(service, Service) else b"null"
+
+    # --- watches and subscriptions
+
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+        """Answer a read whose client is willing to wait: see `StoreHooks.poll`."""
+        service, hooks = self._calls.service, self._calls.hooks
+
+        def ask(context: ReadContext) -> Poll:
+            return hooks.poll(context, operation, since) or Poll(service.query(context, operation))
+
+        return self._poll(ask, client, client_name, operation)
+
+    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+        """Answer a subscriber of the service's events, who is willing to wait."""
+        workspace = self._workspace
+        ask = partial(workspace.events.poll, question=question, since=since, next_offset=workspace.position.next_offset)
+        return self._poll(ask, client, client_name, question)
+
+    def may_subscribe(self, topic_prefix: bytes, *, client: bytes, client_name: str) -> bool:
+        """Whether the service would let the client subscribe now; False if the service fails."""
+
+        def ask(context: ReadContext) -> Poll:
+            return Poll(bytes([self._calls.service.may_subscribe(context, topic_prefix) is True]))
+
+        return self._poll(ask, client, client_name, topic_prefix) == Poll(encode_ok(b"\1"))
+
+    def _poll(self, ask: Callable[[ReadContext], Poll], client: bytes, client_name: str, question: bytes) -> Poll:
+        calls, context = self._calls, self._begin(client, client_name)
+        calls.on_activity(Activity("query", context.seq, client_name, 0, question, 1))
+        poll = calls.guarded(ask, (context,), check=_checked_poll, on_failure=self._failed_poll, is_ordered=False)
+        calls.on_activity(None)
+        return poll
+
+    def changes(self, since: int) -> Changes | None:
+        """Return the keys that changed from revision `since` on: see `StoreHooks.changes`."""
+        return self._reporting_bugs(self._calls.hooks.changes, (self._begin(b"", ""), since), default=None)
+
+    def emitted(self, since: int) -> Changes | None:
+        """Return the topics of the service's events from offset `since` on, in the form of `changes`."""
+        return self._workspace.events.topics(since, next_offset=self._workspace.position.next_offset)
+
+    # --- who may see what
+
+    def may_read_all_state(self, client_name: str) -> bool:
+        """Whether the name may see the whole state, as in a backup or in the hashes of a proof."""
+        grants = self._in_force.policy.of(client_name)
+        return grants is None or grants.may("read", b"", None)
+
+    def may_read_journal(self, client_name: str, *, is_administrator: bool) -> bool:
+        """Whether the name may see all that ever happened: if the policy names it, or is off for an administrator."""
+        policy = self._in_force.policy
+        return policy.may_read_journal(client_name) if policy.enabled else is_administrator
+
+    def may_read(self, tree_key: bytes, *, client_name: str) -> bool:
+        """Whether the policy lets the name see the value under a key of the tree."""
+        grants = self._in_force.policy.of(client_name)
+        key = tree_key.removeprefix(application_key(self._calls.hooks.quota_prefix))
+        is_granted = grants is not None and key != tree_key and grants.may("read", key, key + b"\0")
+        return is_granted or self.may_read_all_state(client_name)
+
+    # --- proofs
+
+    def provable(self, key: bytes, *, client_name: str) -> bool:
+        """Whether a client may have proofs about `key`, which may be any bytes.
+
+        A proof has hashes of other records, from which a short value can be guessed, and a proof of absence has the
+        neighbouring keys.  So the client needs the right to read every key.
+        """
+        if not self.may_read_all_state(client_name):
+            return False
+        provable = self._calls.service.provable
+        return self._calls.guarded(provable, (key,), check=bool, on_failure=lambda _: False, is_ordered=False)
+
+    def referred_key(self, key: bytes, value: bytes) -> bytes | None:
+        """See `StoreHooks.referred_key`."""
+        referred: bytes | None = self._calls.guarded(
+            self._calls.hooks.referred_key, (key, value), check=unchecked, on_failure=lambda _: None, is_ordered=False
+        )
+        return referred
+
+    # --- for operators
+
+    def stored(self, tree_key: bytes) -> bytes | None:
+        """Return the value under a key of the tree."""
+        return self._workspace.store.get(tree_key)
+
+    @property
+    def store_bytes(self) -> int:
+        """The size of the service's data, as counted against the policy's limit."""
+        return self._workspace.keys.size
+
+    @property
+    def quotas(self) -> list[tuple[bytes, Usage, Limits]]:
+        """The prefix, the usage and the limits of each quota."""
+        used = self._workspace.keys.usage()
+        base = self._calls.hooks.quota_prefix
+        return [(prefix, used[base + prefix], limits) for prefix, limits in self._in_force.policy.quotas.items()]
+
+    @property
+    def nearly_full(self) -> list[tuple[str, str, int, int]]:
+        """The first hundred limits that are half used up: see `StoreHooks.nearly_full`."""
+        workspace = self._workspace
+
+        def first_limits() -> list[tuple[str, str, int, int]]:
+            of_service = self._calls.hooks.nearly_full(workspace.read_view)
+            of_events = workspace.events.nearly_full(self._in_force.versions.service)
+            return list(islice(chain(of_service, of_events), _NEARLY_FULL_MAX))
+
+        workspace.store.begin_query()
+        return self._reporting_bugs(first_limits, (), default=[])
+
+    # --- calling the service
+
+    def _begin(self, client: bytes, client_name: str) -> ReadContext:
+        self._workspace.store.begin_query()
+        return self._workspace.read_context(client, client_name)
+
+    def _reporting_bugs(self, function: Callable[..., T], arguments: tuple[object, ...], *, default: T) -> T:
+        def report(bug: BaseException) -> T:
+            self._calls.on_bug(bug)
+            return default
+
+        result: T = self._calls.guarded(function, arguments, check=unchecked, on_failure=report, is_ordered=False)
+        return result
+
+    def _failure_result(self, error: BaseException) -> bytes:
+        return self._calls.failure_result(error, self._in_force.rules)
+
+    def _failed_poll(self, error: BaseException) -> Poll:
+        return Poll(self._failure_result(error))
+
+
+def _checked_poll(poll: Poll) -> Poll:
+    return Poll(checked_result(poll.answer), poll.quiet)

@@ -1,0 +1,90 @@
+"""What a service works on: its keys, its events and the contexts through which it sees them."""
+
+from dataclasses import replace
+from typing import Final
+
+from bft.execution.call_stack import UncountedStore, uncounted
+from bft.execution.event_log import EventLog
+from bft.execution.in_force import InForce
+from bft.execution.position import Position
+from bft.execution.service_calls import ServiceCalls
+from bft.service import Context, Grants, ReadContext, ReadWriteStore
+from bft.service.state_machine import ReadView
+from bft.state.store import Store
+from bft.state.system_records import SystemRecord, SystemRecords
+
+
+class Workspace:
+    """The state that operations, timers and reads share.  A dry run has a workspace of its own."""
+
+    def __init__(self, store: Store, position: Position, in_force: InForce, calls: ServiceCalls) -> None:
+        self.store: Final = store
+        self.position: Final = position
+        self.in_force: Final = in_force
+        self.calls: Final = calls
+        self.keys: Final = store.application
+        self.records: Final = SystemRecords(store.system)
+        self.events: Final = EventLog(calls.service, store.events)
+        self.space_at_refusal: int | None = None  # the bytes that were left when the store last refused a write
+        self._lent_keys: Final[ReadWriteStore] = self.keys if calls.has_hooks else UncountedStore(self.keys)
+        self._emit: Final = self.events.emit if calls.has_hooks else uncounted(self.events.emit)
+        self.read_view: Final = ReadView(self._lent_keys)
+
+    def scratch(self) -> "Workspace":
+        """Return a workspace whose changes reach neither this one nor the disk.  Not during a batch."""
+        scratch = Workspace(self.store.scratch(), replace(self.position), self.in_force, self.calls.muted())
+        scratch.space_at_refusal = self.space_at_refusal
+        return scratch
+
+    # --- contexts
+
+    def context(self, client: bytes = b"", client_name: str = "", grants: Grants | None = None) -> Context:
+        """Return the context of the next operation; by default it has no client."""
+        position, grants_of = self.position, self.in_force.policy.of
+        return Context(
+            store=self._lent_keys,
+            time_ns=position.time_ns,
+            seq=position.seq,
+            lost_offsets=position.lost_offsets,
+            client=client,
+            client_name=client_name,
+            grants=grants,
+            grants_of=grants_of if self.calls.has_hooks else uncounted(grants_of),
+            is_full=self._is_full(),
+            version=self.in_force.versions.service,
+            offset=position.offset + 1,
+            emit=self._emit,
+        )
+
+    def read_context(self, client: bytes, client_name: str) -> ReadContext:
+        """Return the context of a query after the last operation."""
+        position = self.position
+        return ReadContext(
+            store=self.read_view,
+            time_ns=position.time_ns,
+            seq=position.seq,
+            client=client,
+            client_name=client_name,
+            lost_offsets=position.lost_offsets,
+            grants=self.in_force.policy.of(client_name),
+            is_full=self._is_full(),
+            version=self.in_force.versions.service,
+        )
+
+    # --- the store's limit
+
+    def exceeds_limit(self) -> bool:
+        """Whether the current operation makes the store larger, and larger than its limit."""
+        return self.keys.size > self.in_force.policy.store_bytes_max and self.keys.growth > 0
+
+    def note_refusal(self) -> None:
+        """Remember that the store has refused a write for lack of space."""
+        self.space_at_refusal = self._space()
+        self.records.put(SystemRecord.SPACE_AT_REFUSAL, self.space_at_refusal.to_bytes(8, signed=True))
+
+    def _is_full(self) -> bool:
+        """See `ReadContext.is_full`."""
+        return self.space_at_refusal is not None and self._space() <= self.space_at_refusal
+
+    def _space(self) -> int:
+        return self.in_force.policy.store_bytes_max - self.keys.size

@@ -1,0 +1,24 @@
+"""A replicated state that executes correctly, and whose answers to reads a test may alter."""
+
+from bft.execution.reads import Reads
+from bft.execution.replicated_state import ReplicatedState
+from bft.service import StateMachine
+from bft.service.store_hooks import Poll
+
+
+class AlteredReads(ReplicatedState):
+    """The replica answers with these methods.  Unless a subclass overrides them, they give the true answers."""
+
+    def __init__(self, service: StateMachine) -> None:
+        super().__init__(service)
+        self._true = Reads(self._workspace)
+        vars(self.reads).update(query=self.query, poll=self.poll, poll_events=self.poll_events)
+
+    def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
+        return self._true.query(operation, client=client, client_name=client_name)
+
+    def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+        return self._true.poll(operation, since, client=client, client_name=client_name)
+
+    def poll_events(self, question: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
+        return self._true.poll_events(question, since, client=client, client_name=client_name)

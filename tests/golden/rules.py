@@ -1,0 +1,43 @@
+"""Every refusal, price and limit in `bft.rules`, as lines of text."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict
+from enum import EnumType
+from types import FunctionType
+
+from bft.rules import limits, prices, refusals
+from bft.rules.versions import RULES
+from bft_crypto.certificates import CERTIFICATE_BYTES_MAX
+from bft_crypto.names import NAME_LENGTH_MAX, OWNER
+from bft_crypto.revocation import REVOCATIONS_BYTES_MAX
+
+NAME = "rules.txt"
+
+
+def lines() -> Iterator[str]:
+    for version, rules in RULES.items():
+        yield from _lines(f"version {version}:", asdict(rules))
+    for module in (prices, limits, refusals):
+        constants = {name: value for name, value in vars(module).items() if name[0].isupper()}
+        for name, value in constants.items():
+            if isinstance(value, EnumType):
+                yield from [f"{name}.{kind.name} = {kind.code}: {kind.template!a}" for kind in value]  # type: ignore[var-annotated]
+            elif isinstance(value, int | str | bytes | tuple | Mapping):
+                yield from _lines(name, value)
+    # Results depend on these too, but `bft_crypto` cannot import them from `bft`.
+    yield from _lines("CERTIFICATE_BYTES_MAX", CERTIFICATE_BYTES_MAX)
+    yield from _lines("REVOCATIONS_BYTES_MAX", REVOCATIONS_BYTES_MAX)
+    yield from _lines("NAME_LENGTH_MAX", NAME_LENGTH_MAX)
+    yield from _lines("OWNER", OWNER)
+
+
+def _lines(name: str, value: object) -> Iterator[str]:
+    if isinstance(value, Mapping):
+        for key, item in value.items():
+            yield from _lines(f"{name} {key}", item)
+    elif isinstance(value, frozenset):
+        yield f"{name} = {sorted(value)}"
+    elif isinstance(value, FunctionType):
+        yield f"{name} = {value.__name__}"
+    else:
+        yield f"{name} = {value!a}"

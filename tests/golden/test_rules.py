@@ -1,0 +1,151 @@
+"""All that a result depends on is in `bft.rules`, and none of it changes after its release."""
+
+import ast
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+from string import Formatter
+
+import pytest
+
+import bft
+from bft.rules.refusals import RefusalKind, TypedRefusal
+from tests.golden import rules
+from tests.golden.executions.compare import path_of
+from tests.golden.files import RELEASES
+
+PRODUCT = Path(bft.__file__).parent
+# The code that computes results.
+EXECUTION = [
+    *[
+        path
+        for package in ("execution", "governance", "kv", "service", "state")
+        for path in (PRODUCT / package).glob("*.py")
+    ],
+    *[PRODUCT / name for name in ("config/cards.py", "config/members.py", "node/member_keys.py", "proofs/changes.py")],
+]
+# Its numbers that no result depends on.  Add one only if replicas with different values would still agree.
+NOT_RULES = {
+    "config/cards.py": "_MADE_NS_END",  # the range of a signed number
+    "execution/activity.py": "_SHOWN_MAX",
+    "execution/call_stack.py": "_STORE_DEPTH",
+    "execution/event_log.py": "_MATCHED_BYTES",
+    "execution/executor.py": "_REFUSAL_BYTES",
+    "execution/reads.py": "_NEARLY_FULL_MAX",
+    "execution/sessions.py": "_STORED_BYTES",
+    "execution/trace.py": "OPERATION_BYTES _DIGEST_BYTES _LISTED_BYTES_MAX _KEY_OVERHEAD_BYTES _DELETED",
+    "governance/policy.py": "_GRANTS_MAX",
+    "kv/encoding.py": "_EVENTS_MAX",
+    "service/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
+    "service/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next two do
+    "service/tables.py": "_NUMBER_END",
+    "service/typed.py": "_HEAD_BYTES_MAX",
+    "state/blocks.py": "CACHE_BYTES_MAX",
+    "state/garbage.py": "WAITING_BYTES_MAX _BACKLOG_SHARE _NAMES_MIN",
+    "state/keyspace.py": "_KEY_CREDIT _PUT_DEBIT _REMEMBERED_BYTES_MAX",
+    "state/merkle_proof.py": "_HEIGHT_MAX PROOF_PARTS_MAX",
+    "state/nodes.py": "HASH_BYTES GENERATION_BYTES NAME_BYTES NODE_MEMORY_BYTES ENTRY_MEMORY_BYTES _LENGTH_BYTES",
+    "state/remnants.py": "PAGE_BYTES _UNFINISHED_MAX _SWEPT_BYTES_MIN _CACHED_NODES_MAX",
+    "state/scrub.py": "_NAMES_AT_A_TIME _VISIT_BYTES",
+    "state/store.py": "_HASHED_A_BATCH",
+    "state/transfer.py": "_SEARCHED_BYTES_MAX _VISIT_BYTES",
+    "state/working_tree.py": "CHANGED_BYTES_MAX _HOT_KEYS_MAX HOT_BYTES_MAX",
+}
+# No request reaches these refusals: an earlier check comes first, or only the SDK or a waiting watch meets them.
+UNREACHED = {
+    *(RefusalKind.MEMBER_TWICE, RefusalKind.REPLICA_WITHOUT_MEMBER, RefusalKind.TOO_MANY_WATCHES),
+    *[kind for kind in RefusalKind if kind.name.startswith("RULE_")],
+    *(TypedRefusal.RESULT_MISMATCH, TypedRefusal.ARGUMENT_NOT_ENCODABLE, TypedRefusal.ARGUMENTS_REJECTED),
+    *(TypedRefusal.TOO_MANY_DIGITS, TypedRefusal.NOT_UNICODE),
+}
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
+def test_no_recorded_refusal_price_or_limit_has_changed(release: Path) -> None:
+    today = set(rules.lines())
+    changed = [line for line in (release / rules.NAME).read_text().splitlines() if line not in today]
+    assert changed == [], "a released rule never changes: see docs/internals/changing.md"
+
+
+def test_every_refusal_price_and_limit_is_recorded() -> None:
+    recorded = (RELEASES[-1] / rules.NAME).read_text().splitlines()
+    assert [line for line in rules.lines() if line not in recorded] == [], "run `make golden ARGS=--overwrite`"
+
+
+def test_a_recorded_request_provokes_every_refusal() -> None:
+    recorded = path_of("refusals.txt", 1).read_text().replace("\\'", "'")
+
+    def is_provoked(kind: RefusalKind | TypedRefusal) -> bool:
+        words = max([text for text, *_ in Formatter().parse(kind.template)], key=len)
+        return any(f": {kind.code}: " in line and words in line for line in recorded.splitlines())
+
+    assert {kind for kind in (*RefusalKind, *TypedRefusal) if not is_provoked(kind)} - UNREACHED == set()
+
+
+def calls_in(path: Path, *names: str) -> Iterator[ast.Call]:
+    for node in ast.walk(ast.parse(path.read_text())):
+        if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] in names:
+            yield node
+
+
+def place(path: Path, node: ast.expr | ast.stmt) -> str:
+    return f"{path.relative_to(PRODUCT)}:{node.lineno}"
+
+
+def test_execution_makes_no_refusal_outside_the_rules() -> None:
+    encoder = PRODUCT / "service" / "results.py"
+    made = [
+        place(path, call)
+        for path in EXECUTION
+        for call in calls_in(path, "ApplicationError", "encode_error")
+        if path != encoder
+    ]
+    assert made == [], "add the refusal to bft/rules/refusals.py"
+
+
+def test_no_refusal_has_words_in_its_fields() -> None:
+    """Otherwise a part of the sentence would be frozen without the warning."""
+    worded = [
+        place(path, call)
+        for path in EXECUTION
+        for call in calls_in(path, "error", "Mismatch")
+        for keyword in call.keywords
+        for node in ast.walk(keyword.value)
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and len(node.value.split()) > 1
+    ]
+    assert worded == []
+
+
+def test_execution_charges_no_number_outside_the_rules() -> None:
+    def is_work(node: ast.AST) -> bool:
+        return isinstance(node, ast.AugAssign) and ast.unparse(node.target).endswith("work")
+
+    charged = []
+    for path in EXECUTION:
+        additions = [node for node in ast.walk(ast.parse(path.read_text())) if is_work(node)]
+        for charge in (*calls_in(path, "charge"), *additions):
+            indexes = {node.slice for node in ast.walk(charge) if isinstance(node, ast.Subscript)}
+            numbers = [node for node in ast.walk(charge) if isinstance(node, ast.Constant) and type(node.value) is int]
+            charged += [place(path, number) for number in numbers if number not in indexes]
+    assert charged == [], "add the price to bft/rules/prices.py"
+
+
+def test_execution_defines_no_limit_outside_the_rules() -> None:
+    defined = []
+    for path in EXECUTION:
+        relative = path.relative_to(PRODUCT)
+        module = import_module(".".join(["bft", *relative.with_suffix("").parts]).removesuffix(".__init__"))
+        for node in ast.parse(path.read_text()).body:
+            targets = (
+                node.targets
+                if isinstance(node, ast.Assign)
+                else [node.target]
+                if isinstance(node, ast.AnnAssign)
+                else []
+            )
+            names = [ast.unparse(target) for target in targets]
+            numbers = [name for name in names if type(getattr(module, name, None)) in (int, float)]
+            defined += [
+                f"{relative}: {name}" for name in numbers if name not in NOT_RULES.get(str(relative), "").split()
+            ]
+    assert defined == [], "move the number to bft/rules, or to NOT_RULES if no result depends on it"

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Protocol
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
 from bft.codec import Query, QueryAnswer, encode_frame
-from bft.codec.limits import QUERY_BYTES, QUERY_OPERATIONS
+from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
 

@@ -1,4 +1,4 @@
-"""Reads the body of every frame, and checks all types, sizes and counts."""
+"""Reads the body of every frame, and checks all types, sizes and counts.  Flat messages are read by `flat`."""
 
 from collections.abc import Callable
 from functools import cache, partial
@@ -6,62 +6,17 @@ from typing import Annotated, Any, Final, TypeVar, cast
 
 from msgspec import Meta, defstruct
 
-from bft.codec.limits import (
-    CONSISTENCY_PROOF,
-    EPOCH_PROOFS,
-    NODE_NAME_BYTES,
-    PATH_BYTES_MAX,
-    PROPOSAL_RECORD,
-    PROVE_KEY,
-    QUERY_BYTES,
-    QUERY_OPERATIONS,
-    REFUSAL_REASON,
-    REPLY,
-    VERSIONS,
-    WATCH_OPERATION,
-    WATCHES,
-    Limits,
-)
-from bft.codec.shapes import DIGEST, NATURAL, SIGNATURE, SIGNED, Shape, array, record, sized
+from bft.codec.flat import FLAT_BY_TYPE
+from bft.codec.limits import Limits
+from bft.codec.shapes import DIGEST, NATURAL, SIGNED, Shape, array, record, sized
+from bft.codec.sizes import NODE_NAME_BYTES, PATH_BYTES_MAX
 from bft.codec.statements import STATEMENT, Decoded, Decoder, Signed
-from bft.codec.transport_messages import (
-    AskEventReceipt,
-    AskJournal,
-    AskReady,
-    AskReceipt,
-    Defragment,
-    Entries,
-    EpochProofs,
-    Examine,
-    FetchEntries,
-    FetchRecords,
-    Heartbeat,
-    Hello,
-    Inspect,
-    Inspection,
-    JournalNote,
-    JournalSignature,
-    ProofAnswer,
-    Prove,
-    Query,
-    QueryAnswer,
-    ReceiptAnswer,
-    Records,
-    Replies,
-    Resume,
-    Watch,
-    WatchAnswer,
-    WatchProgress,
-)
-from bft.codec.wire import MessageType, fixed, text
+from bft.codec.transport_messages import Replies
+from bft.codec.wire import MessageType, fixed
 from bft.errors import InvalidMessage
-from bft.journal.notes import NOTE_BYTES_MAX
-from bft.journal.segments import CHUNK_BYTES
 from bft.protocol.messages import (
     EARLY_OPERATIONS_MAX,
     EVIDENCE_IN_BATCH_MAX,
-    FIRST_VALUE_CHARACTERS_MAX,
-    FIRST_VALUES_MAX,
     Authenticated,
     Batch,
     Batches,
@@ -70,13 +25,10 @@ from bft.protocol.messages import (
     DiskRoom,
     EarlyReply,
     Evidence,
-    FetchBatches,
     FetchBodies,
     FetchState,
     Outcome,
     Proposal,
-    QueryStable,
-    Refusal,
     Reply,
     ReplyStable,
     ReplyStatus,
@@ -85,14 +37,11 @@ from bft.protocol.messages import (
     Statement,
     Status,
 )
-from bft.rules.limits import TOPIC_BYTES_MAX
-from bft_crypto.certificates import Role
 from bft_crypto.digests import DIGEST_SIZE
-from bft_crypto.names import NAME_LENGTH_MAX, is_name
+from bft_crypto.names import NAME_LENGTH_MAX
 
 B = TypeVar("B", Batch, CertifiedBatch)
 
-_ROLES: Final = {str(role): role for role in Role}
 _IN_EVIDENCE: Final = (  # statements in which a replica can contradict itself
     MessageType.PRE_PREPARE,
     MessageType.PREPARE,
@@ -107,20 +56,19 @@ _VOTES: Final = frozenset(  # the kinds that REPLY-STABLE returns
 
 def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
     """Read the body of a frame; `FrameSplitter` has checked the length.  Raises InvalidMessage."""
+    declaration = FLAT_BY_TYPE.get(frame_type)
+    if declaration is not None:
+        return Decoded(declaration.read(body), ())
     decoder = Decoder(limits)
     read = _BODIES.get(frame_type)
     if read is not None:
         message = read(decoder, body)
     elif frame_type in _BARE:
         payload, signature = STATEMENT.read(body)
-        message = decoder.signed(MessageType(frame_type), decoder.reader(frame_type), (payload, signature))
+        message = decoder.signed(_BARE[frame_type], decoder.reader(frame_type), (payload, signature))
     else:
         raise InvalidMessage(f"{frame_type} is not a type of frame")
     return Decoded(message, decoder.claims())
-
-
-def _bytes(at_most: int) -> object:
-    return sized(bytes, 0, at_most)
 
 
 # --- batches and evidence
@@ -299,12 +247,12 @@ def _vote(d: Decoder, number: int, raw: Signed) -> Authenticated[Any]:
     return d.signed(MessageType(number), d.reader(number), raw)
 
 
-# --- connections, and clients
+# --- replies to clients
 
 
 @cache
 def _replies_shape(requests_max: int, operations_max: int) -> Shape:
-    results, path = array(bytes, 0, operations_max), _bytes(PATH_BYTES_MAX)
+    results, path = array(bytes, 0, operations_max), sized(bytes, 0, PATH_BYTES_MAX)
     # Session, number, the request's digest, seq, status, results, time, index, path.
     answer = record(NATURAL, NATURAL, DIGEST, NATURAL, ReplyStatus, results, NATURAL, NATURAL, path)
     return Shape(
@@ -355,110 +303,28 @@ def _early_reply(_: Decoder, body: bytes) -> EarlyReply:
     return EarlyReply(view, Outcome(client, session, number, digest, seq, ReplyStatus.EXECUTED, results, name, time_ns))
 
 
-_WORD: Final = sized(str, 0, FIRST_VALUE_CHARACTERS_MAX)
-_HELLO: Final = Shape(
-    "hello",
-    cluster=sized(str, 0, 64),
-    epoch=NATURAL,
-    role=sized(str, 0, 16),
-    name=sized(str, 0, 64),
-    first_values=array(record(_WORD, _WORD), 0, FIRST_VALUES_MAX),
-)
-
-
-def _hello(_: Decoder, body: bytes) -> Hello:
-    cluster, epoch, role, name, first_values = _HELLO.read(body)
-    if role not in _ROLES or not is_name(cluster) or not all(map(is_name, name.split("/", 1))):
-        raise InvalidMessage("a hello that names no cluster, role or holder")
-    if not all(word.isascii() and word.isprintable() for pair in first_values for word in pair):  # it may be logged
-        raise InvalidMessage("a first value is not printable ASCII")
-    return Hello(cluster, epoch, _ROLES[role], name, first_values)
-
-
-def _query(nonce: int, operations: tuple[bytes, ...], in_full: bool) -> Query:  # noqa: FBT001 (a field)
-    return Query(nonce, _together(operations, "operations", QUERY_BYTES), in_full)
-
-
-def _query_answer(nonce: int, seq: int, results: tuple[bytes, ...]) -> QueryAnswer:
-    return QueryAnswer(nonce, seq, _together(results, "results", REPLY))
-
-
-def _together(items: tuple[bytes, ...], name: str, bytes_max: int) -> tuple[bytes, ...]:
-    if (size := sum(map(len, items))) > bytes_max:
-        raise InvalidMessage(f"{name} have {size} bytes, more than {bytes_max}")
-    return items
-
-
-def _refusal(session: int, number: int, reason: str) -> Refusal:
-    return Refusal(session, number, text(reason, "reason", REFUSAL_REASON))
-
-
-def _ask_ready(proposal: bytes, versions: str) -> AskReady:
-    return AskReady(proposal, text(versions, "versions", VERSIONS))
-
-
-def _flat(make: Callable[..., object], /, **fields: object) -> Callable[[Decoder, bytes], Any]:
-    """The reader of a message that has no statements, and the same shape in every cluster."""
-    shape = Shape("valid message", **fields)
-    return lambda _, body: make(*shape.read(body))
-
-
 _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.PROPOSAL: _proposal,
     MessageType.EVIDENCE: lambda d, body: _proof(d, *_EVIDENCE.read(body)),
     MessageType.STATUS: _status,
-    MessageType.FETCH_BATCHES: _flat(FetchBatches, after=NATURAL),
     MessageType.BATCHES: _batches,
     MessageType.FETCH_BODIES: lambda d, body: FetchBodies(*_fetch_bodies_shape(d.limits.window).read(body)),
     MessageType.BODIES: _bodies,
     MessageType.STABLE_CHECKPOINT: _stable_checkpoint,
     MessageType.FETCH_STATE: _fetch_state,
     MessageType.STATE_CHUNK: _state_chunk,
-    MessageType.QUERY_STABLE: _flat(QueryStable, nonce=NATURAL, until=NATURAL, above=NATURAL),
     MessageType.REPLY_STABLE: _reply_stable,
     MessageType.REPLIES: _replies,
     MessageType.EARLY_REPLY: _early_reply,
-    MessageType.REFUSAL: _flat(_refusal, session=NATURAL, number=NATURAL, reason=str),
-    MessageType.HELLO: _hello,
-    MessageType.HEARTBEAT: _flat(Heartbeat),
     MessageType.REQUEST: Decoder.signed_request,
-    MessageType.QUERY: _flat(_query, nonce=NATURAL, operations=array(bytes, 1, QUERY_OPERATIONS), in_full=bool),
-    MessageType.QUERY_ANSWER: _flat(
-        _query_answer, nonce=NATURAL, seq=NATURAL, results=array(bytes, 1, QUERY_OPERATIONS)
-    ),
-    MessageType.WATCH: _flat(
-        Watch, watch=NATURAL, nonce=NATURAL, operation=_bytes(WATCH_OPERATION), is_subscription=bool
-    ),
-    MessageType.WATCH_ANSWER: _flat(WatchAnswer, nonce=NATURAL, seq=NATURAL, result=_bytes(REPLY)),
-    MessageType.WATCH_PROGRESS: _flat(WatchProgress, named=array(NATURAL, 0, WATCHES), keys=NATURAL, events=NATURAL),
-    MessageType.PROVE: _flat(Prove, nonce=NATURAL, key=_bytes(PROVE_KEY)),
-    MessageType.PROOF: _flat(ProofAnswer, nonce=NATURAL, proof=_bytes(REPLY)),
-    MessageType.INSPECT: _flat(Inspect, nonce=NATURAL),
-    MessageType.DEFRAGMENT: _flat(Defragment, nonce=NATURAL),
-    MessageType.EXAMINE: _flat(Examine, nonce=NATURAL, seq=NATURAL, key=_bytes(PROVE_KEY + 1)),
-    MessageType.ASK_READY: _flat(_ask_ready, record=_bytes(PROPOSAL_RECORD), versions=str),
-    MessageType.RESUME: _flat(Resume, nonce=NATURAL, root=_bytes(32)),
-    MessageType.INSPECTION: _flat(Inspection, nonce=NATURAL, status=_bytes(REPLY)),
-    MessageType.EPOCH_PROOFS: _flat(EpochProofs, proofs=_bytes(EPOCH_PROOFS)),
-    MessageType.JOURNAL_SIGNATURE: _flat(JournalSignature, size=NATURAL, root=DIGEST, signature=SIGNATURE),
-    MessageType.ASK_JOURNAL: _flat(AskJournal, nonce=NATURAL),
-    MessageType.JOURNAL_NOTE: _flat(JournalNote, nonce=NATURAL, note=_bytes(NOTE_BYTES_MAX)),
-    MessageType.FETCH_ENTRIES: _flat(FetchEntries, seq=NATURAL, size=NATURAL),
-    MessageType.ENTRIES: _flat(Entries, seq=NATURAL, head=_bytes(REPLY), proof=_bytes(CONSISTENCY_PROOF)),
-    MessageType.FETCH_RECORDS: _flat(FetchRecords, first=NATURAL, offset=NATURAL),
-    MessageType.RECORDS: _flat(Records, first=NATURAL, offset=NATURAL, data=_bytes(CHUNK_BYTES)),
-    MessageType.ASK_RECEIPT: _flat(AskReceipt, nonce=NATURAL, seq=NATURAL, known=_bytes(REPLY)),
-    MessageType.ASK_EVENT_RECEIPT: _flat(
-        AskEventReceipt, nonce=NATURAL, offset=NATURAL, topic_prefix=_bytes(TOPIC_BYTES_MAX)
-    ),
-    MessageType.RECEIPT: _flat(ReceiptAnswer, nonce=NATURAL, refusal=NATURAL, receipt=_bytes(2 * REPLY)),
 }
-_BARE: Final = frozenset(  # frames that are one statement of a replica
-    {
+_BARE: Final[dict[int, MessageType]] = {  # frames that are one statement of a replica
+    kind: kind
+    for kind in (
         MessageType.PREPARE,
         MessageType.COMMIT,
         MessageType.CHECKPOINT,
         MessageType.VIEW_CHANGE,
         MessageType.NEW_VIEW,
-    }
-)
+    )
+}

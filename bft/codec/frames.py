@@ -4,36 +4,12 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final, TypeAlias
 
+from msgspec.structs import astuple
+
+from bft.codec.flat import FLAT_BY_CLASS, Flat
+from bft.codec.sizes import VERSION_AND_TYPE
 from bft.codec.statements import message_type, signed_fields, stable_fields
-from bft.codec.transport_messages import (
-    AskEventReceipt,
-    AskJournal,
-    AskReady,
-    AskReceipt,
-    Defragment,
-    Entries,
-    EpochProofs,
-    Examine,
-    FetchEntries,
-    FetchRecords,
-    Heartbeat,
-    Hello,
-    Inspect,
-    Inspection,
-    JournalNote,
-    JournalSignature,
-    ProofAnswer,
-    Prove,
-    Query,
-    QueryAnswer,
-    ReceiptAnswer,
-    Records,
-    Replies,
-    Resume,
-    Watch,
-    WatchAnswer,
-    WatchProgress,
-)
+from bft.codec.transport_messages import Replies
 from bft.codec.wire import MessageType
 from bft.messagepack import pack
 from bft.protocol.messages import (
@@ -43,12 +19,10 @@ from bft.protocol.messages import (
     Bodies,
     EarlyReply,
     Evidence,
-    FetchBatches,
     FetchBodies,
     FetchState,
     PeerMessage,
     Proposal,
-    QueryStable,
     Refusal,
     ReplyStable,
     StableCheckpoint,
@@ -57,60 +31,36 @@ from bft.protocol.messages import (
 )
 
 PROTOCOL_VERSION: Final = 10
-_HEAD_BYTES: Final = 2  # version and type, which the length counts
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 
-FrameMessage: TypeAlias = (
-    PeerMessage
-    | Replies
-    | EarlyReply
-    | Refusal
-    | Hello
-    | Heartbeat
-    | Query
-    | QueryAnswer
-    | Watch
-    | WatchAnswer
-    | WatchProgress
-    | Prove
-    | ProofAnswer
-    | Inspect
-    | Inspection
-    | Defragment
-    | Examine
-    | Resume
-    | AskReady
-    | EpochProofs
-    | JournalSignature
-    | AskJournal
-    | JournalNote
-    | FetchEntries
-    | Entries
-    | FetchRecords
-    | Records
-    | AskReceipt
-    | AskEventReceipt
-    | ReceiptAnswer
-)
+FrameMessage: TypeAlias = PeerMessage | Flat | Replies | EarlyReply | Refusal
 
 
 def encode_frame(message: FrameMessage) -> bytes:
     """The frame of `message`: u32 length of the rest, u8 version, u8 type, body."""
     kind, body = encode_body(message)
-    return FRAME_HEAD.pack(len(body) + _HEAD_BYTES, PROTOCOL_VERSION, kind) + body
+    return FRAME_HEAD.pack(len(body) + VERSION_AND_TYPE, PROTOCOL_VERSION, kind) + body
 
 
 def encode_body(message: FrameMessage) -> tuple[MessageType, bytes]:
     """The type and the body of the frame of `message`."""
     if isinstance(message, Authenticated):
         return message_type(message.message), pack((message.payload, message.signature))
+    declaration = FLAT_BY_CLASS.get(type(message))
+    if declaration is not None:
+        return declaration.kind, pack(astuple(message))
     kind, fields = _FIELDS[type(message)]
     return kind, pack(fields(message))
 
 
 def frame_type(message: FrameMessage) -> MessageType:
     """The type of the frame of `message`."""
-    return message_type(message.message) if isinstance(message, Authenticated) else _FIELDS[type(message)][0]
+    if isinstance(message, Authenticated):
+        return message_type(message.message)
+    declaration = FLAT_BY_CLASS.get(type(message))
+    if declaration is not None:
+        return declaration.kind
+    return _FIELDS[type(message)][0]
 
 
 def _signed_all(statements: tuple[Authenticated[Any], ...]) -> tuple[tuple[bytes, bytes], ...]:
@@ -165,42 +115,13 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Proposal: (MessageType.PROPOSAL, lambda m: (signed_fields(m.header), _batch_fields(m.batch))),
     Evidence: (MessageType.EVIDENCE, _evidence_fields),
     Status: (MessageType.STATUS, _status_fields),
-    FetchBatches: (MessageType.FETCH_BATCHES, lambda m: (m.after,)),
     Batches: (MessageType.BATCHES, _batches_fields),
     FetchBodies: (MessageType.FETCH_BODIES, lambda m: (m.digests,)),
     Bodies: (MessageType.BODIES, lambda m: (tuple([_batch_fields(b) for b in m.batches]),)),
     StableCheckpoint: (MessageType.STABLE_CHECKPOINT, lambda m: (stable_fields(m.certificate),)),
     FetchState: (MessageType.FETCH_STATE, lambda m: (m.seq, m.names)),
     StateChunk: (MessageType.STATE_CHUNK, lambda m: (m.seq, m.nodes)),
-    QueryStable: (MessageType.QUERY_STABLE, lambda m: (m.nonce, m.until, m.above)),
     ReplyStable: (MessageType.REPLY_STABLE, _reply_stable_fields),
     Replies: (MessageType.REPLIES, _replies_fields),
     EarlyReply: (MessageType.EARLY_REPLY, _early_reply_fields),
-    Refusal: (MessageType.REFUSAL, lambda m: (m.session, m.number, m.reason)),
-    Hello: (MessageType.HELLO, lambda m: (m.cluster, m.epoch, str(m.role), m.name, m.first_values)),
-    Heartbeat: (MessageType.HEARTBEAT, lambda _: ()),
-    Query: (MessageType.QUERY, lambda m: (m.nonce, m.operations, m.in_full)),
-    QueryAnswer: (MessageType.QUERY_ANSWER, lambda m: (m.nonce, m.seq, m.results)),
-    Watch: (MessageType.WATCH, lambda m: (m.watch, m.nonce, m.operation, m.is_subscription)),
-    WatchAnswer: (MessageType.WATCH_ANSWER, lambda m: (m.nonce, m.seq, m.result)),
-    WatchProgress: (MessageType.WATCH_PROGRESS, lambda m: (m.named, m.keys, m.events)),
-    Prove: (MessageType.PROVE, lambda m: (m.nonce, m.key)),
-    ProofAnswer: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),
-    Inspect: (MessageType.INSPECT, lambda m: (m.nonce,)),
-    Defragment: (MessageType.DEFRAGMENT, lambda m: (m.nonce,)),
-    Examine: (MessageType.EXAMINE, lambda m: (m.nonce, m.seq, m.key)),
-    AskReady: (MessageType.ASK_READY, lambda m: (m.record, m.versions)),
-    Resume: (MessageType.RESUME, lambda m: (m.nonce, m.root)),
-    Inspection: (MessageType.INSPECTION, lambda m: (m.nonce, m.status)),
-    EpochProofs: (MessageType.EPOCH_PROOFS, lambda m: (m.proofs,)),
-    JournalSignature: (MessageType.JOURNAL_SIGNATURE, lambda m: (m.size, m.root, m.signature)),
-    AskJournal: (MessageType.ASK_JOURNAL, lambda m: (m.nonce,)),
-    JournalNote: (MessageType.JOURNAL_NOTE, lambda m: (m.nonce, m.note)),
-    FetchEntries: (MessageType.FETCH_ENTRIES, lambda m: (m.seq, m.size)),
-    Entries: (MessageType.ENTRIES, lambda m: (m.seq, m.head, m.proof)),
-    FetchRecords: (MessageType.FETCH_RECORDS, lambda m: (m.first, m.offset)),
-    Records: (MessageType.RECORDS, lambda m: (m.first, m.offset, m.data)),
-    AskReceipt: (MessageType.ASK_RECEIPT, lambda m: (m.nonce, m.seq, m.known)),
-    AskEventReceipt: (MessageType.ASK_EVENT_RECEIPT, lambda m: (m.nonce, m.offset, m.topic_prefix)),
-    ReceiptAnswer: (MessageType.RECEIPT, lambda m: (m.nonce, m.refusal, m.receipt)),
 }

@@ -1,7 +1,7 @@
 """The bounds on everything that a peer may send, computed from the protocol's parameters.
 
 Each bound is the size of a type's largest canonical encoding.  So no message of a correct replica is refused, and
-everything larger is refused unread.
+everything larger is refused unread.  The bounds of flat messages follow from their declarations.
 """
 
 from collections.abc import Mapping
@@ -9,42 +9,18 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, Self
 
+from bft.codec.flat import Channel, flat_bounds
+from bft.codec.sizes import DIGEST, HEAD, INTEGER, NODE_NAME_BYTES, REPLY, SIGNATURE, VERSION_AND_TYPE
 from bft.codec.wire import MessageType
-from bft.journal.notes import NOTE_BYTES_MAX
-from bft.journal.segments import CHUNK_BYTES, head_bytes_max
 from bft.messagepack import pack
-from bft.protocol.messages import (
-    EARLY_RESULT_BYTES_MAX,
-    EVIDENCE_IN_BATCH_MAX,
-    FIRST_VALUE_CHARACTERS_MAX,
-    FIRST_VALUES_MAX,
-)
+from bft.protocol.messages import EARLY_RESULT_BYTES_MAX, EVIDENCE_IN_BATCH_MAX
 from bft.protocol.parameters import Parameters
-from bft.rules.limits import STORE_VALUE_BYTES_MAX, TOPIC_BYTES_MAX
-
-INTEGER: Final = 9  # the longest unsigned integer
-HEAD: Final = 5  # the longest head of an array or of bytes
-DIGEST: Final = 2 + 32
-SIGNATURE: Final = 2 + 64
-NODE_NAME_BYTES: Final = 40  # of a node in the state's tree
+from bft.rules.limits import STORE_VALUE_BYTES_MAX
 
 PRE_PREPARE: Final = 1 + INTEGER + INTEGER + DIGEST + INTEGER
 COMMIT: Final = PRE_PREPARE
 CHECKPOINT: Final = 1 + INTEGER + DIGEST + INTEGER
 BATCH_RESULT: Final = PRE_PREPARE
-HELLO: Final = 1 + INTEGER + 3 * (HEAD + 64) + HEAD + FIRST_VALUES_MAX * (1 + 2 * (2 + FIRST_VALUE_CHARACTERS_MAX))
-REFUSAL_REASON: Final = 256
-REPLY: Final = 16 << 20  # a service's results have no separate limit
-PATH_BYTES_MAX: Final = 64 * 32  # of an inclusion proof
-CONSISTENCY_PROOF: Final = PATH_BYTES_MAX + 32
-PROVE_KEY: Final = 4096  # the longest key of a store
-EPOCH_PROOFS: Final = 1 << 20
-QUERY_OPERATIONS: Final = 256
-PROPOSAL_RECORD: Final = 64 << 10  # as in an epoch-change proof
-VERSIONS: Final = 24  # as text
-QUERY_BYTES: Final = 64 << 10  # of a QUERY's operations together, which a replica keeps while the QUERY waits
-WATCH_OPERATION: Final = 8192  # a replica keeps the operation while the watch waits
-WATCHES: Final = 16_384  # of a connection: a tenant's account holds no more
 
 
 def signed(payload: int) -> int:
@@ -108,7 +84,6 @@ class Limits:
             MessageType.PROPOSAL: 1 + signed(PRE_PREPARE) + batch,
             MessageType.EVIDENCE: evidence,
             MessageType.STATUS: 1 + 2 + 5 * INTEGER + len(pack(tuple(range(p.n)))),
-            MessageType.FETCH_BATCHES: 1 + INTEGER,
             MessageType.BATCHES: bodies + p.window * commits,
             MessageType.FETCH_BODIES: 1 + HEAD + p.window * DIGEST,
             MessageType.BODIES: bodies + p.window * (1 + INTEGER + 2 * HEAD),
@@ -120,23 +95,24 @@ class Limits:
             + p.transfer_bytes_max
             + node
             + p.transfer_nodes_max * (1 + 2 + NODE_NAME_BYTES + HEAD),
-            MessageType.QUERY_STABLE: 1 + 3 * INTEGER,
             MessageType.REPLY_STABLE: 1
             + 2 * INTEGER
             + stable
             + 2 * HEAD
             + 4 * p.window * (1 + INTEGER + signed(PREPARE))
             + signed(view_change),
-            MessageType.JOURNAL_SIGNATURE: 1 + INTEGER + DIGEST + SIGNATURE,
-            MessageType.FETCH_ENTRIES: 1 + 2 * INTEGER,
-            MessageType.ENTRIES: 1 + INTEGER + 2 * HEAD + head_bytes_max(p.checkpoint_interval) + CONSISTENCY_PROOF,
-            MessageType.FETCH_RECORDS: 1 + 2 * INTEGER,
-            MessageType.RECORDS: 1 + 2 * INTEGER + HEAD + CHUNK_BYTES,
         }
-        framed: dict[int, int] = {kind: size + 2 for kind, size in bounds.items()}  # version and type
-        everywhere: dict[int, int] = {MessageType.HELLO: HELLO + 2, MessageType.HEARTBEAT: 1 + 2}
-        met: dict[int, int] = everywhere | {MessageType.EPOCH_PROOFS: 1 + HEAD + EPOCH_PROOFS + 2}
-        query = 1 + INTEGER + HEAD + QUERY_OPERATIONS * HEAD + QUERY_BYTES + 1
+        framed = {kind: size + VERSION_AND_TYPE for kind, size in bounds.items()}
+        from_clients: dict[int, int] = {
+            MessageType.REQUEST: framed[MessageType.REQUEST],
+            MessageType.FETCH_STATE: framed[MessageType.FETCH_STATE],  # of administrators
+        }
+        to_clients: dict[int, int] = {
+            MessageType.REPLIES: REPLY,
+            MessageType.EARLY_REPLY: 2 * EARLY_RESULT_BYTES_MAX,
+            MessageType.STABLE_CHECKPOINT: framed[MessageType.STABLE_CHECKPOINT],
+            MessageType.STATE_CHUNK: framed[MessageType.STATE_CHUNK],
+        }
         return cls(
             parameters=p,
             n=p.n,
@@ -148,46 +124,8 @@ class Limits:
             nodes_max=p.transfer_nodes_max,
             view_change=view_change,
             new_view=new_view,
-            peer=MappingProxyType(met | framed),
-            roll_call=MappingProxyType(
-                met | {MessageType.ASK_READY: 1 + 2 * HEAD + PROPOSAL_RECORD + VERSIONS + 2, MessageType.REQUEST: 256}
-            ),
-            client=MappingProxyType(
-                everywhere
-                | {
-                    MessageType.REQUEST: framed[MessageType.REQUEST],
-                    MessageType.QUERY: query + 2,
-                    MessageType.WATCH: 1 + 2 * INTEGER + HEAD + WATCH_OPERATION + 3,
-                    MessageType.PROVE: 1 + INTEGER + HEAD + PROVE_KEY + 2,
-                    MessageType.FETCH_STATE: framed[MessageType.FETCH_STATE],  # of administrators
-                    MessageType.INSPECT: 1 + INTEGER + 2,  # likewise
-                    MessageType.DEFRAGMENT: 1 + INTEGER + 2,
-                    MessageType.EXAMINE: 1 + 2 * INTEGER + HEAD + PROVE_KEY + 3,
-                    MessageType.RESUME: 1 + INTEGER + HEAD + DIGEST + 2,
-                    MessageType.ASK_RECEIPT: 1 + 2 * INTEGER + HEAD + DIGEST * p.batch_requests_max + 2,
-                    MessageType.ASK_EVENT_RECEIPT: 1 + 2 * INTEGER + HEAD + TOPIC_BYTES_MAX + 2,
-                    MessageType.ASK_JOURNAL: 1 + INTEGER + 2,
-                    MessageType.FETCH_ENTRIES: framed[MessageType.FETCH_ENTRIES],
-                    MessageType.FETCH_RECORDS: framed[MessageType.FETCH_RECORDS],
-                }
-            ),
-            sdk=MappingProxyType(
-                met
-                | {
-                    MessageType.REPLIES: REPLY,
-                    MessageType.EARLY_REPLY: 2 * EARLY_RESULT_BYTES_MAX,
-                    MessageType.REFUSAL: 1 + 2 * INTEGER + HEAD + REFUSAL_REASON + 2,
-                    MessageType.QUERY_ANSWER: REPLY,
-                    MessageType.WATCH_ANSWER: REPLY,
-                    MessageType.WATCH_PROGRESS: 1 + HEAD + (WATCHES + 2) * INTEGER + 2,
-                    MessageType.PROOF: REPLY,
-                    MessageType.INSPECTION: REPLY,
-                    MessageType.STABLE_CHECKPOINT: framed[MessageType.STABLE_CHECKPOINT],
-                    MessageType.STATE_CHUNK: framed[MessageType.STATE_CHUNK],
-                    MessageType.RECEIPT: REPLY + p.request_bytes_max + NOTE_BYTES_MAX,
-                    MessageType.JOURNAL_NOTE: 1 + INTEGER + HEAD + NOTE_BYTES_MAX + 2,
-                    MessageType.ENTRIES: framed[MessageType.ENTRIES],
-                    MessageType.RECORDS: framed[MessageType.RECORDS],
-                }
-            ),
+            peer=MappingProxyType(flat_bounds(Channel.PEER, p) | framed),
+            roll_call=MappingProxyType(flat_bounds(Channel.ROLL_CALL, p) | {MessageType.REQUEST: 256}),
+            client=MappingProxyType(flat_bounds(Channel.CLIENT, p) | from_clients),
+            sdk=MappingProxyType(flat_bounds(Channel.SDK, p) | to_clients),
         )

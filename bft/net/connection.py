@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from bft.codec import FrameMessage, FrameSplitter, Heartbeat, Hello, Limits, MessageType, decode_body, encode_frame
-from bft.codec.limits import EPOCH_PROOFS
+from bft.codec.sizes import EPOCH_PROOFS
 from bft.config import Address, ClusterConfig
 from bft.net.lazy_socket import LazySocket
 from bft.net.tcp import acknowledged_bytes, connect, explain, local_port

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, Self
 
-from bft.codec.limits import PATH_BYTES_MAX
+from bft.codec.sizes import PATH_BYTES_MAX
 from bft.codec.wire import blob, natural
 from bft.config import ClusterConfig
 from bft.errors import VerificationFailed

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, Self, TypeAlias, cast
 
 from bft.codec import Limits, MessageType
-from bft.codec.limits import PATH_BYTES_MAX
+from bft.codec.sizes import PATH_BYTES_MAX
 from bft.codec.wire import blob, fixed, natural, text
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums

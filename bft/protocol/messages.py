@@ -13,9 +13,9 @@ import struct
 from collections.abc import Callable
 from enum import IntEnum
 from hashlib import sha256
-from typing import Any, Final, Generic, TypeAlias, TypeVar, final
+from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar, final
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from bft.protocol.parameters import ORIGIN, Beginning
 from bft_crypto.digests import tagged
@@ -474,7 +474,7 @@ class Refusal(Struct, frozen=True, gc=False):
 
     session: SessionId
     number: int
-    reason: str
+    reason: Annotated[str, Meta(max_length=256)]  # bytes of UTF-8
 
 
 SignedMessage: TypeAlias = Request | PrePrepare | Prepare | Commit | Checkpoint | ViewChange | NewView | BatchResult

@@ -28,7 +28,7 @@ from bft.codec import (
     encode_frame,
 )
 from bft.codec.auth import KeySigner
-from bft.codec.limits import QUERY_OPERATIONS
+from bft.codec.sizes import QUERY_OPERATIONS
 from bft.config import Address, ClusterConfig, load_cluster, load_replica
 from bft.config.first_values import first_values
 from bft.governance.pending_commands import CommandKind, encode_decision

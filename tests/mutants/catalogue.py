@@ -89,6 +89,7 @@ _ROUNDS = "bft/rounds/rounds.py"
 _STRANGERS = "bft/rounds/strangers.py"
 _TURNS = "bft/rounds/turns.py"
 _CONNECTION = "bft/net/connection.py"
+_FLAT = "bft/codec/flat.py"
 _DISK_GUARD = "bft/scheduling/disk_guard.py"
 
 MUTANTS = (
@@ -2418,6 +2419,13 @@ MUTANTS = (
     Mutant(
         "codec: one read returns any number of frames", "bft/codec/splitter.py", "if len(frames) == most", "if False"
     ),
+    Mutant("codec: the items of a field may have any total length", _FLAT, "if size > self._together:", "if False:"),
+    Mutant(
+        "codec: a string's limit counts characters", _FLAT, "text(value, self.name, _length_max(self.kind))", "pass"
+    ),
+    Mutant("codec: a flat message's own check is skipped", _FLAT, "self._check(message)", "pass"),
+    Mutant("codec: a flat message may contain a negative number", _FLAT, "return NATURAL", "return int"),
+    Mutant("codec: every connection accepts every flat message", _FLAT, " if channel in each.channels", ""),
     Mutant(
         "codec: a client sends requests in another client's name",
         "bft/codec/auth.py",

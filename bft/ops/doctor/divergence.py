@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 from bft.client.admin import BadResponse, ask_for_json
 from bft.client.identity import ClientIdentity
 from bft.codec import Examine
-from bft.codec.limits import PROVE_KEY
+from bft.codec.sizes import PROVE_KEY
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage

@@ -11,7 +11,7 @@ from bft.client._deadline_timer import DeadlineTimer
 from bft.client._fast_reads import FLIGHTS_MAX, FastReader
 from bft.client.protocol.read_collector import ATTEMPTS_MAX
 from bft.codec import Limits, MessageType, Query, QueryAnswer, decode_body
-from bft.codec.limits import QUERY_BYTES, QUERY_OPERATIONS
+from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
 from bft.core.quorum import Quorums
 from bft.protocol.parameters import Parameters
 from bft.service.results import abridge

@@ -24,7 +24,7 @@ from bft.codec import (
     encode_frame,
     encode_payload,
 )
-from bft.codec.limits import PROVE_KEY, QUERY_BYTES, QUERY_OPERATIONS, WATCH_OPERATION
+from bft.codec.sizes import PROVE_KEY, QUERY_BYTES, QUERY_OPERATIONS, WATCH_OPERATION
 from bft.errors import InvalidMessage
 from bft.messagepack import pack
 from bft.protocol.messages import (

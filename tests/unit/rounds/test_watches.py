@@ -6,7 +6,7 @@ import pytest
 
 from bft import kv
 from bft.codec import Watch, WatchAnswer, WatchProgress
-from bft.codec.limits import WATCHES
+from bft.codec.sizes import WATCHES
 from bft.core.replica import Replica
 from bft.governance.policy import Policy
 from bft.kv import encode_events, encode_put, reads

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from bft.client.identity import ClientIdentity
-from bft.codec import FrameMessage, Inspect, Limits, MessageType, decode_body, encode_frame
+from bft.codec import FrameMessage, Inspect, Limits, MessageType, decode_body, encode_frame, introduced_in
 from bft.config import ClusterConfig, ReplicaEntry
 from bft.core.effects import Rejection
 from bft.errors import InvalidMessage
@@ -17,6 +17,7 @@ from bft_crypto.certificates import Role
 
 ANSWER_S: Final = 10.0
 _LATER_EPOCH: Final = "is in a later epoch"
+_TOO_OLD: Final = "runs an older release of bft, which cannot answer this request: upgrade the replica"
 _DENIALS: Final = (Rejection.REVOKED, Rejection.NO_RIGHT, Rejection.NO_JOURNAL_RIGHT)
 _NOT_ACCEPTED: Final = "certificate not accepted: its CA is not that of a present member, or a clock is wrong"
 
@@ -61,6 +62,8 @@ class AdminConnection:
         """Type and body of the answer.  Raises BadResponse, InvalidMessage, TimeoutError or OSError."""
         async with asyncio.timeout(ANSWER_S):
             connection = await self._greeted()
+            if connection.is_open and connection.wire_version < introduced_in(question):
+                raise BadResponse(_TOO_OLD)
             connection.send(encode_frame(question))
             connection.flush()
             await asyncio.wait((self._answer, connection.lost), return_when=asyncio.FIRST_COMPLETED)

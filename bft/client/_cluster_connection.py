@@ -218,6 +218,9 @@ class ClusterConnection:
     def is_up(self, replica: int) -> bool:
         return replica < len(self._connections) and self._connections[replica].is_up
 
+    def wire_version(self, replica: int) -> int | None:
+        return self._connections[replica].wire_version if self.is_up(replica) else None
+
     def may_answer(self, replica: int) -> bool:
         return not self._connections[replica].has_failed
 

@@ -14,6 +14,10 @@ class ReplicaConnections(Protocol):
 
     def is_up(self, replica: ReplicaId) -> bool: ...
 
+    def wire_version(self, replica: ReplicaId) -> int | None:
+        """The newest wire version whose frames `send` delivers to this replica; None while there is no connection."""
+        ...
+
     def is_answering(self, replica: ReplicaId) -> bool:
         """Whether a frame from this replica is just arriving."""
         ...

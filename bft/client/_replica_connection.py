@@ -76,6 +76,10 @@ class ReplicaConnection:
         return self._open is not None
 
     @property
+    def wire_version(self) -> int | None:
+        return None if self._open is None else self._open.wire_version
+
+    @property
     def is_answering(self) -> bool:
         return self._open is not None and self._open.unfinished_bytes > 0
 

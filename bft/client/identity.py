@@ -9,6 +9,7 @@ from pathlib import Path
 from shlex import join
 from typing import Final
 
+from bft.codec import alpn_protocols
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.net.watched_files import WatchedFiles
 from bft_crypto import tls
@@ -74,7 +75,7 @@ def load_identity(directory: Path) -> ClientIdentity:
         key = PrivateKey.load(key_path)
         if key.public != certificate.public_key:
             raise ConfigurationError(f"{key_path} is not the key of {certificate_path}")
-        context = tls.client_context(certificate=certificate_path, key=key_path)
+        context = tls.client_context(certificate=certificate_path, key=key_path, protocols=alpn_protocols())
     except (InvalidKey, InvalidCertificate) as error:
         raise ConfigurationError(str(error)) from error
     except OSError as error:

@@ -1,7 +1,7 @@
 """Messages to bytes and back (docs/reference/protocol.md).  Everything that fails is an InvalidMessage."""
 
 from bft.codec.bodies import decode_body
-from bft.codec.frames import PROTOCOL_VERSION, FrameMessage, encode_body, encode_frame
+from bft.codec.frames import FrameMessage, encode_body, encode_frame, introduced_in
 from bft.codec.limits import Limits
 from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
@@ -35,10 +35,12 @@ from bft.codec.transport_messages import (
     WatchAnswer,
     WatchProgress,
 )
+from bft.codec.versions import FIRST_WIRE_VERSION, WIRE_VERSIONS, alpn_protocols
 from bft.codec.wire import MessageType
 
 __all__ = [
-    "PROTOCOL_VERSION",
+    "FIRST_WIRE_VERSION",
+    "WIRE_VERSIONS",
     "AskEventReceipt",
     "AskJournal",
     "AskReady",
@@ -73,10 +75,12 @@ __all__ = [
     "Watch",
     "WatchAnswer",
     "WatchProgress",
+    "alpn_protocols",
     "decode_body",
     "decode_payload",
     "encode_body",
     "encode_frame",
     "encode_payload",
+    "introduced_in",
     "message_type",
 ]

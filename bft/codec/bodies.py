@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final, TypeVar, cast
 
 from msgspec import Meta, defstruct
 
-from bft.codec.flat import FLAT_BY_TYPE
+from bft.codec.flat import DECLARATIONS
 from bft.codec.limits import Limits
 from bft.codec.shapes import DIGEST, NATURAL, SIGNED, Shape, array, record, sized
 from bft.codec.sizes import NODE_NAME_BYTES, PATH_BYTES_MAX
@@ -56,9 +56,8 @@ _VOTES: Final = frozenset(  # the kinds that REPLY-STABLE returns
 
 def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
     """Read the body of a frame; `FrameSplitter` has checked the length.  Raises InvalidMessage."""
-    declaration = FLAT_BY_TYPE.get(frame_type)
-    if declaration is not None:
-        return Decoded(declaration.read(body), ())
+    if frame_type in DECLARATIONS:
+        return Decoded(DECLARATIONS[frame_type].read(body), ())
     decoder = Decoder(limits)
     read = _BODIES.get(frame_type)
     if read is not None:

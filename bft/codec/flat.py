@@ -120,7 +120,7 @@ class Declaration:
     ) -> None:
         self.kind: Final = kind
         self.channels: Final = channels
-        self._message = message
+        self.message: Final = message
         self._check = check
         self._frame_bytes_max = frame_bytes_max
         described = inspect.type_info(message)
@@ -135,7 +135,7 @@ class Declaration:
         values = self._shape.read(body)
         for index, field in self._checked:
             field.check(values[index])
-        message = self._message(*values)
+        message = self.message(*values)
         if self._check is not None:
             self._check(message)
         return message
@@ -147,8 +147,7 @@ class Declaration:
         return VERSION_AND_TYPE + 1 + sum([field.size(parameters) for field in self._fields])
 
 
-FLAT_BY_CLASS: Final[dict[type, Declaration]] = {}
-FLAT_BY_TYPE: Final[dict[int, Declaration]] = {}
+DECLARATIONS: Final[dict[int, Declaration]] = {}  # by type; `bft.codec.transport_messages` has all of them
 
 
 def flat(
@@ -165,11 +164,9 @@ def flat(
     """
 
     def declare(message: type[M]) -> type[M]:
-        if kind in FLAT_BY_TYPE:
+        if kind in DECLARATIONS:
             raise TypeError(f"type {kind} is already declared: {message.__name__} needs a type of its own")
-        declaration = Declaration(message, kind, channels, check, frame_bytes_max)
-        FLAT_BY_CLASS[message] = declaration
-        FLAT_BY_TYPE[kind] = declaration
+        DECLARATIONS[kind] = Declaration(message, kind, channels, check, frame_bytes_max)
         return message
 
     return declare
@@ -177,7 +174,7 @@ def flat(
 
 def flat_bounds(channel: Channel, parameters: Parameters) -> dict[int, int]:
     """The size limit of each flat message that `channel` accepts, by type."""
-    return {kind: each.bound(parameters) for kind, each in FLAT_BY_TYPE.items() if channel in each.channels}
+    return {kind: each.bound(parameters) for kind, each in DECLARATIONS.items() if channel in each.channels}
 
 
 # --- from a field's annotation to its encoding

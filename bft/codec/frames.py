@@ -6,10 +6,11 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import astuple
 
-from bft.codec.flat import FLAT_BY_CLASS, Flat
+from bft.codec.flat import DECLARATIONS, Flat
 from bft.codec.sizes import VERSION_AND_TYPE
 from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.transport_messages import Replies
+from bft.codec.versions import INTRODUCED_IN
 from bft.codec.wire import MessageType
 from bft.messagepack import pack
 from bft.protocol.messages import (
@@ -30,8 +31,9 @@ from bft.protocol.messages import (
     Status,
 )
 
-PROTOCOL_VERSION: Final = 10
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
+VERSION_OFFSET: Final = 4  # in a frame
+_pack_head: Final = FRAME_HEAD.pack
 
 FrameMessage: TypeAlias = PeerMessage | Flat | Replies | EarlyReply | Refusal
 
@@ -39,28 +41,31 @@ FrameMessage: TypeAlias = PeerMessage | Flat | Replies | EarlyReply | Refusal
 def encode_frame(message: FrameMessage) -> bytes:
     """The frame of `message`: u32 length of the rest, u8 version, u8 type, body."""
     kind, body = encode_body(message)
-    return FRAME_HEAD.pack(len(body) + VERSION_AND_TYPE, PROTOCOL_VERSION, kind) + body
+    return _pack_head(len(body) + VERSION_AND_TYPE, INTRODUCED_IN[kind], kind) + body
 
 
 def encode_body(message: FrameMessage) -> tuple[MessageType, bytes]:
     """The type and the body of the frame of `message`."""
-    if isinstance(message, Authenticated):
+    if type(message) is Authenticated:
         return message_type(message.message), pack((message.payload, message.signature))
-    declaration = FLAT_BY_CLASS.get(type(message))
-    if declaration is not None:
-        return declaration.kind, pack(astuple(message))
     kind, fields = _FIELDS[type(message)]
     return kind, pack(fields(message))
 
 
 def frame_type(message: FrameMessage) -> MessageType:
     """The type of the frame of `message`."""
-    if isinstance(message, Authenticated):
-        return message_type(message.message)
-    declaration = FLAT_BY_CLASS.get(type(message))
-    if declaration is not None:
-        return declaration.kind
-    return _FIELDS[type(message)][0]
+    return message_type(message.message) if type(message) is Authenticated else _FIELDS[type(message)][0]
+
+
+def introduced_in(message: FrameMessage) -> int:
+    """The lowest wire version whose connections carry `message`."""
+    return INTRODUCED_IN[frame_type(message)]
+
+
+def version_notice(version: int) -> bytes:
+    """A HEARTBEAT that claims to be of wire version `version`.  Every release refuses it, and reports the version."""
+    body = pack(())
+    return _pack_head(len(body) + VERSION_AND_TYPE, version, MessageType.HEARTBEAT) + body
 
 
 def _signed_all(statements: tuple[Authenticated[Any], ...]) -> tuple[tuple[bytes, bytes], ...]:
@@ -124,4 +129,5 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     ReplyStable: (MessageType.REPLY_STABLE, _reply_stable_fields),
     Replies: (MessageType.REPLIES, _replies_fields),
     EarlyReply: (MessageType.EARLY_REPLY, _early_reply_fields),
+    **{each.message: (each.kind, astuple) for each in DECLARATIONS.values()},
 }

@@ -4,7 +4,9 @@ import sys
 from collections.abc import Mapping
 from typing import Final
 
-from bft.codec.frames import FRAME_HEAD, PROTOCOL_VERSION
+from bft.codec.frames import FRAME_HEAD
+from bft.codec.sizes import VERSION_AND_TYPE
+from bft.codec.versions import FIRST_WIRE_VERSION, INTRODUCED_IN, UPGRADE_ADVICE
 from bft.errors import InvalidMessage
 
 _LENGTH_BYTES: Final = 4
@@ -12,15 +14,16 @@ _HEAD_BYTES: Final = FRAME_HEAD.size
 
 
 class FrameSplitter:
-    """Splits the bytes of a connection; refuses a bad length or type before storing the rest of the frame.
+    """Splits the bytes of a connection; refuses a bad length, version or type before storing the rest of the frame.
 
     `bounds` has the types that the connection takes, and the most bytes after the length field (`Limits.peer` and so
     on). After InvalidMessage close the connection.
     """
 
-    __slots__ = ("_bounds", "_buffer", "_longest", "_wanted")
+    __slots__ = ("_bounds", "_buffer", "_longest", "_wanted", "wire_version")
 
-    def __init__(self, bounds: Mapping[int, int]) -> None:
+    def __init__(self, bounds: Mapping[int, int], wire_version: int = FIRST_WIRE_VERSION) -> None:
+        self.wire_version = wire_version  # the newest that is accepted; a connection raises it after its handshake
         self._bounds = bounds
         self._longest = max(bounds.values())
         self._buffer = bytearray()  # begins with a frame
@@ -77,15 +80,23 @@ class FrameSplitter:
         return frames, position
 
     def _check_length(self, length: int) -> None:
-        if not _HEAD_BYTES - _LENGTH_BYTES < length <= self._longest:
+        if not VERSION_AND_TYPE < length <= self._longest:
             raise InvalidMessage(f"a frame of {length} bytes, where {self._longest} are the most")
 
     def _check_head(self, length: int, version: int, frame_type: int) -> None:
         self._check_length(length)
-        if version != PROTOCOL_VERSION:
-            raise InvalidMessage(f"the other side speaks protocol version {version}, this one {PROTOCOL_VERSION}")
+        if version > self.wire_version:
+            raise InvalidMessage(
+                f"the other end uses wire version {version}, but this connection allows at most version "
+                f"{self.wire_version}: {UPGRADE_ADVICE}"
+            )
         bound = self._bounds.get(frame_type)
         if bound is None:
             raise InvalidMessage(f"a frame of type {frame_type}, which this connection does not take")
+        if version != INTRODUCED_IN[frame_type]:
+            expected = INTRODUCED_IN[frame_type]
+            raise InvalidMessage(
+                f"a frame of type {frame_type} must have wire version {expected}, got version {version}"
+            )
         if length > bound:
             raise InvalidMessage(f"a frame of type {frame_type} and {length} bytes, where {bound} are the most")

@@ -11,7 +11,10 @@ from bft.errors import InvalidMessage
 
 @unique
 class MessageType(IntEnum):
-    """The number of each message: a frame's type and, up to 8, the kind bound into the signature."""
+    """The number of each message: a frame's type and, for a signed statement, the kind bound into the signature.
+
+    A type that release 0.1 does not have also needs its wire version, in `bft.codec.versions`.
+    """
 
     REQUEST = 1
     PRE_PREPARE = 2  # never a separate frame: travels in PROPOSAL

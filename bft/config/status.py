@@ -108,6 +108,7 @@ class PeerLink(TypedDict):
     connected: bool
     error: str
     dropped_frames: NotRequired[int]
+    wire_version: NotRequired[int | None]  # None while the peer cannot be reached; release 0.1 does not report it
 
 
 class CertificateEnd(TypedDict):
@@ -210,6 +211,7 @@ class StatusDocument(ProcessIdentity, EssentialStatus):
     redundant_votes: int
     received_frames: dict[str, int]
     clients: int
+    client_wire_versions: dict[str, int]  # the number of clients' connections, by wire version
     accounts: dict[str, dict[str, dict[str, int]]]
     traffic: dict[str, dict[str, int]]
     signatures: dict[str, int]

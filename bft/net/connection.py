@@ -20,7 +20,9 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from bft.codec import FrameMessage, FrameSplitter, Heartbeat, Hello, Limits, MessageType, decode_body, encode_frame
+from bft.codec.frames import VERSION_OFFSET, version_notice
 from bft.codec.sizes import EPOCH_PROOFS
+from bft.codec.versions import UPGRADE_ADVICE, WIRE_VERSIONS, agreed_version
 from bft.config import Address, ClusterConfig
 from bft.net.lazy_socket import LazySocket
 from bft.net.tcp import acknowledged_bytes, connect, explain, local_port
@@ -158,6 +160,10 @@ class TlsConnection:
             sock.close()
             raise
 
+    @property
+    def wire_version(self) -> int:
+        return self._splitter.wire_version
+
     # --- until the connection is open
 
     @property
@@ -193,6 +199,7 @@ class TlsConnection:
             self._write_encrypted()
             return
         self.has_shaken_hands = True
+        self._splitter.wire_version = self._agree_on_version()
         cluster = self._settings.cluster
         try:
             shown = verify_issued(peer_certificate(self._tls), cluster.authorities)
@@ -203,6 +210,19 @@ class TlsConnection:
             self.remote = Remote(shown.subject_identity, key, shown.authority, shown.serial, replica, shown.not_after)
             messages = self._greeting.on_certificate(self.remote, self._settings.refusal(self.remote))
         self._say(messages)
+
+    def _agree_on_version(self) -> int:
+        """The wire version that the handshake has selected.  Raises ConnectionRefused."""
+        version = agreed_version(self._tls.selected_alpn_protocol())
+        if version is None:
+            # The other end cannot tell this end from release 0.1, and would otherwise only see a closed connection.
+            oldest = min(WIRE_VERSIONS)
+            self._enqueue(version_notice(oldest))
+            raise ConnectionRefused(
+                f"no common wire version: this end speaks versions {oldest} to {max(WIRE_VERSIONS)}, and the other "
+                f"end none of them: {UPGRADE_ADVICE}"
+            )
+        return version
 
     def _greet(self) -> None:
         greeting, limits = self._greeting, self._settings.limits
@@ -307,7 +327,12 @@ class TlsConnection:
         return self._queued_bytes + len(self._socket.unsent)
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for `flush`, unless the frame is large and an equal frame is still in transit."""
+        """Queue a frame for `flush`.  A frame of a newer wire version than the connection's is dropped."""
+        if frame[VERSION_OFFSET] <= self._splitter.wire_version:
+            self._enqueue(frame)
+
+    def _enqueue(self, frame: bytes) -> None:
+        """Queue a frame, unless it is large and an equal frame is still in transit."""
         size = self._queued_bytes + len(frame)
         if len(frame) >= LARGE_BYTES:
             end = self._written_bytes + size + _RECORD_OVERHEAD_BYTES * (size // RECORD_BYTES)

@@ -8,6 +8,7 @@ from typing import Final
 
 import structlog
 
+from bft.codec import alpn_protocols
 from bft.config import ClusterConfig, ReplicaConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.net.watched_files import WatchedFiles
@@ -128,8 +129,10 @@ def _load(config: ReplicaConfig) -> _Loaded:
         if key.public != certificate.public_key:
             raise ConfigurationError(f"{config.key} is not the key of {config.certificate}")
         authorities = config.cluster.authorities
-        server = tls.server_context(certificate=config.certificate, key=config.key, authorities=authorities)
-        client = tls.client_context(certificate=config.certificate, key=config.key)
+        server = tls.server_context(
+            certificate=config.certificate, key=config.key, authorities=authorities, protocols=alpn_protocols()
+        )
+        client = tls.client_context(certificate=config.certificate, key=config.key, protocols=alpn_protocols())
     except (InvalidKey, InvalidCertificate) as error:
         raise ConfigurationError(str(error)) from error
     except OSError as error:

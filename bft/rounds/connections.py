@@ -63,6 +63,11 @@ class Connections:
         """Whether there are connections in both directions."""
         return peer in self.inbound and peer in self.outbound
 
+    def wire_version(self, peer: ReplicaId) -> int | None:
+        """The wire version of the connection on which this replica sends to `peer`; None if there is none."""
+        connection = self.outbound.get(peer)
+        return None if connection is None else connection.transport.wire_version
+
     # --- called by the transports
 
     def on_open(self, transport: Transport) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from bft.codec import FrameMessage, Replies
+from bft.codec import FrameMessage, Replies, introduced_in
 from bft.core.effects import Record, SendReply, batch_in
 from bft.protocol import footprint
 from bft.protocol.messages import ClientKey, EarlyReply, Refusal, ReplicaId, Reply, ReplyStatus, Seq
@@ -54,7 +54,7 @@ class Outgoing:
         self._written = self._synced = 0  # numbers of writes to the WAL
         self._unflushed: dict[AccountedConnection, None] = {}
         self.encoded_bytes = 0  # of all frames so far
-        self.dropped: Counter[ReplicaId] = Counter()  # frames for a peer that is away or does not read
+        self.dropped: Counter[ReplicaId] = Counter()  # frames for a peer that is away, does not read, or is too old
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -79,10 +79,16 @@ class Outgoing:
         self._present.executed = seq
 
     def send(self, peers: Iterable[ReplicaId], message: FrameMessage) -> None:
-        """Add a message to peers.  Without a connection or room it is dropped; the protocol retransmits."""
-        frame, outbound = self._frame(message), self._connections.outbound
+        """Add a message to peers.  Without a connection or room it is dropped; the protocol retransmits.
+
+        It is also dropped for a peer whose connection has an older wire version than the message.  That is not a bug
+        of the caller, because a peer may reconnect with a lower version at any time.
+        """
+        frame = self._frame(message)
+        version = introduced_in(message)
         for peer in peers:
-            if not (peer in outbound and self._hold(outbound[peer], frame)):
+            connection = self._connections.outbound.get(peer)
+            if connection is None or connection.transport.wire_version < version or not self._hold(connection, frame):
                 self.dropped[peer] += 1
 
     def answer(self, connection: AccountedConnection, message: FrameMessage) -> None:

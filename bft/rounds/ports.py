@@ -59,6 +59,11 @@ class Transport(Protocol):
         ...
 
     @property
+    def wire_version(self) -> int:
+        """The newest wire version that both ends speak.  It never changes, but the next connection's may be lower."""
+        ...
+
+    @property
     def is_readable(self) -> bool:
         """Whether `read` may find something.  The handler is told when that becomes true."""
         ...
@@ -78,7 +83,7 @@ class Transport(Protocol):
         ...
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for `flush`."""
+        """Queue a frame for `flush`.  A frame of a newer version than `wire_version` is dropped."""
         ...
 
     def flush(self) -> None: ...

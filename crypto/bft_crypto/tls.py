@@ -13,7 +13,7 @@ Sessions are not resumed: every connection proves its certificate anew.
 """
 
 import ssl
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -25,20 +25,23 @@ from bft_crypto.keys import InvalidKey
 _POST_QUANTUM_OPENSSL: Final = (3, 5)  # from this version on, the default key exchange is X25519MLKEM768
 
 
-def server_context(*, certificate: Path, key: Path, authorities: Iterable[Authority]) -> ssl.SSLContext:
+def server_context(
+    *, certificate: Path, key: Path, authorities: Iterable[Authority], protocols: Sequence[str] = ()
+) -> ssl.SSLContext:
     """Context of a listening protocol port: clients must hold a certificate of one of the `authorities`.
 
+    ALPN selects the first of the `protocols` that the client offers, or nothing if there is no such protocol.
     Raises InvalidKey, InvalidCertificate or OSError.
     """
-    return _listening(_context(ssl.PROTOCOL_TLS_SERVER), certificate, key, authorities)
+    return _listening(_context(ssl.PROTOCOL_TLS_SERVER, protocols), certificate, key, authorities)
 
 
-def client_context(*, certificate: Path, key: Path) -> ssl.SSLContext:
+def client_context(*, certificate: Path, key: Path, protocols: Sequence[str] = ()) -> ssl.SSLContext:
     """Context of an outgoing protocol connection; the caller must verify `peer_certificate`.
 
-    Raises InvalidKey, InvalidCertificate or OSError.
+    The context offers the `protocols` through ALPN.  Raises InvalidKey, InvalidCertificate or OSError.
     """
-    context = _context(ssl.PROTOCOL_TLS_CLIENT)
+    context = _context(ssl.PROTOCOL_TLS_CLIENT, protocols)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     _load_identity(context, certificate, key)
@@ -88,8 +91,10 @@ def _listening(
     return context
 
 
-def _context(protocol: ssl._SSLMethod) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
+def _context(side: ssl._SSLMethod, protocols: Sequence[str]) -> ssl.SSLContext:
+    context = ssl.SSLContext(side)
+    if protocols:
+        context.set_alpn_protocols(protocols)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.maximum_version = ssl.TLSVersion.TLSv1_3
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_TICKET
@@ -99,7 +104,7 @@ def _context(protocol: ssl._SSLMethod) -> ssl.SSLContext:
     if ssl.OPENSSL_VERSION_INFO < _POST_QUANTUM_OPENSSL:
         with suppress(ssl.SSLError):  # Python 3.11.2 does not take this name, and goes on with the long list
             context.set_ecdh_curve("X25519")
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
+    if side == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0
     return context
 

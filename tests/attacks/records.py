@@ -6,7 +6,7 @@ import ssl
 from contextlib import suppress
 from typing import Self
 
-from bft.codec import PROTOCOL_VERSION, Hello, MessageType, encode_frame
+from bft.codec import FIRST_WIRE_VERSION, Hello, MessageType, encode_frame
 from bft.codec.frames import FRAME_HEAD
 from bft.config import Address, ClusterConfig
 from bft_crypto.certificates import Subject
@@ -47,7 +47,7 @@ class RawTls:
 
     def unfinished_frame(self, size: int, kind: MessageType = MessageType.REQUEST) -> bytes:
         """The head of a frame."""
-        return self.encrypt(FRAME_HEAD.pack(size, PROTOCOL_VERSION, kind))
+        return self.encrypt(FRAME_HEAD.pack(size, FIRST_WIRE_VERSION, kind))
 
     def records(self, count: int) -> bytes:
         """So many records of one byte."""

@@ -17,8 +17,7 @@ from pathlib import Path
 import pytest
 
 from bft.client import connect
-from bft.codec import Hello, encode_frame
-from bft.codec.frames import PROTOCOL_VERSION
+from bft.codec import FIRST_WIRE_VERSION, Hello, encode_frame
 from bft.config import load_cluster
 from bft.config.first_values import first_values
 from bft.errors import ExitCode
@@ -29,8 +28,8 @@ from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, kill, load, make_patie
 
 pytestmark = pytest.mark.e2e
 
-FOUR_GIB_HEADER = b"\xff\xff\xff\xff%c\x20" % PROTOCOL_VERSION
-GARBAGE = b"\x00\x00\x00\x10%c\x20" % PROTOCOL_VERSION + b"\xc1" * 14
+FOUR_GIB_HEADER = b"\xff\xff\xff\xff%c\x20" % FIRST_WIRE_VERSION
+GARBAGE = b"\x00\x00\x00\x10%c\x20" % FIRST_WIRE_VERSION + b"\xc1" * 14
 
 
 # --- a day in the life

@@ -161,7 +161,7 @@ def _wire(h: History) -> Named:
     reply = _reply(h, s.outcome, 1)
 
     def read_frame(data: bytes) -> object:
-        ((kind, body),) = FrameSplitter(dict.fromkeys(MessageType, len(data))).feed(data)
+        ((kind, body),) = FrameSplitter(dict.fromkeys(MessageType, len(data)), max(codec.WIRE_VERSIONS)).feed(data)
         return codec.decode_body(MessageType(kind), body, limits).unverified
 
     def read_payload(kind: MessageType, data: bytes) -> object:

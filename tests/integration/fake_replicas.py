@@ -178,7 +178,7 @@ class FakeReplicas:
                 frame = answer if isinstance(answer, bytes) else encode_frame(answer)
             for connection in self.connections[replica]:
                 if connection.is_open:
-                    connection.send(frame)
+                    connection._enqueue(frame)  # any bytes, unlike `send`
                     connection.flush()
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from bft.codec import PROTOCOL_VERSION
+from bft.codec import FIRST_WIRE_VERSION
 from bft.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.kv import encode_put
@@ -175,7 +175,7 @@ async def test_garbage_on_every_port_leaves_the_cluster_unharmed(tmp_path):
                 _, writer = await asyncio.open_connection(address.host, address.port)
                 writer.write(b"\xff" * 100_000)
                 writer.close()
-        client.writers[0].write(b"\xff\xff\xff\xff%c\x01" % PROTOCOL_VERSION)
+        client.writers[0].write(b"\xff\xff\xff\xff%c\x01" % FIRST_WIRE_VERSION)
         await client.call(encode_put(b"a", b"1"))
         assert (await status(cluster, 1))["view"] == 0
 

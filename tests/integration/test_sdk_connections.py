@@ -132,7 +132,7 @@ async def test_replicas_that_are_long_in_saying_a_result_are_not_asked_for_it_ag
         assert max(now - then for now, then in zip(replicas.received, before, strict=True)) <= 2
         for replica, rest in unsaid.items():
             (connection,) = replicas.connections[replica]
-            connection.send(rest)
+            connection._enqueue(rest)  # `send` takes only whole frames
             connection.flush()
         assert (await call).value == b"a"
 

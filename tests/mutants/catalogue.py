@@ -89,6 +89,8 @@ _ROUNDS = "bft/rounds/rounds.py"
 _STRANGERS = "bft/rounds/strangers.py"
 _TURNS = "bft/rounds/turns.py"
 _CONNECTION = "bft/net/connection.py"
+_SPLITTER = "bft/codec/splitter.py"
+_WIRE_VERSIONS = "bft/codec/versions.py"
 _FLAT = "bft/codec/flat.py"
 _DISK_GUARD = "bft/scheduling/disk_guard.py"
 
@@ -2426,6 +2428,44 @@ MUTANTS = (
     Mutant("codec: a flat message's own check is skipped", _FLAT, "self._check(message)", "pass"),
     Mutant("codec: a flat message may contain a negative number", _FLAT, "return NATURAL", "return int"),
     Mutant("codec: every connection accepts every flat message", _FLAT, " if channel in each.channels", ""),
+    Mutant("wire: a frame may be newer than its connection", _SPLITTER, "if version > self.wire_version:", "if False:"),
+    Mutant(
+        "wire: a newer type passes under an older version",
+        _SPLITTER,
+        "if version != INTRODUCED_IN[frame_type]:",
+        "if version < FIRST_WIRE_VERSION:",
+    ),
+    Mutant("wire: a listener prefers the oldest version", _WIRE_VERSIONS, "(11, 10)", "(10, 11)"),
+    Mutant(
+        "wire: an end without ALPN counts as new",
+        _WIRE_VERSIONS,
+        'f"bft/{FIRST_WIRE_VERSION}" if',
+        'f"bft/{max(WIRE_VERSIONS)}" if',
+    ),
+    Mutant(
+        "wire: a connection sends frames that are too new",
+        _CONNECTION,
+        "if frame[VERSION_OFFSET] <= self._splitter.wire_version:",
+        "if True:",
+    ),
+    Mutant(
+        "wire: an end without a common version closes without a notice",
+        _CONNECTION,
+        "self._enqueue(version_notice(oldest))",
+        "pass",
+    ),
+    Mutant(
+        "wire: a broadcast ignores the peers' versions",
+        _OUTGOING,
+        " or connection.transport.wire_version < version",
+        "",
+    ),
+    Mutant(
+        "wire: an administrator asks a replica that is too old",
+        "bft/client/_admin_connection.py",
+        "raise BadResponse(_TOO_OLD)",
+        "pass",
+    ),
     Mutant(
         "codec: a client sends requests in another client's name",
         "bft/codec/auth.py",

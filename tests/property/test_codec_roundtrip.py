@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bft.codec import (
+    WIRE_VERSIONS,
     AskEventReceipt,
     AskJournal,
     AskReady,
@@ -249,7 +250,8 @@ PAYLOADS = {
 
 def opened(stream):
     """The message that a receiver reads from these bytes."""
-    return [decode_body(kind, body, LIMITS) for kind, body in FrameSplitter(EVERY_FRAME).feed(stream)]
+    frames = FrameSplitter(EVERY_FRAME, max(WIRE_VERSIONS)).feed(stream)
+    return [decode_body(kind, body, LIMITS) for kind, body in frames]
 
 
 def test_every_type_of_frame_is_tried():

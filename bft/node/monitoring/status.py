@@ -142,10 +142,12 @@ class StatusReport:
                     "connected": connections.is_connected(peer),
                     "error": dialer.last_error,
                     "dropped_frames": rounds.outgoing.dropped[peer],
+                    "wire_version": connections.wire_version(peer),
                 }
                 for peer, dialer in network.dialers.items()
             ],
             "clients": rounds.accounts.total[Resource.CONNECTIONS],
+            "client_wire_versions": dict(Counter(str(each.transport.wire_version) for each in connections.of_clients)),
             "certificates": first_to_expire([each.remote for each in connections.of_clients]),
             "accounts": self._accounts(),
             "queues": {

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from bft.codec.versions import INTRODUCED_IN, WIRE_VERSIONS
 from bft.protocol.messages import ReplicaId
 from bft.rounds.in_transit import LARGE_BYTES, InTransit
 from bft.rounds.ports import Remote
@@ -29,6 +30,7 @@ class SimulatedTransport:
     ) -> None:
         self.remote = remote
         self.dialled = dialled
+        self.wire_version = max(WIRE_VERSIONS)
         self.other: SimulatedTransport | None = None  # of an accepted connection: the dialler's end
         self.in_transit = InTransit()
         self.is_open = True
@@ -58,7 +60,7 @@ class SimulatedTransport:
         return [(frame.kind, frame) for frame in frames]
 
     def send(self, frame: bytes) -> None:
-        if isinstance(frame, Sealed):
+        if isinstance(frame, Sealed) and INTRODUCED_IN[frame.kind] <= self.wire_version:
             self._unflushed.append(frame)
 
     def flush(self) -> None:

@@ -11,7 +11,7 @@ import pytest
 import bft
 from bft.client import _journal_receipts
 from bft.client._journal_receipts import JournalReceipts, Patience
-from bft.codec import Limits, ReceiptAnswer, Unproven, decode_body
+from bft.codec import WIRE_VERSIONS, Limits, ReceiptAnswer, Unproven, decode_body
 from bft.proofs.envelope import ProofFile, Provenance
 from bft.proofs.epochs import Epochs
 from tests.unit.proofs.vectors import PAID, PUT, STORED, Consortium
@@ -57,6 +57,9 @@ class Replicas:
         if said is not None:
             answer = ReceiptAnswer(question.nonce, *((0, said) if isinstance(said, bytes) else (said, b"")))
             asyncio.get_running_loop().call_later(self.delay_s, self.receipts.on_answer, replica, answer)
+
+    def wire_version(self, replica: int) -> int | None:
+        return max(WIRE_VERSIONS)
 
     def is_up(self, replica: int) -> bool:
         return True

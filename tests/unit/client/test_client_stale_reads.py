@@ -8,7 +8,7 @@ import pytest
 
 from bft.client._errors import NoProof
 from bft.client._stale_reads import StaleReader
-from bft.codec import Limits, MessageType, ProofAnswer, decode_body
+from bft.codec import WIRE_VERSIONS, Limits, MessageType, ProofAnswer, decode_body
 from bft.proofs.epochs import Epochs
 from tests.unit.client.world import FRAME_HEAD_BYTES
 from tests.unit.proofs.test_state_proof import CLUSTER, PROOF, TIME_NS, proof_of
@@ -46,6 +46,9 @@ class Replicas:
 
     def is_up(self, replica: int) -> bool:
         return replica not in self.down
+
+    def wire_version(self, replica: int) -> int | None:
+        return max(WIRE_VERSIONS) if self.is_up(replica) else None
 
     def is_answering(self, replica: int) -> bool:
         return False

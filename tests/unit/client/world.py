@@ -7,7 +7,7 @@ from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed
 from bft.client._result import Result
 from bft.client._settings import ClientSettings
-from bft.codec import Limits, MessageType, decode_body
+from bft.codec import WIRE_VERSIONS, Limits, MessageType, decode_body
 from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.errors import Timeout
@@ -74,6 +74,9 @@ class FakeConnections:
 
     def is_up(self, replica: int) -> bool:
         return replica not in self.down
+
+    def wire_version(self, replica: int) -> int | None:
+        return max(WIRE_VERSIONS) if self.is_up(replica) else None
 
     def is_answering(self, replica: int) -> bool:
         return replica in self.speaking

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.codec import PROTOCOL_VERSION, Limits, MessageType, encode_frame
+from bft.codec import WIRE_VERSIONS, Limits, MessageType, encode_frame
 from bft.codec.auth import KeySigner
 from bft.protocol.messages import NULL_DIGEST, Batch, Commit, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
@@ -52,8 +52,9 @@ def test_every_type_is_described_under_its_number(kind):
     assert f"\n| {kind.value} | {kind.name} |" in DOCUMENT.read_text()
 
 
-def test_the_version_is_the_documents():
-    assert f"protocol version {PROTOCOL_VERSION}" in DOCUMENT.read_text()
+@pytest.mark.parametrize("version", WIRE_VERSIONS)
+def test_every_wire_version_is_described_with_its_name(version):
+    assert f"\n| {version} | `bft/{version}` |" in DOCUMENT.read_text()
 
 
 @pytest.mark.parametrize("n", [4, 7, 13])

@@ -4,7 +4,7 @@ import tracemalloc
 
 import pytest
 
-from bft.codec import PROTOCOL_VERSION, FrameSplitter, Heartbeat, Limits, MessageType, encode_frame
+from bft.codec import FIRST_WIRE_VERSION, FrameSplitter, Heartbeat, Limits, MessageType, encode_frame
 from bft.errors import InvalidMessage
 from bft.protocol.messages import FetchBatches, Status
 from bft.protocol.parameters import Parameters
@@ -21,7 +21,7 @@ def refusal(data, bounds=LIMITS.peer):
     return str(caught.value)
 
 
-def frame(kind, body, version=PROTOCOL_VERSION):
+def frame(kind, body, version=FIRST_WIRE_VERSION):
     return (len(body) + 2).to_bytes(4, "big") + bytes((version, kind)) + body
 
 
@@ -37,7 +37,7 @@ def test_a_length_above_every_bound_is_refused_on_seeing_the_length():
 
 def test_a_length_above_the_bound_of_its_type_is_refused_on_seeing_the_type():
     most = LIMITS.peer[MessageType.STATUS]
-    head = bytes((PROTOCOL_VERSION, MessageType.STATUS))
+    head = bytes((FIRST_WIRE_VERSION, MessageType.STATUS))
     assert FrameSplitter(LIMITS.peer).feed(most.to_bytes(4, "big") + head) == []
     assert "type 18" in refusal((most + 1).to_bytes(4, "big") + head)
 
@@ -47,7 +47,7 @@ def test_a_frame_too_short_for_a_body_is_refused(length):
     assert refusal(length.to_bytes(4, "big"))
 
 
-@pytest.mark.parametrize("version", [0, PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1, 255])
+@pytest.mark.parametrize("version", [0, FIRST_WIRE_VERSION - 1, FIRST_WIRE_VERSION + 1, 255])
 def test_another_version_is_refused_and_named(version):
     assert f"version {version}" in refusal(frame(MessageType.STATUS, b"\x95", version))
 
@@ -133,7 +133,7 @@ def test_memory_stays_near_the_size_of_what_arrived():
     piece = bytes(1000)
     tracemalloc.start()
     try:
-        splitter.feed((8 * BIG).to_bytes(4, "big") + bytes((PROTOCOL_VERSION, MessageType.PROPOSAL)))
+        splitter.feed((8 * BIG).to_bytes(4, "big") + bytes((FIRST_WIRE_VERSION, MessageType.PROPOSAL)))
         for _ in range(100):
             splitter.feed(piece)
         _, peak = tracemalloc.get_traced_memory()

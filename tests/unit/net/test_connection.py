@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 import uvloop
 
-from bft.codec import PROTOCOL_VERSION, EpochProofs, Heartbeat, Hello, Limits, Query, encode_frame
+from bft.codec import FIRST_WIRE_VERSION, EpochProofs, Heartbeat, Hello, Limits, Query, encode_frame
 from bft.config import Address, load_cluster, load_replica
 from bft.config.first_values import first_values
 from bft.core.effects import Rejection
@@ -219,7 +219,7 @@ async def test_a_listener_that_claims_a_later_epoch_may_send_no_more_than_its_pr
 
     async def listen(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(hello)
-        writer.write(limits.peer[longest].to_bytes(4) + bytes((PROTOCOL_VERSION, longest)) + bytes(4 << 20))
+        writer.write(limits.peer[longest].to_bytes(4) + bytes((FIRST_WIRE_VERSION, longest)) + bytes(4 << 20))
         await read_to_end(reader)
         writer.transport.abort()
 
@@ -276,9 +276,9 @@ async def test_a_certificate_of_the_ca_with_a_further_extension_gets_no_connecti
 
 
 GARBAGE = {
-    "4 GiB": b"\xff\xff\xff\xff%c\x01" % PROTOCOL_VERSION,
+    "4 GiB": b"\xff\xff\xff\xff%c\x01" % FIRST_WIRE_VERSION,
     "version": b"\0\0\0\x04\x01\x01\x90\x90",
-    "type": b"\0\0\0\x03%c\x63\x90" % PROTOCOL_VERSION,
+    "type": b"\0\0\0\x03%c\x63\x90" % FIRST_WIRE_VERSION,
     "http": b"GET / HTTP/1.1\r\n\r\n",
 }
 
@@ -319,7 +319,7 @@ async def test_a_connection_that_is_not_open_may_send_little(directory, node):
     """Otherwise each could hold the longest frame, of ten megabytes."""
     bounds = Limits.of(node.config.cluster.parameters).peer
     longest = max(bounds, key=bounds.__getitem__)
-    frame = bounds[longest].to_bytes(4) + bytes((PROTOCOL_VERSION, longest)) + bytes(1 << 20)
+    frame = bounds[longest].to_bytes(4) + bytes((FIRST_WIRE_VERSION, longest)) + bytes(1 << 20)
     await answer_to(node.config.listen_peer, replica_identity(directory, 1).client_contexts()[0], frame)
     assert node.network.settings["peer"].traffic.received < 2 * connections.GREETING_BYTES_MAX
 
@@ -424,7 +424,7 @@ async def test_nothing_is_read_after_the_end_of_the_tls_stream(directory, ending
 async def test_what_the_kernel_does_not_take_stays_unencrypted_and_counted(directory):
     async with accepted(directory) as (connection, _):
         for number in range(16):
-            connection.send(bytes([number]) * (1 << 20))
+            connection.send(encode_frame(Heartbeat()).ljust(1 << 20, bytes([number])))
         while not connection._socket.unsent:
             connection.flush()
         assert len(connection._socket.unsent) < 2 * RECORD_BYTES

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from bft.codec import Examine, FrameMessage, QueryAnswer, Replies, WatchAnswer, encode_frame
+from bft.codec import WIRE_VERSIONS, Examine, FrameMessage, QueryAnswer, Replies, WatchAnswer, encode_frame
 from bft.core.effects import Effect, Record
 from bft.core.events import Event, Start
 from bft.core.replica import Replica
@@ -53,6 +53,7 @@ class Pipe:
     def __init__(self, machine: "Machine", remote: Remote, dialled: int | None = None) -> None:
         self._machine = machine
         self.remote, self.dialled = remote, dialled
+        self.wire_version = max(WIRE_VERSIONS)
         self.pieces: list[tuple[list[Sealed], int, int]] = []  # frames, the unfinished frame's length, time to read
         self.unfinished_bytes = 0
         self.is_stuck = False  # the other end reads nothing

@@ -1,0 +1,243 @@
+"""The ends of a connection agree on a wire version, over real TLS on loopback."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bft.client._admin_connection import connected
+from bft.codec import MessageType, alpn_protocols, encode_frame, versions
+from bft.codec.auth import Authenticator, KeySigner
+from bft.codec.frames import version_notice
+from bft.config import Address
+from bft.net import connection as connections
+from bft.protocol.messages import FetchBatches
+from tests.integration.fake_replicas import until
+from tests.integration.harness import identity_of, make_cluster, replica_config, running
+from tests.unit.codec.later_forms import ShortNewView, add_later_forms
+from tests.unit.net.ends import NEW, RELEASE_0_1, End
+
+LATER = ("bft/12", "bft/11")
+MUCH_LATER = ("bft/13", "bft/12")
+OLD_FORM = encode_frame(FetchBatches(7))
+
+
+@pytest.fixture
+def directory(tmp_path, monkeypatch):
+    add_later_forms(monkeypatch)
+    make_cluster(tmp_path, durability="memory")
+    return tmp_path
+
+
+@asynccontextmanager
+async def pair(directory: Path, offered: Sequence[str], known: Sequence[str]) -> AsyncIterator[tuple[End, End]]:
+    """Replica 0 has dialled replica 1, and both greetings have ended."""
+    dialler = End(directory, 0, offered)
+    listener = End(directory, 1, known)
+    async with listener.listening() as address:
+        try:
+            await dialler.dial(address, 1)
+            await listener.connection.begun
+            yield dialler, listener
+        finally:
+            dialler.close()
+
+
+def short_new_view(end: End) -> Any:
+    message: Any = ShortNewView(4, (bytes(32),), end.config.id)
+    return KeySigner(end.identity.key, end.config.cluster.domain).sign(message)
+
+
+# --- agreeing
+
+
+@pytest.mark.parametrize(
+    ("offered", "known", "agreed"),
+    [
+        (NEW, NEW, 11),
+        (NEW, RELEASE_0_1, 10),
+        (RELEASE_0_1, NEW, 10),
+        (LATER, NEW, 11),
+        (NEW, LATER, 11),
+        (NEW[::-1], NEW, 11),
+        (("bft/10",), NEW, 10),
+    ],
+)
+async def test_both_ends_use_the_newest_version_that_both_speak(directory, offered, known, agreed):
+    async with pair(directory, offered, known) as (dialler, listener):
+        assert dialler.connection.wire_version == listener.connection.wire_version == agreed
+        dialler.say(OLD_FORM)
+        listener.say(OLD_FORM)
+        await until(lambda: dialler.frames and listener.frames)
+
+
+async def test_replicas_and_administrators_offer_the_newest_version_and_the_status_shows_it(directory):
+    async with running(replica_config(directory, 0)) as node, running(replica_config(directory, 1)):
+        await until(lambda: node.rounds.connections.is_connected(1))
+        async with connected(node.config.cluster, 0, identity_of(directory, "admin")):
+            await until(lambda: node.rounds.connections.of_clients)
+            status = node.status()
+    assert [peer["wire_version"] for peer in status["peers"]] == [11, None, None]
+    assert status["client_wire_versions"] == {"11": 1}
+
+
+async def test_a_peer_with_a_low_offer_affects_only_its_own_connection(directory):
+    listener = End(directory, 1, NEW)
+    diallers = [End(directory, 0, NEW), End(directory, 3, ("bft/10",)), End(directory, 2, NEW)]
+    async with listener.listening() as address:
+        for dialler in diallers:
+            await dialler.dial(address, 1)
+            await listener.connection.begun
+        agreed = {each.remote.replica: each.wire_version for each in listener.connections}
+        for dialler in diallers:
+            dialler.close()
+    assert agreed == {0: 11, 3: 10, 2: 11}
+
+
+# --- a man in the middle
+
+
+def _alpn_extension(hello: bytes) -> int:
+    """Where the ALPN extension begins in a ClientHello: type, length, and length of the list precede the names."""
+    return hello.index(b"\x06bft/11") - 6
+
+
+def _without_offer(hello: bytes) -> bytes:
+    """A well-formed ClientHello from which the ALPN extension has been removed."""
+    start = _alpn_extension(hello)
+    size = 4 + int.from_bytes(hello[start + 2 : start + 4])
+    stripped = bytearray(hello[:start] + hello[start + size :])
+    extensions = 43  # after the heads of the record and the message, the version and the random value
+    for width in (1, 2, 1):  # session id, cipher suites, compression methods
+        extensions += width + int.from_bytes(hello[extensions : extensions + width])
+    for at, width in ((3, 2), (6, 3), (extensions, 2)):  # the lengths of the record, the message and the extensions
+        stripped[at : at + width] = (int.from_bytes(hello[at : at + width]) - size).to_bytes(width)
+    return bytes(stripped)
+
+
+def _with_lower_offer(hello: bytes) -> bytes:
+    return hello.replace(b"bft/11", b"bft/09")
+
+
+@asynccontextmanager
+async def man_in_the_middle(target: Address, edit: Callable[[bytes], bytes]) -> AsyncIterator[Address]:
+    """Forwards one connection, and edits the dialler's first record."""
+    done = asyncio.Event()
+
+    async def pump(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+        with suppress(OSError):
+            while data := await source.read(1 << 16):
+                sink.write(data)
+        sink.close()
+
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = await reader.readexactly(5)
+        hello = head + await reader.readexactly(int.from_bytes(head[3:]))
+        far_reader, far_writer = await asyncio.open_connection(target.host, target.port)
+        far_writer.write(edit(hello))
+        await asyncio.gather(pump(reader, far_writer), pump(far_reader, writer))
+        done.set()
+
+    async with await asyncio.start_server(forward, "127.0.0.1", 0) as server:
+        yield Address(*server.sockets[0].getsockname())
+        await done.wait()
+
+
+@pytest.mark.parametrize(("edit", "selected"), [(_without_offer, None), (_with_lower_offer, "bft/10")])
+async def test_the_handshake_fails_if_the_offer_is_changed_on_the_way(directory, edit, selected):
+    dialler = End(directory, 0, NEW)
+    listener = End(directory, 1, NEW)
+    async with listener.listening() as target, man_in_the_middle(target, edit) as address:
+        await dialler.dial(address, 1)
+        await listener.connection.begun
+        dialler.close()
+    assert listener.connection._tls.selected_alpn_protocol() == selected  # so the edit itself has worked
+    assert not dialler.connection.has_shaken_hands
+    assert not listener.connection.has_shaken_hands
+
+
+async def test_a_proxy_that_changes_nothing_does_not_lower_the_version(directory):
+    dialler = End(directory, 0, NEW)
+    async with End(directory, 1, NEW).listening() as target, man_in_the_middle(target, bytes) as address:
+        await dialler.dial(address, 1)
+        dialler.close()
+    assert dialler.connection.was_open
+    assert dialler.connection.wire_version == 11
+
+
+async def test_a_replica_repeats_its_whole_offer_however_often_the_handshake_fails(directory):
+    config = replica_config(directory, 0)
+    offers: list[bytes] = []
+
+    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        offers.append(await reader.read(1 << 16))
+        writer.close()
+
+    peer = config.cluster.replicas[1].peer
+    async with await asyncio.start_server(hang_up, peer.host, peer.port), running(config):
+        await until(lambda: len(offers) >= 3)
+    assert all(b"\x06bft/11\x06bft/10" in offer for offer in offers[:3])
+
+
+# --- a newer form
+
+
+async def test_a_newer_form_of_new_view_passes_between_new_ends_and_verifies(directory):
+    async with pair(directory, NEW, NEW) as (dialler, listener):
+        statement = short_new_view(dialler)
+        dialler.say(encode_frame(statement))
+        await until(lambda: listener.frames)
+    cluster = listener.config.cluster
+    authenticator = Authenticator(cluster.domain, cluster.replica_keys, listener.limits)
+    assert authenticator.open_peer(0, *listener.frames[0]) == statement
+    assert authenticator.verifications == 1
+
+
+async def test_a_newer_form_is_never_sent_to_an_old_end(directory):
+    async with pair(directory, NEW, RELEASE_0_1) as (dialler, listener):
+        dialler.say(encode_frame(short_new_view(dialler)), OLD_FORM)
+        await until(lambda: listener.frames or not listener.connection.is_open)
+        assert [kind for kind, _ in listener.frames] == [MessageType.FETCH_BATCHES]
+
+
+async def test_a_frame_above_the_agreed_version_closes_the_connection(directory):
+    async with pair(directory, ("bft/10",), NEW) as (dialler, listener):
+        dialler.connection._enqueue(encode_frame(short_new_view(dialler)))
+        dialler.say(OLD_FORM)
+        await until(lambda: listener.frames or not listener.connection.is_open)
+        assert not listener.frames
+        assert "wire version 11" in listener.connection.reason
+
+
+# --- no common version
+
+
+async def test_an_end_that_no_longer_speaks_version_10_refuses_release_0_1_and_says_why(directory, monkeypatch):
+    for module in (versions, connections):
+        monkeypatch.setattr(module, "WIRE_VERSIONS", (13, 12))
+    listener = End(directory, 1, alpn_protocols())
+    async with listener.listening() as address:
+        context = End(directory, 0, RELEASE_0_1).client_context
+        reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
+        heard = await reader.read(64)
+        writer.transport.abort()
+    assert heard == version_notice(12)
+    assert not listener.connection.was_open
+    assert "versions 12 to 13, and the other end none of them: upgrade" in listener.connection.reason
+
+
+async def test_an_end_that_a_much_later_release_refuses_says_to_upgrade(directory):
+    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(version_notice(12))
+        writer.close()
+
+    dialler = End(directory, 0, NEW)
+    context = End(directory, 1, MUCH_LATER).server_context
+    async with await asyncio.start_server(refuse, "127.0.0.1", 0, ssl=context) as server:
+        await dialler.dial(Address(*server.sockets[0].getsockname()), 1)
+    assert not dialler.connection.was_open
+    assert "wire version 12" in dialler.connection.reason
+    assert "upgrade" in dialler.connection.reason

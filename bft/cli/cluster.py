@@ -28,6 +28,7 @@ from bft.cli.output import Group, examples, print_table, show_members, show_tran
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
 from bft.rules.limits import STORE_BYTES_MAX
+from bft.rules.versions import NEWEST
 from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
@@ -135,9 +136,9 @@ def init(
 @click.option(
     "--execution",
     metavar="BFT.SERVICE",
-    default="1.1",
+    default=f"{NEWEST}.1",
     show_default=True,
-    help="The first versions of execution; 1.2 for a service with `version = 2`.",
+    help=f"Initial versions of execution: {NEWEST}.2 for a service with `version = 2`, 1.1 if a member runs bft 0.1.",
 )
 @anyway_option
 def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, execution: str, **terms: Any) -> None:

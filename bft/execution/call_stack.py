@@ -10,7 +10,7 @@ from sys import getrecursionlimit, setrecursionlimit
 from typing import Any, Final, ParamSpec, TypeVar
 
 from bft.rules.limits import CALL_DEPTH_MAX
-from bft.rules.prices import Prices
+from bft.rules.versions import Rules
 from bft.service import ReadWriteStore
 
 P = ParamSpec("P")
@@ -73,8 +73,8 @@ class UncountedStore:
         return self._store.work
 
     @property
-    def prices(self) -> Prices:
-        return self._store.prices
+    def rules(self) -> Rules:
+        return self._store.rules
 
     def range(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False

@@ -95,7 +95,7 @@ class EventLog:
             raise RefusalKind.EVENT_TOO_LARGE.error(
                 topic_bytes_max=TOPIC_BYTES_MAX, data_bytes_max=EVENT_DATA_BYTES_MAX
             )
-        context.store.charge(context.store.prices.emit + len(topic) + len(data))
+        context.store.charge(context.store.rules.prices.emit + len(topic) + len(data))
         seconds, bytes_max = self._service.event_retention(context.version)
         if type(seconds) is not int or seconds <= 0:
             raise ValueError("events stay for a whole number of seconds above 0")

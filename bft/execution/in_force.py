@@ -9,7 +9,7 @@ from bft.governance.policy import Policy
 from bft.governance.settings import encode_settings
 from bft.governance.versions import UnknownVersion, UpgradeCommand, Versions
 from bft.rules.refusals import RefusalKind
-from bft.rules.versions import NEWEST, RULES
+from bft.rules.versions import NEWEST, RULES, Rules
 from bft.state.store import Store
 from bft.state.system_records import SystemRecord, SystemRecords
 
@@ -29,8 +29,12 @@ class InForce:
         self.known_versions = Versions(NEWEST, calls.service.version)  # by this code
         self.code = ""  # the digest of the service's code, unless the service is built in
         self.versions = self.known_versions
-        self.rules = RULES[NEWEST]
         self._pending_versions: Versions | None = None  # in force after this batch
+
+    @property
+    def rules(self) -> Rules:
+        """The version of bft's rules that is in force."""
+        return self._keys.rules
 
     @property
     def next_offset(self) -> int:
@@ -96,8 +100,7 @@ class InForce:
         self._pending_versions = None
         if not self.known_versions.includes(versions):
             raise UnknownVersion(versions, self.known_versions)
-        self.rules = RULES[versions.bft]
-        self._keys.prices = self.rules.prices
+        self._keys.rules = RULES[versions.bft]
 
     @property
     def approved_code(self) -> str:

@@ -126,7 +126,7 @@ class Operations:
 
     def _counted_work(self, operations: Iterable[bytes]) -> int:
         """The work of the operations that were just executed, less their free work."""
-        prices, work = self._keys.prices, self._keys.work
+        prices, work = self._keys.rules.prices, self._keys.work
         for operation in operations:
             work -= prices.free + len(operation) // prices.operation_bytes_per_free_unit
         return max(0, work)
@@ -145,7 +145,7 @@ class Operations:
             on_failure=_no_results,
             is_ordered=True,
         )
-        if results == [] and keys.work <= keys.prices.free:  # the usual answer for anything but a plain write
+        if results == [] and keys.work <= keys.rules.prices.free:  # the usual answer for anything but a plain write
             keys.rollback()
             return results
         if not results or self._workspace.exceeds_limit() or keys.excess or start + len(results) > len(operations):

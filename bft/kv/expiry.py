@@ -187,7 +187,7 @@ class Expiry:
     @property
     def closing_work(self) -> int:
         """The work that `close` would take now, at most."""
-        return self._store.prices.tenant_update * len(self._changed)
+        return self._store.rules.prices.tenant_update * len(self._changed)
 
     def close(self) -> None:
         """Write the turns and the numbers of leases that have changed."""

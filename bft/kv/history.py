@@ -86,7 +86,7 @@ class History:
         floor = max(self._head.floor, first_position(1))
         if self._head.highest_floor > max(floor, asked):
             for _, record in self._store.range(*within(FLOORS)):
-                self._store.charge(self._store.prices.event)
+                self._store.charge(self._store.rules.prices.event)
                 low, high, position = read_floor(record)
                 if start < high and (end is None or low < end):
                     floor = max(floor, position)
@@ -103,7 +103,7 @@ class History:
         if events is None:
             events = self._record_with(position)
             self._records.update(dict.fromkeys([position_of(stored) for _, stored, _ in events], events))
-        self._store.charge(self._store.prices.event)
+        self._store.charge(self._store.rules.prices.event)
         _, stored, previous = events[bisect_left(events, sought, key=_stored)]
         if not stored.startswith(sought):
             raise LookupError("an event of the history is missing")
@@ -143,7 +143,7 @@ class History:
         found: set[int] = set()
         for number in range(bisect_left(fences, low, 1) - 1, min(bisect_right(fences, high), len(fences) - 1)):
             keys, positions = _read_piece(self._store.get(piece_key(segment, number)) or b"")
-            self._store.charge(self._store.prices.index_entry * len(keys))
+            self._store.charge(self._store.rules.prices.index_entry * len(keys))
             found.update(positions[bisect_left(keys, low) : bisect_left(keys, high)])
         return found
 
@@ -154,11 +154,11 @@ class History:
 
     def _events_in(self, record: bytes) -> list[Change]:
         events = [event for part in read_record(record)[1] for event in part.events]
-        self._store.charge(self._store.prices.event * len(events))
+        self._store.charge(self._store.rules.prices.event * len(events))
         return events
 
     def _unlogged(self) -> list[Change]:
         """The events of this batch."""
         events = [event for _, part in self._store.deferred if part for event in part.events] + self._own
-        self._store.charge(self._store.prices.event * len(events))
+        self._store.charge(self._store.rules.prices.event * len(events))
         return events

@@ -185,7 +185,7 @@ class HistoryWriter:
         places = within(LOG, NUMBER.pack(first), None if last is None else NUMBER.pack(last + 1))
         records = [(position_of(place[len(LOG) :]), *read_record(each)) for place, each in self._store.range(*places)]
         self._store.charge(
-            self._store.prices.event * sum([len(part.events) for _, _, parts in records for part in parts])
+            self._store.rules.prices.event * sum([len(part.events) for _, _, parts in records for part in parts])
         )
         return records
 
@@ -211,7 +211,7 @@ class HistoryWriter:
                 HISTORY_EXCESS_WORK if head.held > self._retention.bytes_max else HISTORY_REMOVAL_WORK
             ):
                 break
-            store.charge(self._store.prices.event * len(accounts))
+            store.charge(self._store.rules.prices.event * len(accounts))
             self._thin_oldest_segment(due, accounts)
         self._save(accounts)
         self._merge_floors(floor)

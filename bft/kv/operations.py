@@ -1,6 +1,6 @@
 """The operations as the service reads them.  Decoding checks every type and bounds every list; no type is recursive."""
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias, get_args
 
 from msgspec import Meta, Struct
 
@@ -19,6 +19,7 @@ from bft.rules.limits import (
     VALUE_BYTES_MAX,
 )
 from bft.rules.refusals import RefusalKind
+from bft.rules.versions import NEWEST, RULES, Rules
 
 _Natural: TypeAlias = Annotated[int, Meta(ge=0)]
 _Lease: TypeAlias = Annotated[int, Meta(ge=-LEASE_MAX - 1, le=LEASE_MAX)]
@@ -239,16 +240,22 @@ Operation: TypeAlias = (
     | ImportEnd
 )
 _read: Final = typed_reader(Operation)  # type: ignore[arg-type,var-annotated]  # a union is no class
+_OPCODES: Final = {kind: kind.__struct_config__.tag for kind in get_args(Operation)}
 _read_plain_put: Final = typed_reader(tuple[int, _Key, _Value])
 _PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))
 
 
-def decode(operation: bytes) -> Operation:
-    """Raises ApplicationError.  The text is not the library's, which may differ between replicas."""
+def decode(operation: bytes, rules: Rules = RULES[NEWEST]) -> Operation:
+    """Decode an operation that exists under `rules`.
+
+    Raises ApplicationError.  Its text is not the library's, which may differ between replicas.
+    """
     try:
         decoded: Operation = _read(operation)
     except ValueError as error:
         raise RefusalKind.OPERATION_MALFORMED.error() from error
+    if _OPCODES[type(decoded)] not in rules.opcodes:
+        raise RefusalKind.OPERATION_MALFORMED.error()
     return decoded
 
 

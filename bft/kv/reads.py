@@ -58,7 +58,7 @@ def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> Rang
             following = key
             break
         items.append((key, entry_of(stored, b"") if asked.keys_only else table.entry(stored)))
-    store.charge(store.prices.item * len(items))
+    store.charge(store.rules.prices.item * len(items))
     count, uncounted = len(items), 0
     if asked.count and following is not None:
         count, uncounted = table.count_at(start, end, position)
@@ -91,7 +91,7 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
             old = sum([size_of(previous) + ITEM_OVERHEAD_BYTES for _, _, previous in changes if previous])
             has_previous = asked.previous and new + old <= REVISION_BYTES_MAX
             size += new + old * has_previous
-            table.store.charge(table.store.prices.item * len(changes))
+            table.store.charge(table.store.rules.prices.item * len(changes))
             found += [
                 _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
             ]

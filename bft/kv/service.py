@@ -90,7 +90,7 @@ class KeyValue(StoreHooks, StateMachine):
     # --- ordered operations -------------------------------------------------------------------------------------------
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
-        asked = op.decode(operation)
+        asked = op.decode(operation, ctx.store.rules)
         table = KeyTable(ctx, self._retention)
         result = self._execute(table, asked)
         # A tenant removes as much of what has expired as the tenant adds, so that expiry keeps up with any load.
@@ -160,11 +160,11 @@ class KeyValue(StoreHooks, StateMachine):
     # --- queries ------------------------------------------------------------------------------------------------------
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
-        return pack(self._read(KeyTable(ctx, self._retention), op.decode(operation)))
+        return pack(self._read(KeyTable(ctx, self._retention), op.decode(operation, ctx.store.rules)))
 
     def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll:
         """As `query`.  A question for events that finds none up to the present waits for its keys to change."""
-        asked, table = op.decode(operation), KeyTable(ctx, self._retention)
+        asked, table = op.decode(operation, ctx.store.rules), KeyTable(ctx, self._retention)
         if not isinstance(asked, op.Events):
             return Poll(pack(self._read(table, asked)))
         result, following = self._read(table, replace(asked, since=max(asked.since, since))), table.head.revision + 1

@@ -269,7 +269,7 @@ class KeyTable:
 
     def _log_events(self) -> None:
         events = self._events
-        self.store.charge(self.store.prices.event * len(events))
+        self.store.charge(self.store.rules.prices.event * len(events))
         for first in range(0, len(events), PART_EVENTS_MAX):
             part, size = part_of(self._writer, events[first : first + PART_EVENTS_MAX])
             self.store.defer((self.head, part), size)

@@ -63,7 +63,9 @@ def _checked(table: KeyTable, branches: op.Branches, nested: Iterator[op.Branche
     compares, *both = branches
     if depth > TXN_DEPTH_MAX:
         raise RefusalKind.TXN_TOO_DEEP.error(depth_max=TXN_DEPTH_MAX)
-    table.store.charge(table.store.prices.transaction_part * (len(compares) + len(branches[1]) + len(branches[2])))
+    table.store.charge(
+        table.store.rules.prices.transaction_part * (len(compares) + len(branches[1]) + len(branches[2]))
+    )
     for compare in compares:
         if isinstance(compare.operand, int) is (compare.target is Target.VALUE):
             raise RefusalKind.TXN_OPERAND.error()
@@ -110,7 +112,7 @@ def _holds(table: KeyTable, compare: op.Compare) -> bool:
 
 def _entry_fits(table: KeyTable, compare: op.Compare, stored: bytes | None) -> bool:
     relation, operand = compare.relation, compare.operand
-    table.store.charge(table.store.prices.item)
+    table.store.charge(table.store.rules.prices.item)
     if compare.target is not Target.VALUE:
         held = 0 if stored is None else getattr(entry_of(stored, b""), _FIELDS[compare.target])
         return _RELATIONS[relation](held, operand)

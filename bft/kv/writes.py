@@ -42,7 +42,7 @@ def resolve(table: KeyTable, put: op.Put) -> Write:
             raise RefusalKind.KEY_MISSING.error()
         if put.keep_value:
             value = table.entry(stored).value
-            table.store.charge(table.store.prices.kept_byte * len(value))
+            table.store.charge(table.store.rules.prices.kept_byte * len(value))
         if put.keep_lease:
             end, owner = header_of(stored).end, owner_of(stored)
     return Write(put.key, value, end, owner, bool(end and not owner) and table.expiry.live(end).holder != name)

@@ -67,7 +67,9 @@ class Terms:
     policy: Policy | None = None  #: None: see `default_policy`
     protocol: Mapping[str, Option] = field(default_factory=dict)  #: first values of `[protocol]`
     service_options: Mapping[str, Option] = field(default_factory=dict)
-    versions: Versions | None = None  #: of execution; None: the first, and for `create_cluster` the newest here
+    versions: Versions | None = (
+        None  #: of execution; None: bft's newest, and the service's first (`create_cluster`: newest)
+    )
     genesis: Genesis | None = None  #: has a policy, settings and versions of its own
     anyway: bool = False  #: found the cluster despite `risks`
 
@@ -216,7 +218,7 @@ def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
         parameters=replace(parameters, n=len(replicas), begins=ORIGIN),
         service_options=genesis.options if genesis else terms.service_options,
         threshold=threshold,
-        versions=FIRST if genesis else terms.versions or FIRST,  # a genesis state has versions
+        versions=FIRST if genesis else terms.versions or Versions(NEWEST, 1),  # a genesis state has versions
         policy=Policy() if genesis else policy,
         genesis_root=genesis.root if genesis else None,
     )

@@ -1,8 +1,47 @@
-"""FROZEN: the message that a result holds for a refusal."""
+"""FROZEN: the message that a result holds for a refusal, besides its code.
+
+In version 1 the message is the refusal's text.  From version 2 on it is the refusal's name and fields, as in
+`bft:lease_missing {"lease":7}`, and the reader makes the sentence.  That form is still a short text, so a client of
+0.1.0 decodes it.  A service's own refusal keeps its text in every version.
+"""
+
+import json
+from typing import Final
 
 from bft.errors import ApplicationError
+from bft.rules.limits import MESSAGE_LENGTH_MAX
+
+MARK: Final = "bft:"
+OWN_TEXT_MARK: Final = "bft:text "  # stands before a service's own text that begins with `MARK`
+_CUT_MARK: Final = "..."
+_as_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 
 def text_of(error: ApplicationError) -> str:
-    """Version 1: the refusal's text."""
-    return error.message
+    """Version 1: return the refusal's text.  Raises AttributeError if it has none."""
+    return _cut(error.message)
+
+
+def fields_of(error: ApplicationError) -> str:
+    """Version 2: return the name and the fields, or a service's own text.  Raises AttributeError if it has neither."""
+    refusal = error._refusal  # noqa: SLF001 (see `RefusalKind.error`)
+    if refusal is None:
+        text = text_of(error)
+        return OWN_TEXT_MARK + text if text.startswith(MARK) else text
+    kind, fields = refusal
+    head: str = MARK + kind.name.lower()
+    if not fields:
+        return head
+    fields = {name: _cut(value) if isinstance(value, str) else value for name, value in sorted(fields.items())}
+    while True:
+        message = f"{head} {_as_json(fields)}"
+        if len(message) <= MESSAGE_LENGTH_MAX:
+            return message
+        longest = max(fields, key=lambda name: len(_as_json(fields[name])))
+        text = str(fields[longest]).removesuffix(_CUT_MARK)
+        fields[longest] = text[: len(text) // 2] + _CUT_MARK
+
+
+def _cut(text: str) -> str:
+    encodable = text.encode("utf-8", "backslashreplace").decode()  # a lone surrogate has no UTF-8 form
+    return encodable[:MESSAGE_LENGTH_MAX]

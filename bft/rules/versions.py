@@ -1,13 +1,13 @@
 """FROZEN: the rules of each version of execution.  All differences between the versions are fields of `Rules`."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
 from bft.errors import ApplicationError
 from bft.rules import prices
-from bft.rules.messages import text_of
+from bft.rules.messages import fields_of, text_of
 from bft.rules.prices import Prices
 
 
@@ -17,12 +17,22 @@ class Rules:
 
     prices: Prices
     message_of: Callable[[ApplicationError], str]  # what a result holds of a refusal, besides the code
+    opcodes: frozenset[int]  # the values of `Opcode` that the key-value service executes
     proposed_commands: frozenset[int]  # the values of `CommandKind` that a member may propose
 
 
+_VERSION_1: Final = Rules(
+    prices=prices.VERSION_1,
+    message_of=text_of,
+    opcodes=frozenset(range(1, 21)),
+    proposed_commands=frozenset({2, 3, 4, 6}),  # the policy, an upgrade, the members, the settings
+)
+_VERSION_2: Final = replace(_VERSION_1, message_of=fields_of)
+
 RULES: Final = MappingProxyType(
     {
-        1: Rules(prices=prices.VERSION_1, message_of=text_of, proposed_commands=frozenset({2, 3, 4, 6})),  # since 0.1.0
+        1: _VERSION_1,  # released with 0.1.0
+        2: _VERSION_2,  # may change until 0.2.0 is released
     }
 )
 NEWEST: Final = max(RULES)  # the newest version that this code knows

@@ -96,7 +96,7 @@ class Method:
         without escapes that is encoded as we would encode it.  The work depends on the bytes alone, because code that
         knows a later version makes the check where earlier code leaves it out.
         """
-        prices = ctx.store.prices
+        prices = ctx.store.rules.prices
         work = work_of(call, prices)
         if work > prices.free_check:
             ctx.store.charge(prices.check_factor * work)

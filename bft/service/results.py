@@ -1,5 +1,6 @@
 """The encoding of an operation's result: `0x00 value`, or `0x01` and MessagePack `[code, message]`.
 
+The message depends on the version of execution: see `bft.rules.messages`.
 In the answer to a query, `0x02` and a SHA-256 digest may stand for a large result.
 """
 
@@ -10,7 +11,8 @@ from typing import Any, Final
 from bft.errors import ApplicationError
 from bft.messagepack import pack_strict, unpack_bounded
 from bft.rules.limits import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
-from bft.rules.versions import Rules
+from bft.rules.versions import RULES, Rules
+from bft.service.wording import sentence_for
 
 SHORT_RESULT_BYTES_MAX: Final = 1024  # a digest in place of so few bytes would save nothing
 _OK: Final = b"\x00"
@@ -39,28 +41,34 @@ def encode_ok(value: bytes) -> bytes:
     return _OK + value
 
 
+def encode_refusal(error: ApplicationError, rules: Rules) -> bytes:
+    """Return the result of an operation that raised `error`.
+
+    Raises AttributeError, TypeError or ValueError if the error's code or message is invalid.
+    """
+    _require_valid(error.code)
+    return _ERROR + pack_strict([error.code, rules.message_of(error)])
+
+
 def encode_error(code: str, message: str) -> bytes:
-    """Return the result of a refused operation, with a long message cut.  Raises ValueError for an invalid code."""
+    """Return a result with this very text, cut if it is long.  Raises ValueError for an invalid code."""
+    return encode_refusal(ApplicationError(code, message), RULES[1])
+
+
+def _require_valid(code: str) -> None:
     if not (0 < len(code) <= CODE_LENGTH_MAX and code.isascii() and code.isprintable()):
         raise ValueError(f"an error code is 1..{CODE_LENGTH_MAX} printable ASCII characters, not {code!a}")
-    text = message.encode("utf-8", "backslashreplace").decode()  # a lone surrogate has no UTF-8 form
-    return _ERROR + pack_strict([code, text[:MESSAGE_LENGTH_MAX]])
-
-
-def encode_refusal(error: ApplicationError, rules: Rules) -> bytes:
-    """Return the result of an operation that raised `error`.  Raises as `encode_error` does."""
-    return encode_error(error.code, rules.message_of(error))
 
 
 def decode_result(encoded: bytes) -> Ok | NotOk:
-    """Return the result that `encoded` holds; ValueError for any other bytes."""
+    """Return the result that `encoded` holds, with the sentence for a refusal; ValueError for any other bytes."""
     kind = encoded[:1]
     if kind == _OK:
         return Ok(encoded[1:])
     if kind == _ERROR:
         match _unpacked(encoded[1:]):
             case [str(code), str(message)]:
-                return NotOk(code, message)
+                return NotOk(code, sentence_for(code, message))
     raise ValueError("not an encoded result")
 
 

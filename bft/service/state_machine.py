@@ -10,8 +10,8 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
-from bft.rules.prices import Prices
 from bft.rules.refusals import RefusalKind
+from bft.rules.versions import Rules
 from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
 from bft_crypto.names import member_of, tenant_of
@@ -31,8 +31,8 @@ class ReadStore(Protocol):
         ...
 
     @property
-    def prices(self) -> Prices:
-        """The prices of work in the version of execution in force.  Only bft's own code may depend on them."""
+    def rules(self) -> Rules:
+        """The version of bft's rules that is in force.  This is for bft's own code, and may change in any release."""
         ...
 
     @property
@@ -110,8 +110,8 @@ class ReadView:
         return self._store.work
 
     @property
-    def prices(self) -> Prices:
-        return self._store.prices
+    def rules(self) -> Rules:
+        return self._store.rules
 
 
 class ReadContext(Struct, frozen=True, kw_only=True):

@@ -11,7 +11,6 @@ from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import ClientRequest, Event, Received
 from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind
-from bft.governance.versions import FIRST
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -140,7 +139,7 @@ class Adversary:
         kind = RequestKind.APPLICATION
         operations: tuple[bytes, ...] = (Padded(b"%d" % serial, size, work), *[b""] * (stream.operations - 1))
         if stream.kind == "upgrade":
-            command = (str(FIRST) if serial % 5 else _UNKNOWN_VERSIONS).encode()
+            command = (str(self._options.versions) if serial % 5 else _UNKNOWN_VERSIONS).encode()
             kind, operations = RequestKind.PROPOSAL, (self._members.propose(HOSTILE, CommandKind.UPGRADE, command)[1],)
         return self._registry.mint(Request(key, session, number, max(0, number - self._window), kind, operations))
 

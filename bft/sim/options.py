@@ -8,8 +8,10 @@ from dataclasses import dataclass, fields, is_dataclass
 from enum import StrEnum
 from typing import Any
 
+from bft.governance.versions import FIRST, Versions
 from bft.protocol.parameters import Parameters
 from bft.rules.limits import STORE_BYTES_MAX
+from bft.rules.versions import NEWEST
 from bft.sim.attacks import RequestStream, Sabotage, draw_sabotage, draw_tenants
 from bft.sim.byzantine import draw
 from bft.sim.byzantine_clients import SWARM as CLIENT_SWARM
@@ -306,6 +308,11 @@ class SimOptions:
             sabotage=sabotage,
             tenants=draw_tenants(chance),
         )
+
+    @property
+    def versions(self) -> Versions:
+        """The initial versions of execution: the first in a run with an upgrade, and otherwise bft's newest."""
+        return FIRST if self.old_code else Versions(NEWEST, 1)
 
     @property
     def liveness_timeout_ns(self) -> int:

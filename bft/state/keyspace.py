@@ -55,7 +55,7 @@ class KeySpace:
             each for each in uncounted if not any(each != other and each.startswith(other) for other in uncounted)
         }
         self._uncounted: Final = tuple(prefix + beginning for beginning in sorted(outermost))
-        self.prices = RULES[NEWEST].prices  # until the owner sets those of the version in force
+        self.rules = RULES[NEWEST]  # until the owner sets the version in force
         self.work = 0
         self.work_max = work_max
         self._was_too_much = False  # the work of some operation
@@ -72,11 +72,11 @@ class KeySpace:
 
     def begin_batch(self, *, is_even: bool) -> None:
         """The following operations share the price of their paths, which is nothing if the tree `is_even` now."""
-        self._paid_by_batch = None if is_even else PaidNodes(self.prices)
+        self._paid_by_batch = None if is_even else PaidNodes(self.rules.prices)
 
     def begin_query(self, *, is_even: bool) -> None:
         """Count the work of a read outside any operation.  Replicas answer different queries, so nothing is shared."""
-        self.work, self._paid = 0, None if is_even else PaidNodes(self.prices)
+        self.work, self._paid = 0, None if is_even else PaidNodes(self.rules.prices)
 
     def charge(self, work: int) -> None:
         """See `ReadStore.charge`."""
@@ -94,14 +94,14 @@ class KeySpace:
 
     def get(self, key: bytes) -> bytes | None:
         value = self._read(self._prefix + key)
-        prices = self.prices
+        prices = self.rules.prices
         self.charge(prices.read if value is None else prices.read + len(value) // prices.bytes_per_unit)
         return value
 
     def peek(self, key: bytes) -> bytes | None:
         """See `ReadStore.peek`."""
         value = self._read(self._prefix + key)
-        prices = self.prices
+        prices = self.rules.prices
         self.charge(prices.read + len(value or b"") // prices.peeked_block_bytes * prices.peeked_block)
         return value
 
@@ -109,7 +109,7 @@ class KeySpace:
         self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """See `ReadStore.range`."""
-        self.charge(self.prices.range)
+        self.charge(self.rules.prices.range)
         low = self._prefix + start
         high = self._end if end is None else self._prefix + end
         self._charge_paths([high if reverse else low])
@@ -120,7 +120,7 @@ class KeySpace:
         low = self._prefix + start
         high = max(low, self._end if end is None else self._prefix + end)
         written = self._changed_keys(low, high)
-        self.charge(self.prices.count + self.prices.read * len(written))
+        self.charge(self.rules.prices.count + self.rules.prices.read * len(written))
         self._charge_paths([low, high, *written])
         size, keys = self._tree.usage(low, high)
         for key in written:
@@ -154,7 +154,7 @@ class KeySpace:
         if written := self._changed_keys(low, high):
             unplaced = ((key, None, 0) for key in (reversed(written) if reverse else written))
             places = merge(places, unplaced, key=itemgetter(0), reverse=reverse)
-        prices = self.prices
+        prices = self.rules.prices
         previous = None
         for key, leaf, at in places:
             if key == previous:
@@ -188,7 +188,8 @@ class KeySpace:
         if counts_as is not None and (type(counts_as) is not int or not 0 <= counts_as <= STORE_VALUE_BYTES_MAX):
             raise ValueError(f"a value counts as 0..{STORE_VALUE_BYTES_MAX} bytes")
         key = self._prefix + key
-        self.charge(self.prices.write + (len(key) + size) // self.prices.bytes_per_unit)
+        prices = self.rules.prices
+        self.charge(prices.write + (len(key) + size) // prices.bytes_per_unit)
         if self._paid is not None:
             self.charge(self._tree.path_work(key, self._paid, is_write=True))
         size = len(key) + (size if counts_as is None else counts_as)
@@ -205,7 +206,7 @@ class KeySpace:
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
         key = self._prefix + key
-        self.charge(self.prices.write)
+        self.charge(self.rules.prices.write)
         if self._paid is not None:
             self.charge(self._tree.path_work(key, self._paid, is_write=True))
         old = self._size_of(key)
@@ -224,7 +225,7 @@ class KeySpace:
         """See `ReadWriteStore.defer`."""
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
-        self.charge(size // self.prices.bytes_per_unit)
+        self.charge(size // self.rules.prices.bytes_per_unit)
         self.deferred.append(note)
         self.deferred_bytes += size
 

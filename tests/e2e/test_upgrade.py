@@ -33,10 +33,10 @@ def test_a_replica_without_the_new_version_stops_after_the_upgrade_and_goes_on_w
     assert "unknown to replica 3" in shop.bft(*upgrade, code=ExitCode.UNAVAILABLE)
     assert call(shop, "rules") == "1"
 
-    assert f"version 1.2, with the code {digest}" in shop.bft(*upgrade, "--without", "3")
+    assert f"version 2.2, with the code {digest}" in shop.bft(*upgrade, "--without", "3")
     assert call(shop, "rules") == "2"
     wait_until(lambda: launcher.find(shop.replica(3)) is None)
-    told = "the cluster executes by version 1.2, this replica knows 1.1: install a newer service"
+    told = "the cluster executes by version 2.2, this replica knows 2.1: install a newer service"
     assert told in (shop.replica(3) / "replica.log").read_text()
 
     code.install(version=2)
@@ -46,7 +46,7 @@ def test_a_replica_without_the_new_version_stops_after_the_upgrade_and_goes_on_w
 
     code.install(version=1)  # the command asks the new replica itself, so the machine makes no difference
     replace = ("cluster", "reconfigure", shop.directory, "--replace", "1")
-    assert "version 1.2, and the new replica at" in shop.bft(*replace, code=ExitCode.OUTDATED)
+    assert "version 2.2, and the new replica at" in shop.bft(*replace, code=ExitCode.OUTDATED)
     assert shop.status()["epoch"] == 0
     assert launcher.find(shop.directory / "replica-1-new") is None
 
@@ -71,7 +71,7 @@ def test_an_approver_sees_whether_the_code_is_its_own_and_status_names_who_runs_
             assert f"code:      the same as {SERVICE} on this machine" in approve(north)
             code.install(refund="pass  # a patch")
             told = approve(south)
-            assert f"execute by version 1.1 from now on, with the code {approved}" in told
+            assert f"execute by version 2.1 from now on, with the code {approved}" in told
             assert f"NOT THE SAME as {SERVICE} on this machine, {code_digest(SERVICE)}" in told
             assert proposing.wait() == 0
         finally:
@@ -96,5 +96,5 @@ def test_a_patch_that_keeps_the_version_is_installed_by_a_rolling_restart_and_th
     assert f"`bft cluster restart {shop.directory}` starts it" in shop.bft("cluster", "upgrade", shop.directory)
     assert shop.bft("cluster", "restart", shop.directory).count("warning: the service's code has changed") == 1
     assert "replicas 0, 1, 2, 3 run other code than the members approved" in shop.bft("doctor", shop.directory)
-    assert f"version 1.1, with the code {code_digest(SERVICE)}" in shop.bft("cluster", "upgrade", shop.directory)
+    assert f"version 2.1, with the code {code_digest(SERVICE)}" in shop.bft("cluster", "upgrade", shop.directory)
     assert "other code" not in shop.bft("doctor", shop.directory)

@@ -5,7 +5,7 @@ from dataclasses import asdict
 from enum import EnumType
 from types import FunctionType
 
-from bft.rules import limits, prices, refusals
+from bft.rules import limits, messages, prices, refusals
 from bft.rules.versions import RULES
 from bft_crypto.certificates import CERTIFICATE_BYTES_MAX
 from bft_crypto.names import NAME_LENGTH_MAX, OWNER
@@ -17,7 +17,7 @@ NAME = "rules.txt"
 def lines() -> Iterator[str]:
     for version, rules in RULES.items():
         yield from _lines(f"version {version}:", asdict(rules))
-    for module in (prices, limits, refusals):
+    for module in (prices, limits, refusals, messages):
         constants = {name: value for name, value in vars(module).items() if name[0].isupper()}
         for name, value in constants.items():
             if isinstance(value, EnumType):

@@ -233,7 +233,7 @@ def break_cluster(home: Path) -> None:
 
 
 def upgrade_cluster(home: Path) -> None:
-    edit(home / "cluster.toml", "threshold = 1", 'threshold = 1\nexecution = "2.1"')
+    edit(home / "cluster.toml", 'execution = "2.1"', 'execution = "3.1"')
 
 
 def damage_data(home: Path) -> None:
@@ -249,7 +249,7 @@ def damage_data(home: Path) -> None:
         (break_key_mode, ExitCode.CONFIGURATION, "run chmod 600"),
         (break_cluster, ExitCode.CONFIGURATION, "holds another key than cluster.toml pins for replica 1"),
         (break_certificate, ExitCode.ENVIRONMENT, "replica.crt: No such file or directory"),
-        (upgrade_cluster, ExitCode.OUTDATED, "executes by version 2.1, this replica knows 1.1: install a newer bft"),
+        (upgrade_cluster, ExitCode.OUTDATED, "executes by version 3.1, this replica knows 2.1: install a newer bft"),
         (damage_data, ExitCode.DATA_DIRECTORY, "damaged at byte 0: not a WAL file, or its header"),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,

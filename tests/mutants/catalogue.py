@@ -1964,7 +1964,7 @@ MUTANTS = (
     Mutant(
         "work: a query pays for the batch",
         _KEY_SPACE,
-        "0, None if is_even else PaidNodes(self.prices)",
+        "0, None if is_even else PaidNodes(self.rules.prices)",
         "0, self._paid_by_batch",
     ),
     Mutant("dry run: uses up the real quotas", _KEY_SPACE, "else self._quotas.copy()", "else self._quotas"),

@@ -71,7 +71,7 @@ class World:
         core = SimpleNamespace(
             last_executed=0, view=0, active=True, sizes=sizes, state_root=A, repairing=False, is_over=False
         )
-        state = SimpleNamespace(applied=[], root_at=lambda _: None, damaged=False)
+        state = SimpleNamespace(operations=SimpleNamespace(applied=[]), root_at=lambda _: None, damaged=False)
         executor = SimpleNamespace(last_executed=0)  # test_members.py has the checks of governance
         return SimpleNamespace(
             disk=SimpleNamespace(saved_seq=4),

@@ -12,7 +12,7 @@ from typing import NoReturn
 from bft.execution.executor import BatchExecutor
 from bft.governance.pending_commands import PendingCommands
 from bft.governance.settings import encode_settings
-from bft.governance.versions import FIRST
+from bft.governance.versions import Versions
 from bft.protocol.messages import Authenticated, Digest, Outcome, Request, Seq
 from bft.rules.limits import PROPOSALS_PER_MEMBER_MAX
 from bft.service.results import Ok, decode_result
@@ -23,8 +23,9 @@ from bft.sim.signatures.symbolic import symbolic_change
 class GovernanceChecker:
     """Of one epoch; calls `fail` with a description."""
 
-    def __init__(self, members: Members, fail: Callable[[str], NoReturn]) -> None:
+    def __init__(self, members: Members, first_versions: Versions, fail: Callable[[str], NoReturn]) -> None:
         self._members = members
+        self._first_versions = first_versions
         self._fail = fail
         self._checked_until: Seq = members.begun
         self._trespasses: set[Digest] = set()
@@ -58,7 +59,7 @@ class GovernanceChecker:
                 state.in_force.policy.record, f"revision {state.in_force.policy.revision} of the policy"
             )
             members.policy = state.in_force.policy
-        if state.in_force.versions != FIRST:
+        if state.in_force.versions != self._first_versions:
             self._require_threshold(str(state.in_force.versions).encode(), "the upgrade")
         if state.in_force.settings:
             self._require_threshold(encode_settings(state.in_force.settings), "the change of settings")

@@ -99,7 +99,7 @@ class Checker(HostObserver):
         self.rejections: Counter[str] = Counter()
         self.coverage = Coverage()
         self.active_faults = ActiveFaults()  # of the run, if anybody makes some
-        self.governance = GovernanceChecker(members, self._fail)
+        self.governance = GovernanceChecker(members, options.versions, self._fail)
         self.early = EarlyOutcomes(self._fail)
         self.journal = JournalChecker(options.parameters.checkpoint_interval, self._fail)
         self._members = members

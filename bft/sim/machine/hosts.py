@@ -152,7 +152,10 @@ class Host:
     def _boot(self) -> None:
         self.clock = self._new_clock()
         self.state = ObservedState(
-            self._members.first_policy, old_code=self.old_code, has_ballast=self._options.ballast
+            self._members.first_policy,
+            self._options.versions,
+            old_code=self.old_code,
+            has_ballast=self._options.ballast,
         )
         self.is_serving = self.paused = self.is_outdated = False
         self._transports: dict[tuple[bytes, ReplicaId | None], SimulatedTransport] = {}  # by key, and who was dialled

@@ -15,6 +15,7 @@ from bft.governance.versions import FIRST, Versions
 from bft.invariants import invariant
 from bft.kv import KeyValue
 from bft.protocol.messages import Seq
+from bft.rules.versions import NEWEST
 from bft.service.results import encode_ok
 from bft.sim.machine import ballast
 from bft.sim.machine.disk import SavedState
@@ -26,7 +27,7 @@ from bft.state.snapshot import Snapshot, named_blocks
 from bft.state.store import Store
 from bft.state.transfer import TOP
 
-UPGRADED = Versions(1, 2)  # the versions after a simulated upgrade
+UPGRADED = Versions(NEWEST, 2)  # the versions after a simulated upgrade
 _DONE = encode_ok(b"")
 
 
@@ -116,7 +117,7 @@ class ObservedState(ReplicatedState):
 
     operations: ObservedOperations
 
-    def __init__(self, policy: Policy, *, old_code: bool, has_ballast: bool) -> None:
+    def __init__(self, policy: Policy, versions: Versions, *, old_code: bool, has_ballast: bool) -> None:
         options = ballast.SHORT_HISTORY if has_ballast else {}
         service = (KeyValue if old_code else _NextKeyValue)(**options)
         service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
@@ -130,7 +131,9 @@ class ObservedState(ReplicatedState):
         self.checkpoints.keep_blocks_in(self._blocks)
         if policy.rules:
             self.set_policy(policy)
-        self.set_initial_versions(FIRST)
+        if old_code:
+            self.in_force.known_versions = FIRST
+        self.set_initial_versions(versions)
         self.damaged = False  # in this life of the replica
 
     def pass_time(self, *, seq: int, time_ns: int) -> None:

@@ -9,7 +9,7 @@ from tests.golden.executions import key_value, refusals, typed
 from tests.golden.files import GOLDEN
 
 # The release that introduced each version of execution.  Its folder has the version's files.
-RELEASE_OF_VERSION = {1: "0.1"}
+RELEASE_OF_VERSION = {1: "0.1", 2: "0.2"}
 RECORDINGS: dict[str, Callable[[int], Iterator[str]]] = {
     "execution.txt": key_value.lines,
     "work.txt": key_value.work_lines,

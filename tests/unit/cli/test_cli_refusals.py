@@ -176,7 +176,9 @@ def test_a_replica_says_in_one_line_that_its_data_has_an_older_format_and_change
         write(replica_dir)
     (replica_dir / "data" / f"{segments.BASE}unfinished{segments._TEMPORARY}").touch()
     config = replica_dir / "cluster.toml"
-    config.write_text('execution = "2.2"\n' + config.read_text())  # older code counted the versions in another way
+    config.write_text(
+        re.sub('execution = ".*"', 'execution = "3.3"', config.read_text())
+    )  # older code counted the versions in another way
 
     def files() -> dict[Path, bytes]:
         return {path: path.read_bytes() for path in replica_dir.rglob("*") if path.is_file() and path.name != LOCK}

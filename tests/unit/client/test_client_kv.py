@@ -9,7 +9,9 @@ from bft.client import Compacted, KeyValueClient, Read
 from bft.errors import ApplicationError
 from bft.kv import table
 from bft.proofs.state_proof import StateProof
+from bft.rules.refusals import RefusalKind
 from bft.service.results import NotOk
+from bft.service.wording import SENTENCES
 from bft.state.system_records import SystemRecord
 from tests.unit.client.test_client_stale_reads import Replicas
 from tests.unit.kv.kv_client import Client
@@ -60,7 +62,7 @@ async def test_a_count_that_takes_several_operations_is_that_of_the_whole_range(
     await sdk.delete(b"k3")
     for number in range(5, 25):
         await sdk.put(b"k%d" % number, b"")
-    monkeypatch.setattr(table, "SPENT_WORK", 15_000)
+    monkeypatch.setattr(table, "COUNT_WORK_MAX", 10_000)
     sdk.calls = 0
     page = await sdk.range(prefix=b"k", limit=1, revision=revision, count=True)
     assert (len(page.items), page.count, page.uncounted) == (1, 5, 0)
@@ -77,7 +79,7 @@ async def test_a_range_before_a_compaction_raises_compacted_with_a_revision_that
 
 
 async def test_the_revision_of_compacted_does_not_depend_on_the_wording_of_the_refusal(sdk, monkeypatch):
-    monkeypatch.setattr("bft.kv.table.ApplicationError", lambda code, _: ApplicationError(code, "too old"))
+    monkeypatch.setitem(SENTENCES, RefusalKind.COMPACTED, "too old")
     revisions = [await sdk.put(b"k", b"") for _ in range(3)]
     await sdk.compact(revisions[1])
     with pytest.raises(Compacted) as caught:
@@ -94,7 +96,7 @@ async def test_a_result_is_false_if_the_comparison_failed_or_nothing_was_deleted
 
 
 async def test_a_range_at_a_future_revision_is_refused(sdk):
-    with pytest.raises(ApplicationError, match="not reached"):
+    with pytest.raises(ApplicationError, match="future"):
         await sdk.range(revision=await sdk.put(b"k", b"") + 1)
 
 

@@ -17,9 +17,11 @@ from bft.errors import StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue, encode_put
 from bft.rules.limits import RESULT_BYTES_MAX, STORE_KEY_BYTES_MAX, STORE_VALUE_BYTES_MAX
+from bft.rules.refusals import RefusalKind
 from bft.service import ApplicationError, Context, ReadContext, StateMachine
 from bft.service.results import NotOk, Ok, decode_result, encode_error, encode_ok
 from bft.service.store_hooks import StoreHooks
+from bft.service.wording import SENTENCES
 from bft.state.blocks import StateDamage
 from bft.state.merkle_proof import prove, verify_proof
 from bft.state.nodes import is_record, names_in
@@ -31,7 +33,7 @@ from tests.restored import snapshot_of
 
 CLIENT = b"\x07" * 32
 LONG = b"long" * 200  # a value with a block of its own
-INTERNAL = NotOk("internal", "the service failed: the log of a replica says where")
+INTERNAL = NotOk("internal", SENTENCES[RefusalKind.INTERNAL])
 
 
 class Scripted(StoreHooks, StateMachine):

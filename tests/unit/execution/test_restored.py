@@ -3,7 +3,9 @@
 import pytest
 
 from bft import kv
+from bft.rules.refusals import RefusalKind
 from bft.service.results import NotOk
+from bft.service.wording import SENTENCES
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
@@ -53,7 +55,7 @@ def test_a_write_on_condition_of_a_lost_revision_is_not_executed(old):
     assert not new.txn([kv.Compare.mod_revision(b"k", "==", lost)], write).succeeded
     for relation in "<>":
         operation = kv.encode_txn([kv.Compare.mod_revision(b"k", relation, lost)], write)
-        told = "revision 8 is from before the cluster was restored from a backup: read anew"
+        told = SENTENCES[RefusalKind.REVISION_LOST].format(revision=lost)
         assert new.call(operation) == NotOk("restored", told)
 
 

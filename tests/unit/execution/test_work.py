@@ -12,10 +12,12 @@ from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
+from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST, RULES
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
 from bft.service.store_hooks import StoreHooks
+from bft.service.wording import SENTENCES
 from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
 from tests.checkpoints import content_at
@@ -201,7 +203,7 @@ ENDLESS = {
 def test_an_operation_of_any_service_that_does_too_much_is_refused_and_changes_nothing(name):
     replica = Replica(Service(ENDLESS[name]))
     results = replica.execute([b""])
-    assert decode_result(results[0]) == NotOk("too_much_work", "one operation reads or writes too much: divide it")
+    assert decode_result(results[0]) == NotOk("too_much_work", SENTENCES[RefusalKind.TOO_MUCH_WORK])
     replica.state.checkpoints.take(1)
     assert not any(key.startswith(application_key(b"")) for key in content_at(replica.state, 1))
 
@@ -216,7 +218,7 @@ def test_a_query_that_does_too_much_is_refused_and_the_next_one_is_not_charged_f
     replica = Replica(service)
     for _ in range(2):
         answer = decode_result(replica.state.reads.query(b"", client=bytes(32), client_name="mallory"))
-        assert answer == NotOk("too_much_work", "one operation reads or writes too much: divide it")
+        assert answer == NotOk("too_much_work", SENTENCES[RefusalKind.TOO_MUCH_WORK])
     service.do = count(1, lambda ctx, i: ctx.store.get(b"k"))
     assert decode_result(replica.state.reads.query(b"", client=bytes(32), client_name="ada")) == Ok(b"done")
 

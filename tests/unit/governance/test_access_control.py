@@ -40,8 +40,10 @@ from bft.kv import (
     stored_key,
 )
 from bft.protocol.messages import RequestKind
+from bft.rules.refusals import RefusalKind
 from bft.service import Context, ReadStore, StateMachine
 from bft.service.results import NotOk, Ok, decode_result
+from bft.service.wording import SENTENCES
 from bft_crypto.certificates import InvalidCertificate, verify_certificate
 from tests.unit.governance.consortium import Cluster, certificate, code, revocations, serial_of
 
@@ -225,7 +227,8 @@ def test_a_refusal_names_the_right_that_is_missing(cluster: Cluster) -> None:
         assert cluster.call("nobody", operation) == NotOk("permission_denied", f"nobody has no right to {missing}")
     (long,) = [cluster.call("nobody", encode_get(b"\0" * 2048))]
     assert isinstance(long, NotOk)
-    assert long.message.endswith("\\x00'...") or len(long.message) == 256
+    assert long.message.endswith("...")
+    assert len(long.message) <= 256
 
 
 def test_puts_that_are_executed_together_are_judged_one_by_one(cluster: Cluster) -> None:
@@ -307,7 +310,7 @@ def test_a_role_is_nobodys_while_access_control_is_disabled() -> None:
     till = Cluster.of_one(Till)
     till.change_policy(*RULES[:-1])
     assert till.call("owner", b"open") == NotOk(
-        "permission_denied", "this takes the role clerk, and access control is disabled"
+        "permission_denied", SENTENCES[RefusalKind.ROLES_DISABLED].format(role="clerk")
     )
 
 

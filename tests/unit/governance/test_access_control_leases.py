@@ -31,7 +31,7 @@ def test_no_other_name_attaches_a_key_to_a_lease(cluster, name):
         kv.encode_txn([kv.Compare.exists(FOREIGN)], [], [kv.Delete(LOCK), kv.Put(FOREIGN, b"", lease=7)]),
         kv.encode_txn([], [kv.Txn([], [kv.Put(FOREIGN, b"", lease=7)])]),
     ):
-        assert cluster.call(name, attach) == NotOk("permission_denied", f"lease 7 belongs to another name than {name}")
+        assert cluster.call(name, attach) == NotOk("permission_denied", f"lease 7 does not belong to {name}")
     assert [code(cluster.call("owner", operation)) for operation in (RENEW, REVOKE)] == ["", ""]
 
 

@@ -21,10 +21,10 @@ def cluster() -> Cluster:
 
 def test_what_changed_is_told_with_proposer_and_approvers_and_what_changed_nothing_is_not():
     cluster = Cluster()
-    cluster.state.in_force.known_versions = Versions(1, 2)
+    cluster.state.in_force.known_versions = Versions(2, 2)
     cluster.change_policy(("role", "orders"), ("permit", "orders", "readwrite", b"order/", b"order0"))
-    cluster.agree(CommandKind.UPGRADE, b"1.2")
-    cluster.agree(CommandKind.UPGRADE, b"1.2")  # refused
+    cluster.agree(CommandKind.UPGRADE, b"2.2")
+    cluster.agree(CommandKind.UPGRADE, b"2.2")  # refused
     cluster.propose("west", CommandKind.POLICY, cluster.policy_change(("role", "waiting")))
     for number, serials in enumerate(([10], [10], [10, 11, 12]), start=1):
         cluster.call("west/alice", revocations("west", number, serials), kind=RequestKind.REVOKE)
@@ -38,7 +38,7 @@ def test_what_changed_is_told_with_proposer_and_approvers_and_what_changed_nothi
             others,
             ["change revision 0 of the policy:", "+ role orders", '+ role orders may read and write "order/*"'],
         ),
-        ("east", others, ["execute by version 1.2 from now on"]),
+        ("east", others, ["execute by version 2.2 from now on"]),
         ("west/alice", (), ["revoke the certificates a"]),
         ("west/alice", (), ["revoke the certificates b, c"]),
         ("east", others, ["the threshold is 2", "replica 0 leads first"]),

@@ -20,6 +20,7 @@ from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.ops.descriptions import summary
 from bft.protocol.messages import RequestKind
 from bft.service.results import NotOk
+from bft.service.wording import SENTENCES
 from bft_crypto import asn1
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import InvalidCertificate, Role, der_of_pem, read_authority, verify_issued
@@ -250,10 +251,7 @@ def test_an_upgrade_that_is_no_step_gets_the_same_result_at_every_replica(comman
 
 
 OWN_TEXTS = re.compile(
-    r"this is no (card|change of the members)|the administrator's key on the card did not sign the card"
-    r"|[a-z]+ is no member|the threshold is from 1 .*|replica -?\d+ cannot lead the next epoch|nothing proves that .*"
-    r"|\d replicas stay, .*|\d of 4 replicas leave, .*|a key is there twice: .*|this may be an old card of .*"
-    r"|the card's date is not .*|an address on the card has .*|the proof of a replica's key .*"
+    "|".join([re.sub(r"\{\w+\}", r"\\S+", text) for kind, text in SENTENCES.items() if kind.code == "bad_change"])
 )
 
 

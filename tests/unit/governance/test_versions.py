@@ -1,12 +1,16 @@
 """All replicas change the rules of execution at one place of the total order, and none goes on by rules it lacks."""
 
+from dataclasses import replace
+
 import pytest
 
+from bft import ApplicationError, kv
 from bft.core.effects import Executed, Rejection, Send
 from bft.core.events import ClientRequest
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.versions import FIRST, UnknownVersion, UpgradeCommand, Versions
+from bft.kv import operations
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -20,9 +24,9 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import SECOND
-from bft.rules.versions import NEWEST
+from bft.rules.versions import NEWEST, RULES
 from bft.service import Context, StateMachine
-from bft.service.results import NotOk, Ok, decode_result
+from bft.service.results import NotOk, Ok, decode_result, encode_refusal
 from bft.sim.signatures.symbolic import symbolic_proposal
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.paper.stage import TENANT, Stage, rejections, sent
@@ -47,7 +51,7 @@ class Teller(StateMachine):
 def stage_at(versions: Versions) -> Stage:
     """Replica 1 of 4, with one client, in a cluster that executes by these versions."""
     stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
-    state_of(stage).in_force.versions = versions
+    state_of(stage).set_initial_versions(versions)
     stage.order(1, register())
     return stage
 
@@ -98,7 +102,9 @@ def test_a_second_upgrade_in_the_batch_or_later_does_not_undo_the_first(old: Sta
 
 
 @pytest.mark.parametrize(
-    "wanted", [FIRST, Versions(3, 2), Versions(1, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"], ids=str
+    "wanted",
+    [FIRST, Versions(NEWEST + 2, 2), Versions(NEWEST, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"],
+    ids=str,
 )
 def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
     stage = stage_at(NEXT)
@@ -232,3 +238,19 @@ def test_a_patch_lowers_no_version() -> None:
 @pytest.mark.parametrize("digest", [CODE[1:], CODE + "a", CODE.upper(), CODE + "\n"])
 def test_an_upgrade_with_a_malformed_digest_is_refused(old: Stage, digest: str) -> None:
     assert codes(outcomes(old.order(2, upgrade(1, f"{NEXT} {digest}".encode())))) == ["bad_version"]
+
+
+@pytest.mark.parametrize("version", RULES)
+def test_a_version_refuses_an_operation_of_a_later_version_as_older_code_does(version):
+    rules = replace(RULES[version], opcodes=RULES[version].opcodes - {kv.Opcode.STATUS})
+    assert operations.decode(kv.encode_status(), RULES[version]) == operations.Status()
+    with pytest.raises(ApplicationError) as refused:
+        operations.decode(kv.encode_status(), rules)
+    with pytest.raises(ApplicationError) as unknown:
+        operations.decode(b"\x91\x63", rules)
+    assert encode_refusal(refused.value, rules) == encode_refusal(unknown.value, rules)
+
+
+def test_the_newest_version_has_every_operation_and_every_command_that_can_be_proposed():
+    assert RULES[NEWEST].opcodes == set(kv.Opcode)
+    assert RULES[NEWEST].proposed_commands == set(CommandKind) - {CommandKind.REVOKE, CommandKind.RESTORE}

@@ -4,6 +4,7 @@ from typing import Any
 
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.versions import FIRST
 from bft.journal.entries import JournalEntry
 from bft.journal.kept import KeptJournal
 from bft.journal.records import PrivateRecord, decode_record
@@ -22,7 +23,9 @@ class Written:
 
     def __init__(self, *, bytes_max: int = 1 << 30, files: Any = None, **parameters: Any) -> None:
         self.parameters = Parameters(n=4, checkpoint_interval=INTERVAL, **parameters)
-        self.executor = BatchExecutor(self.parameters, SymbolicMemberKeys(), ReplicatedState(Emitter()))
+        state = ReplicatedState(Emitter())
+        state.set_initial_versions(FIRST)  # a golden file is written from this history
+        self.executor = BatchExecutor(self.parameters, SymbolicMemberKeys(), state)
         self.files: Any = files or MemoryJournal()
         self.kept = KeptJournal(self.files, interval=INTERVAL, bytes_max=bytes_max)
         self.executor.journal.on_entry = self._on_entry

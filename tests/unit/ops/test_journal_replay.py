@@ -153,11 +153,11 @@ def test_an_exception_of_new_code_is_named_with_its_line(patched: Patch, tmp_pat
 def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_path):
     old, new = patched(), patched("    balances =", "    version = 2\n    balances =")
     cluster = paying(new)
-    cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(1, 2), code_digest(new)).encode())
+    cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(2, 2), code_digest(new)).encode())
     upgraded, archive = cluster.seq, cluster.archive(tmp_path / "a")
     assert "equal: " in bft("journal", "replay", archive)
     said = bft("journal", "replay", archive, "--service", old, code=10)
-    assert f"the batches after {upgraded} need version 1.2, this machine knows 1.1" in said
+    assert f"the batches after {upgraded} need version 2.2, this machine knows 2.1" in said
     assert "put its directory on PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
 
 

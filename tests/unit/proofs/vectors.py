@@ -278,6 +278,8 @@ def _receipts(w: Consortium) -> Named:
     yield "the last opcode", w.true(answered(kv.encode_import_end(4), 4), "import_end with [4]")
     refused = w.receipt(results=(encode_error("denied", "not your key"),))
     yield "a refused put", w.true(refused, "refused, and nothing changed: denied: not your key")
+    with_fields = w.receipt(results=(encode_error("compacted", 'bft:compacted {"oldest":9,"revision":2}'),))
+    yield "a refusal with fields", w.true(with_fields, "compacted: compacted (oldest: 9, revision: 2)")
     bundle = w.receipt(0, w.request(kv.encode_get(b"k"), PUT), results=(encode_ok(b"\xc0"), STORED))
     yield "the second operation", w.true(replace(bundle, position=1), asked)
     query = w.receipt(0, w.request(kv.encode_get(b"k"), kind=m.RequestKind.QUERY), results=(encode_ok(b"\xc0"),))

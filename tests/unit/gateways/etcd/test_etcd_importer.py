@@ -124,7 +124,7 @@ def test_a_lease_belongs_to_the_holder_and_not_to_the_name_that_imports():
     move.run()
     move.store.grant("gateway", "any")
     move.store.call(kv.encode_lease_keep_alive(7), client="gateway")
-    with pytest.raises(ApplicationError, match="belongs to another name"):
+    with pytest.raises(ApplicationError, match="does not belong"):
         move.store.call(kv.encode_lease_keep_alive(7), client="admin")
 
 

@@ -31,7 +31,7 @@ PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loads
 # A path in ARGS asks for all its tests but the slow ones.  An -m in ARGS comes later, and wins.
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and not e2e and not campaign)
 
-.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest release-check check check-macos format golden sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec sumdb bench lock clean
+.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest release-check check check-macos format golden sim crash soak kubernetes attacks prices mutants mutants-sim track-record twins spec sumdb bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -105,6 +105,9 @@ kubernetes: $(READY) $(KUBERNETES)/kube-apiserver ## Run a Kubernetes control pl
 
 attacks: $(READY) ## Measure a client beside hostile tenants and a faulty replica: all, or ARGS='--short delay ten-large'
 	@$(PY) -m tests.attacks.run $(ARGS)
+
+prices: $(READY) ## Search for the request that takes the most CPU time for its charge, for BUDGET=300 seconds; ARGS='--version 1'
+	@$(PY) -m tests.prices.run --budget $(BUDGET) $(ARGS)
 
 mutants: $(READY) ## Weaken the protocol in known ways; the tests must catch each; ARGS='--spread 10' for a slice
 	@$(PY) -m tests.mutants.run $(ARGS)

@@ -63,7 +63,7 @@ class UncountedStore:
         self.get: Final = uncounted(store.get)
         self.peek: Final = uncounted(store.peek)
         self.count: Final = uncounted(store.count)
-        self.charge: Final = uncounted(store.charge)
+        self.charge: Final = store.charge  # its depth depends on no cache
         self.put: Final = uncounted(store.put)
         self.delete: Final = uncounted(store.delete)
         self.defer: Final = uncounted(store.defer)
@@ -71,6 +71,10 @@ class UncountedStore:
     @property
     def work(self) -> int:
         return self._store.work
+
+    @property
+    def keeping_work(self) -> int:
+        return self._store.keeping_work
 
     @property
     def rules(self) -> Rules:

@@ -12,7 +12,7 @@ from bft.execution.workspace import Workspace
 from bft.rules.limits import OPERATION_WORK_MAX
 from bft.rules.refusals import RefusalKind, quoted_key
 from bft.service import Context
-from bft.service.results import encode_refusal, is_ok
+from bft.service.results import is_ok
 from bft.state.store import application_key
 
 
@@ -30,14 +30,15 @@ _KEEP, _UNDO, _UNDO_FOR_SPACE = _Verdict
 class Operations:
     """Each operation is a transaction of its own: its writes and events last only if the service returns."""
 
-    def __init__(self, workspace: Workspace) -> None:
+    def __init__(self, workspace: Workspace, *, is_dry_run: bool = False) -> None:
+        self._is_dry_run: Final = is_dry_run  # then it reports no bugs, because the real execution will
         self._workspace: Final = workspace
         self._calls: Final = workspace.calls
         self._keys: Final = workspace.keys
 
     def scratch(self) -> Self:
         """Return the operations of a dry run, whose changes reach neither this state nor the disk."""
-        return type(self)(self._workspace.scratch())
+        return type(self)(self._workspace.scratch(), is_dry_run=True)
 
     @property
     def is_exact(self) -> bool:
@@ -64,7 +65,8 @@ class Operations:
     ) -> tuple[list[bytes], int]:
         """Execute the operations of the request `number` in order, until the results or the work exhaust `budget`.
 
-        Returns the encoded results (refusals where the service refused or failed) and the work.  Each operation has a
+        Returns the encoded results (refusals where the service refused or failed) and the work.  That work, `budget`
+        and `work_max` are in the units of a request's cost: see `bft.rules.prices`.  Each operation has a
         little work free, so that only expensive operations count.  An operation whose work or result exceeds
         `work_max` is undone and has no result, and ends the request; without `work_max` there is at least one result.
         With `is_query` the operations go to the service's `query`: they change nothing and use up no offset.
@@ -83,53 +85,52 @@ class Operations:
         results: list[bytes] = []
         work = 0
         together = len(operations) > 1 and self._calls.has_hooks and not is_query  # one operation gains nothing by it
-        keys.work_max = work_max or OPERATION_WORK_MAX
+        may_apply_many = self._calls.hooks.may_apply_many
+        prices = keys.rules.prices
+        keys.work_max = OPERATION_WORK_MAX if work_max is None else work_max * prices.work_per_cost_unit
         while budget > 0 and len(results) < len(operations):
             context = workspace.context(client, client_name, grants)
-            if together:
+            operation = operations[len(results)]
+            if together and may_apply_many(operation):
                 done = self._apply_many(context, operations, len(results), budget)
                 # Not after a failure: otherwise a client could have operations executed and undone many times.
                 together = done is not None
                 if done:
-                    counted = self._counted_work(operations[len(results) :][: len(done)])
+                    counted = prices.cost_of(keys.work, operations[len(results) :][: len(done)])
                     position.offset += len(done)
                     results += done
-                    work += counted
+                    work += counted + prices.declared_operation * len(done)
                     budget -= max(sum(map(len, done)), counted)
                     continue
-            operation = operations[len(results)]
             keys.begin()
             workspace.events.begin(context)
             if is_query:
                 result, verdict = self._query_one(context, operation), _UNDO
             else:
                 result, verdict = self._apply_one(context, operation)
-            is_too_much = work_max is not None and max(keys.work, len(result)) > work_max
-            is_kept = verdict is _KEEP and not is_too_much
-            if is_kept:
-                keys.commit()
-            else:
-                keys.rollback()
-            position.offset += workspace.events.end(is_kept=is_kept, operation=len(results))
+            is_too_much = work_max is not None and (keys.work > keys.work_max or len(result) > work_max)
+            self._end(len(results), is_kept=verdict is _KEEP and not is_too_much)
             if is_too_much:
                 break
             if verdict is _UNDO_FOR_SPACE:
                 workspace.note_refusal()
-            counted = self._counted_work((operation,))
+            counted = prices.cost_of(keys.work, (operation,))
             position.offset += not is_query
             results.append(result)
-            work += counted
+            work += counted + prices.declared_operation
             budget -= max(len(result), counted)
         keys.work_max = OPERATION_WORK_MAX
         self._calls.on_activity(None)
         return results, work
 
-    def _counted_work(self, operations: Iterable[bytes]) -> int:
-        """The work of the operations that were just executed, less their free work."""
-        prices, work = self._keys.rules.prices, self._keys.work
-        for operation in operations:
-            work -= prices.free + len(operation) // prices.operation_bytes_per_free_unit
-        return max(0, work)
+    def _end(self, index: int, *, is_kept: bool) -> None:
+        """Keep or undo the writes and the events of the request's operation at `index`."""
+        if is_kept:
+            self._keys.commit()
+        else:
+            self._keys.rollback()
+        workspace = self._workspace
+        workspace.position.offset += workspace.events.end(is_kept=is_kept, operation=index)
 
     def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
         """Let the service execute several operations together, no more than would fit separately.
@@ -141,7 +142,7 @@ class Operations:
         results = self._calls.guarded(
             self._calls.hooks.apply_many,
             (context, operations, start),
-            check=_checked_results,
+            check=self._kept_results,
             on_failure=_no_results,
             is_ordered=True,
         )
@@ -165,20 +166,20 @@ class Operations:
         result = calls.guarded(
             calls.service.apply,
             (context, operation),
-            check=checked_result,
+            check=self._kept_result,
             on_failure=self._failure_result,
             is_ordered=True,
         )
         if not is_ok(result):
             return result, _UNDO
         if self._workspace.exceeds_limit():
-            return encode_refusal(RefusalKind.STORE_FULL.error(), self._workspace.in_force.rules), _UNDO_FOR_SPACE
+            return self._failure_result(RefusalKind.STORE_FULL.error()), _UNDO_FOR_SPACE
         if excess := self._keys.excess:
             prefix = quoted_key(excess.prefix[len(application_key(calls.hooks.quota_prefix)) :])
             error = RefusalKind.QUOTA_EXCEEDED.error(
                 prefix=prefix, limit=excess.most, unit=excess.unit, used=excess.used
             )
-            return encode_refusal(error, self._workspace.in_force.rules), _UNDO
+            return self._failure_result(error), _UNDO
         return result, _KEEP
 
     def _query_one(self, context: Context, operation: bytes) -> bytes:
@@ -192,8 +193,22 @@ class Operations:
             is_ordered=True,
         )
 
+    def _kept_result(self, value: object) -> bytes:
+        """Encode what the service returned, and charge for keeping its writes.  Raises as the service's calls do."""
+        result = checked_result(value)
+        if work := self._keys.keeping_work:
+            self._keys.charge(work)
+        return result
+
+    def _kept_results(self, values: Iterable[object]) -> list[bytes] | None:
+        results = [checked_result(value) for value in values]
+        self._keys.charge(self._keys.keeping_work)
+        return results
+
     def _failure_result(self, error: BaseException) -> bytes:
-        return self._calls.failure_result(error, self._workspace.in_force.rules)
+        rules = self._keys.rules
+        self._keys.work += rules.prices.refusal
+        return self._calls.failure_result(error, rules, is_reported=not self._is_dry_run)
 
     # --- the end of a batch; an exception here stops the replica, because the operations have their results by now
 
@@ -213,10 +228,6 @@ class Operations:
         self._keys.begin()
         self._calls.hooks.on_new_limits(self._workspace.context())
         self._keys.commit()
-
-
-def _checked_results(values: Iterable[object]) -> list[bytes] | None:
-    return [checked_result(value) for value in values]
 
 
 def _no_results(_: BaseException) -> None:

@@ -45,12 +45,14 @@ class Reads:
         return result
 
     def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
-        """Answer reads in order, until the results or the work exhaust `budget`; there is at least one result."""
+        """Answer reads in order, as many as a request with this `budget` would hold; there is at least one result."""
+        keys = self._workspace.keys
+        cost_of = keys.rules.prices.cost_of
         results: list[bytes] = []
         for operation in operations:
             result = self.query(operation, client=client, client_name=client_name)
             results.append(result)
-            budget -= max(len(result), self._workspace.keys.work)
+            budget -= max(len(result), cost_of(keys.work, (operation,)))
             if budget <= 0:
                 break
         return results

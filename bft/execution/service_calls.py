@@ -1,9 +1,7 @@
 """The only way into a service's code, which may raise anything."""
 
 from collections.abc import Callable
-from copy import copy
-from operator import call
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, TypeVar
 
 from bft.errors import ApplicationError
 from bft.execution.activity import Activity
@@ -33,13 +31,6 @@ class ServiceCalls:
         # The exceptions that signals cause in this process.  A replica has none, because its event loop takes signals.
         self.interrupts: tuple[type[BaseException], ...] = ()
         self._blocks: Final = blocks
-        self._enter: Final[Callable[..., Any]] = call if self.has_hooks else within_depth
-
-    def muted(self) -> Self:
-        """Return a copy that reports no bugs, for a dry run: the real execution will report them."""
-        muted = copy(self)
-        muted.on_bug = lambda _: None
-        return muted
 
     def guarded(
         self,
@@ -57,7 +48,7 @@ class ServiceCalls:
         may not have run out of memory.
         """
         try:
-            return check(self._enter(function, *arguments))
+            return check(function(*arguments) if self.has_hooks else within_depth(function, *arguments))
         except BaseException as error:
             self.require_intact()
             if isinstance(error, (StateDamage, *self.interrupts)) or (is_ordered and isinstance(error, MemoryError)):
@@ -69,7 +60,7 @@ class ServiceCalls:
         if self._blocks.failure is not None:
             raise self._blocks.failure
 
-    def failure_result(self, error: BaseException, rules: Rules) -> bytes:
+    def failure_result(self, error: BaseException, rules: Rules, *, is_reported: bool = True) -> bytes:
         """Return the encoded result for a service's refusal or bug.
 
         The result of a bug does not name the exception's class, which depends on libraries and on Python's version.
@@ -81,7 +72,8 @@ class ServiceCalls:
                 return encode_refusal(error, rules)
             except (AttributeError, TypeError, ValueError) as malformed:
                 error = malformed.with_traceback(error.__traceback__)
-        self.on_bug(error)
+        if is_reported:
+            self.on_bug(error)
         return encode_refusal(RefusalKind.INTERNAL.error(), rules)
 
 

@@ -38,8 +38,10 @@ class ServiceTimers:
     @property
     def due_ns(self) -> int | None:
         """When time alone changes the state, on the agreed clock; None if it never does."""
-        times_ns = self._service_due_ns(), self._workspace.events.due_ns
-        return min([time_ns for time_ns in times_ns if time_ns is not None], default=None)
+        service_ns, events_ns = self._service_due_ns(), self._workspace.events.due_ns
+        if service_ns is None:
+            return events_ns
+        return service_ns if events_ns is None else min(service_ns, events_ns)
 
     def _service_due_ns(self) -> int | None:
         if self._is_stale:

@@ -1,6 +1,5 @@
 """What a service works on: its keys, its events and the contexts through which it sees them."""
 
-from dataclasses import replace
 from typing import Final
 
 from bft.execution.call_stack import UncountedStore, uncounted
@@ -28,11 +27,14 @@ class Workspace:
         self.space_at_refusal: int | None = None  # the bytes that were left when the store last refused a write
         self._lent_keys: Final[ReadWriteStore] = self.keys if calls.has_hooks else UncountedStore(self.keys)
         self._emit: Final = self.events.emit if calls.has_hooks else uncounted(self.events.emit)
+        self._grants_of: Final = self._grants if calls.has_hooks else uncounted(self._grants)
         self.read_view: Final = ReadView(self._lent_keys)
 
     def scratch(self) -> "Workspace":
         """Return a workspace whose changes reach neither this one nor the disk.  Not during a batch."""
-        scratch = Workspace(self.store.scratch(), replace(self.position), self.in_force, self.calls.muted())
+        position = Position()
+        position.move_to(self.position)
+        scratch = Workspace(self.store.scratch(), position, self.in_force, self.calls)
         scratch.space_at_refusal = self.space_at_refusal
         return scratch
 
@@ -40,7 +42,7 @@ class Workspace:
 
     def context(self, client: bytes = b"", client_name: str = "", grants: Grants | None = None) -> Context:
         """Return the context of the next operation; by default it has no client."""
-        position, grants_of = self.position, self.in_force.policy.of
+        position = self.position
         return Context(
             store=self._lent_keys,
             time_ns=position.time_ns,
@@ -49,8 +51,8 @@ class Workspace:
             client=client,
             client_name=client_name,
             grants=grants,
-            grants_of=grants_of if self.calls.has_hooks else uncounted(grants_of),
-            is_full=self._is_full(),
+            grants_of=self._grants_of,
+            is_full=self.space_at_refusal is not None and self._space() <= self.space_at_refusal,
             version=self.in_force.versions.service,
             offset=position.offset + 1,
             emit=self._emit,
@@ -67,9 +69,12 @@ class Workspace:
             client_name=client_name,
             lost_offsets=position.lost_offsets,
             grants=self.in_force.policy.of(client_name),
-            is_full=self._is_full(),
+            is_full=self.space_at_refusal is not None and self._space() <= self.space_at_refusal,
             version=self.in_force.versions.service,
         )
+
+    def _grants(self, client_name: str) -> Grants | None:
+        return self.in_force.policy.of(client_name)
 
     # --- the store's limit
 
@@ -81,10 +86,6 @@ class Workspace:
         """Remember that the store has refused a write for lack of space."""
         self.space_at_refusal = self._space()
         self.records.put(SystemRecord.SPACE_AT_REFUSAL, self.space_at_refusal.to_bytes(8, signed=True))
-
-    def _is_full(self) -> bool:
-        """See `ReadContext.is_full`."""
-        return self.space_at_refusal is not None and self._space() <= self.space_at_refusal
 
     def _space(self) -> int:
         return self.in_force.policy.store_bytes_max - self.keys.size

@@ -217,11 +217,13 @@ class Expiry:
         return (0, 0) if record is None else _PAIR.unpack(record)
 
     def _enqueue(self, name: bytes, time_ns: int, item: bytes) -> None:
+        self._store.charge(self._store.rules.prices.expiry_entry)
         tenant = _tenant(name)
         self._store.put(b"".join((EXPIRY_QUEUE, tenant, b"\0", NUMBER.pack(time_ns), item)), b"")
         self._changed.setdefault(tenant, 0)
 
     def _dequeue(self, name: bytes, time_ns: int, item: bytes) -> None:
+        self._store.charge(self._store.rules.prices.expiry_entry)
         tenant = _tenant(name)
         self._store.delete(b"".join((EXPIRY_QUEUE, tenant, b"\0", NUMBER.pack(time_ns), item)))
         self._changed.setdefault(tenant, 0)

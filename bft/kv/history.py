@@ -103,7 +103,7 @@ class History:
         if events is None:
             events = self._record_with(position)
             self._records.update(dict.fromkeys([position_of(stored) for _, stored, _ in events], events))
-        self._store.charge(self._store.rules.prices.event)
+        self._store.charge(self._store.rules.prices.old_version)
         _, stored, previous = events[bisect_left(events, sought, key=_stored)]
         if not stored.startswith(sought):
             raise LookupError("an event of the history is missing")
@@ -160,5 +160,6 @@ class History:
     def _unlogged(self) -> list[Change]:
         """The events of this batch."""
         events = [event for _, part in self._store.deferred if part for event in part.events] + self._own
-        self._store.charge(self._store.rules.prices.event * len(events))
+        prices = self._store.rules.prices
+        self._store.charge(prices.event * len(events) + prices.batch_note * len(self._store.deferred))
         return events

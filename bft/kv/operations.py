@@ -242,7 +242,7 @@ Operation: TypeAlias = (
 _read: Final = typed_reader(Operation)  # type: ignore[arg-type,var-annotated]  # a union is no class
 _OPCODES: Final = {kind: kind.__struct_config__.tag for kind in get_args(Operation)}
 _read_plain_put: Final = typed_reader(tuple[int, _Key, _Value])
-_PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))
+PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))
 
 
 def decode(operation: bytes, rules: Rules = RULES[NEWEST]) -> Operation:
@@ -262,6 +262,6 @@ def decode(operation: bytes, rules: Rules = RULES[NEWEST]) -> Operation:
 def plain_put(operation: bytes) -> tuple[int, bytes, bytes] | None:
     """Return opcode, key and value if the operation is a valid put without a ttl or a lease."""
     try:
-        return _read_plain_put(operation) if operation[:2] == _PLAIN_PUT_HEAD else None
+        return _read_plain_put(operation) if operation[:2] == PLAIN_PUT_HEAD else None
     except ValueError:
         return None

@@ -39,7 +39,10 @@ def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> Rang
     """Return a page of a range, with at least one key or step unless `bytes_max`, a transaction's rest, forbids."""
     start, end = asked.start, asked.end
     position = asked.position or (last_position(asked.revision) if asked.revision else table.position)
+    prices = table.store.rules.prices
+    table.store.charge(prices.page)
     if asked.position or asked.revision:
+        table.store.charge(prices.old_page)
         table.require_known(start, end, position, has_begun=bool(asked.position))
     items: list[tuple[bytes, Entry]] = []
     store, size, following = table.store, 0, None
@@ -58,7 +61,7 @@ def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> Rang
             following = key
             break
         items.append((key, entry_of(stored, b"") if asked.keys_only else table.entry(stored)))
-    store.charge(store.rules.prices.item * len(items))
+    store.charge(prices.item * len(items))
     count, uncounted = len(items), 0
     if asked.count and following is not None:
         count, uncounted = table.count_at(start, end, position)
@@ -151,6 +154,7 @@ def lease_status(table: KeyTable, asked: op.LeaseStatus) -> LeaseStatus:
             following = key
             break
         keys.append(key)
+    table.store.charge(table.store.rules.prices.listed_item * len(keys))
     return LeaseStatus(table.expiry.remaining_ns(lease), lease.ttl_ns, tuple(keys), following)
 
 
@@ -158,4 +162,5 @@ def leases(table: KeyTable, asked: op.Leases) -> Leases:
     """Return a page of the leases."""
     found = table.expiry.leases(asked.first)
     page = dict(islice(found, asked.limit))
+    table.store.charge(table.store.rules.prices.listed_item * len(page))
     return Leases(tuple(page), tuple(page.values()), next((lease for lease, _ in found), None))

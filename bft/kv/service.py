@@ -99,6 +99,9 @@ class KeyValue(StoreHooks, StateMachine):
         table.close()
         return pack(result)
 
+    def may_apply_many(self, operation: bytes) -> bool:
+        return operation.startswith(op.PLAIN_PUT_HEAD)
+
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
         """Execute plain puts, the most frequent operation, as one part of the history."""
         if not self._applies_many or op.plain_put(operations[start]) is None:
@@ -129,6 +132,7 @@ class KeyValue(StoreHooks, StateMachine):
         end_batch(ctx, self._retention)
 
     def _execute(self, table: KeyTable, asked: op.Operation) -> Any:
+        table.store.charge(table.store.rules.prices.operation)
         permit(table, asked)
         if table.head.is_importing and not isinstance(asked, _IMPORTS):
             raise RefusalKind.IMPORTING.error()

@@ -132,7 +132,7 @@ class KeyTable:
     def is_spent(self) -> bool:
         """Whether a limit is near, so that an operation that may leave keys for later should stop."""
         return (
-            self.store.work + self.expiry.closing_work > SPENT_WORK
+            self.store.work + self.store.keeping_work + self.expiry.closing_work > SPENT_WORK
             or self._event_bytes > SPENT_EVENT_BYTES
             or self._written > SPENT_EVENTS
         )
@@ -166,8 +166,10 @@ class KeyTable:
             yield from self.range(start, end)
             return
         last = None
+        key_work = self.store.rules.prices.old_key
         # A key that was written again may still have its tombstone; the key's entry comes first.
         for key, stored in merge(self.range(start, end), self._under(TOMBSTONES, start, end), key=itemgetter(0)):
+            self.store.charge(key_work)
             if key != last:
                 last = key
                 yield key, self._as_of(stored, position)
@@ -269,7 +271,7 @@ class KeyTable:
 
     def _log_events(self) -> None:
         events = self._events
-        self.store.charge(self.store.rules.prices.event * len(events))
+        self.store.charge(self.store.rules.prices.logged_event * len(events))
         for first in range(0, len(events), PART_EVENTS_MAX):
             part, size = part_of(self._writer, events[first : first + PART_EVENTS_MAX])
             self.store.defer((self.head, part), size)

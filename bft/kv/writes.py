@@ -34,6 +34,7 @@ def resolve(table: KeyTable, put: op.Put) -> Write:
     if (put.ttl_ns is not None) + bool(put.lease) + put.keep_lease > 1 or (put.keep_value and put.value):
         raise RefusalKind.PUT_AMBIGUOUS.error()
     require_no_alarm(table)
+    table.store.charge(table.store.rules.prices.put)
     value, name = put.value, table.ctx.client_name.encode()
     end, owner = (put.lease, b"") if put.ttl_ns is None else (table.expiry.after(put.ttl_ns), name)
     if put.keep_value or put.keep_lease:

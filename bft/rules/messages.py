@@ -5,8 +5,9 @@ In version 1 the message is the refusal's text.  From version 2 on it is the ref
 0.1.0 decodes it.  A service's own refusal keeps its text in every version.
 """
 
-import json
 from typing import Final
+
+import msgspec.json
 
 from bft.errors import ApplicationError
 from bft.rules.limits import MESSAGE_LENGTH_MAX
@@ -14,7 +15,7 @@ from bft.rules.limits import MESSAGE_LENGTH_MAX
 MARK: Final = "bft:"
 OWN_TEXT_MARK: Final = "bft:text "  # stands before a service's own text that begins with `MARK`
 _CUT_MARK: Final = "..."
-_as_json: Final = json.JSONEncoder(separators=(",", ":")).encode
+_as_json: Final = msgspec.json.Encoder(order="sorted").encode
 
 
 def text_of(error: ApplicationError) -> str:
@@ -32,12 +33,12 @@ def fields_of(error: ApplicationError) -> str:
     head: str = MARK + kind.name.lower()
     if not fields:
         return head
-    fields = {name: _cut(value) if isinstance(value, str) else value for name, value in sorted(fields.items())}
+    fields = {name: _cut(value) if isinstance(value, str) else value for name, value in fields.items()}
     while True:
-        message = f"{head} {_as_json(fields)}"
+        message = f"{head} {_as_json(fields).decode()}"
         if len(message) <= MESSAGE_LENGTH_MAX:
             return message
-        longest = max(fields, key=lambda name: len(_as_json(fields[name])))
+        longest = max(sorted(fields), key=lambda name: len(_as_json(fields[name])))
         text = str(fields[longest]).removesuffix(_CUT_MARK)
         fields[longest] = text[: len(text) // 2] + _CUT_MARK
 

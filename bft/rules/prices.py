@@ -1,10 +1,15 @@
-"""FROZEN: the prices of work, for each version of execution.  One unit is at most about 5 ns of CPU time.
+"""FROZEN: the prices of work, for each version of execution.
+
+An operation is charged *work*, up to `OPERATION_WORK_MAX`, which takes about 80 ms.  Its request has a *cost*, by which
+replicas schedule it, in units of about 5 ns.  Version 1 counts a unit of work as a unit of cost, and charges too little
+for many things.  From version 2 on, equal work takes about equal time.
 
 A price decides whether an operation is refused with `too_much_work`, where a page or a request ends, and which
 requests a full batch leaves out.  So it is as much a part of execution as any result.
 """
 
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from typing import Final
 
 # --- What a request declares: see `bft.scheduling.cost`.  Replicas use these prices before they know under which
@@ -25,12 +30,17 @@ class Prices:
     # --- an operation
     free: int  # the work of each operation that does not count against its request: enough for a plain write
     operation_bytes_per_free_unit: int
+    work_per_cost_unit: int  # the request's cost counts one unit for this much of the further work
+    declared_operation: int  # the cost that stands for the free work, and to which the further work adds
+    refusal: int  # to raise, roll back and encode it
 
     # --- the store
     read: int  # a path through the tree, whose leaf comes from the page cache
     write: int  # the leaf is hashed and goes to the disk
+    kept_write: int  # for each changed key of an operation that is not undone, to put it into the tree
     range: int
     range_key: int  # also for a key that the range skips, because the operation has deleted it
+    changed_key: int  # for each key in a range that the operation has changed, however few keys the caller reads
     count: int  # two paths, with the sums along them
     bytes_per_unit: int  # of keys and values
     peeked_block: int  # a large value is read from its block even if the caller looks at none of its bytes
@@ -44,7 +54,17 @@ class Prices:
     written_node_bytes_per_unit: int
 
     # --- the key-value service
+    operation: int  # to decode an operation, check the rights and encode the result; not for plain puts in a row
+    put: int  # to check a put and make its entry; likewise
+    page: int
+    old_page: int  # in addition, for a page of an earlier revision
+    old_key: int  # for each key or tombstone that such a page visits
+    old_version: int  # for each step back along a key's chain of versions
+    batch_note: int  # for each earlier operation of the batch, whenever the history's newest events are read
     item: int  # an entry or an event in a result, or an entry that is compared
+    listed_item: int  # a lease or a lease's key in a result
+    expiry_entry: int  # to add or remove a key's ttl or lease, or a lease's place in its queue
+    logged_event: int  # to append an event to the history, and to index it later
     transaction_part: int
     kept_byte: int  # a value that a put keeps is written again, and costs as much as a value in a request
     event: int  # to decode an event of the history and look at it
@@ -52,10 +72,18 @@ class Prices:
     tenant_update: int  # the most that it takes to update a tenant's turn and its number of leases
 
     # --- typed services
-    json_item: int  # to create the Python object for a number, a string or a container; each byte adds a unit
+    call: int  # to find the method and set up the call
+    table_key: int  # to encode or decode a row's key, for each part
+    table_range: int
+    timer: int  # to schedule a call
+    json_item: int  # for each bracket, brace, comma and quote that is decoded; each byte adds a unit
+    json_escape: int  # for each backslash
     free_json_bytes: int  # a row, a result or an event up to this length is covered by the other prices
+    decoding: int  # a longer value, besides its items and bytes
+    encoding: int
     encoding_factor: int  # times the work of decoding: a value is encoded, decoded and encoded again
     check_factor: int  # times the work of decoding, to check the arguments of a call
+    checked_value: int  # in addition, for each bracket, brace and comma of the call
     free_check: int  # arguments are checked for free if their decoding takes at most this much work
 
     # --- admin commands
@@ -65,14 +93,25 @@ class Prices:
     card_byte: int  # a card may have a key to check every 50 bytes
     session: int  # to look for a session's certificate in the lists of revoked certificates
 
+    def cost_of(self, work: int, operations: Iterable[bytes]) -> int:
+        """Return the cost of the work that these operations took together, less their free work."""
+        for operation in operations:
+            work -= self.free + len(operation) // self.operation_bytes_per_free_unit
+        return work // self.work_per_cost_unit if work > 0 else 0
+
 
 VERSION_1: Final = Prices(
     free=5120,
     operation_bytes_per_free_unit=2,
+    work_per_cost_unit=1,
+    declared_operation=0,
+    refusal=0,
     read=1024,
     write=2048,
+    kept_write=0,
     range=1024,
     range_key=512,
+    changed_key=0,
     count=8192,
     bytes_per_unit=2,
     peeked_block=1024,
@@ -82,20 +121,73 @@ VERSION_1: Final = Prices(
     path_node=512,
     loaded_node_bytes_per_unit=8,
     written_node_bytes_per_unit=2,
+    operation=0,
+    put=0,
+    page=0,
+    old_page=0,
+    old_key=0,
+    old_version=256,
+    batch_note=0,
     item=256,
+    listed_item=0,
+    expiry_entry=0,
+    logged_event=256,
     transaction_part=1024,
     kept_byte=8,
     event=256,
     index_entry=16,
     tenant_update=12 << 10,
+    call=0,
+    table_key=0,
+    table_range=0,
+    timer=0,
     json_item=64,
+    json_escape=0,
     free_json_bytes=256,
+    decoding=0,
+    encoding=0,
     encoding_factor=2,
     check_factor=8,
+    checked_value=0,
     free_check=2048,
     signature=32 << 10,
     policy_byte=64,
     revocation_byte=192,
     card_byte=512,
     session=64,
+)
+
+# `make prices` finds no request that takes more than 1.4 times as long as the manual's reference, for an equal charge.
+VERSION_2: Final = replace(
+    VERSION_1,
+    free=9216,
+    work_per_cost_unit=2,
+    declared_operation=OPERATION_COST,
+    refusal=8192,
+    kept_write=3072,
+    range=4096,
+    changed_key=4,
+    operation=11264,
+    put=1536,
+    page=1536,
+    old_page=3072,
+    old_key=1536,
+    old_version=1536,
+    batch_note=32,
+    item=1536,
+    listed_item=512,
+    expiry_entry=2048,
+    logged_event=2048,
+    transaction_part=3584,
+    tenant_update=32 << 10,
+    call=12288,
+    table_key=768,
+    table_range=4096,
+    timer=8192,
+    json_escape=8,
+    free_json_bytes=48,
+    decoding=256,
+    encoding=768,
+    checked_value=1024,
+    free_check=0,
 )

@@ -27,7 +27,7 @@ _VERSION_1: Final = Rules(
     opcodes=frozenset(range(1, 21)),
     proposed_commands=frozenset({2, 3, 4, 6}),  # the policy, an upgrade, the members, the settings
 )
-_VERSION_2: Final = replace(_VERSION_1, message_of=fields_of)
+_VERSION_2: Final = replace(_VERSION_1, prices=prices.VERSION_2, message_of=fields_of)
 
 RULES: Final = MappingProxyType(
     {

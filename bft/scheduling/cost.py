@@ -1,4 +1,4 @@
-"""The one cost model: how much of a replica's time a request takes, in units of work of about 5 ns.
+"""The one cost model: how much of a replica's time a request takes, in units of about 5 ns.
 
 A cost is a function of the request and of the agreed state, and so is the same at every replica.  The *declared* cost
 can be read off the request.  The *surplus* shows only in execution: a request of 100 bytes may read a megabyte.

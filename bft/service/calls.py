@@ -11,7 +11,7 @@ from msgspec.structs import asdict
 from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.refusals import TypedRefusal
-from bft.service.canonical import dumps, dumps_in_order, loads, work_of
+from bft.service.canonical import dumps, dumps_in_order, loads, values_in, work_of
 from bft.service.schema import Mismatch, Schema, conform, summary_of, without_later_fields
 from bft.service.state_machine import ReadContext
 from bft.service.values import Codec
@@ -99,7 +99,7 @@ class Method:
         prices = ctx.store.rules.prices
         work = work_of(call, prices)
         if work > prices.free_check:
-            ctx.store.charge(prices.check_factor * work)
+            ctx.store.charge(prices.check_factor * work + prices.checked_value * values_in(call))
         if len(call) <= DIGITS_MAX and b"\\" not in call and ctx.version >= self.arguments.newest:
             try:
                 if dumps(self._decode_as_sent(call)) == call:

@@ -61,7 +61,13 @@ def _without_strings(data: bytes) -> bytes:
 
 def work_of(data: bytes, prices: Prices) -> int:
     """The work to decode or encode `data`; see `ReadStore.charge`."""
-    return len(data) + prices.json_item * (len(data) - len(data.translate(None, b',["{')))
+    items = len(data) - len(data.translate(None, b',["{'))
+    return len(data) + prices.json_item * items + prices.json_escape * data.count(b"\\")
+
+
+def values_in(data: bytes) -> int:
+    """At least the number of values in `data`, since a bracket, a brace or a comma precedes each of them."""
+    return len(data) - len(data.translate(None, b",[{"))
 
 
 def call_in(operation: bytes) -> tuple[str, dict[str, Any]] | None:

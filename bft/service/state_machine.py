@@ -54,7 +54,7 @@ class ReadStore(Protocol):
         ...
 
     def charge(self, work: int) -> None:
-        """Count work that the store does not see, such as a loop over the bytes of a value; one unit is about 5 ns."""
+        """Count work that the store does not see, such as a loop over the bytes of a value; one unit is about 2 ns."""
         ...
 
     def range(
@@ -70,6 +70,11 @@ class ReadStore(Protocol):
 
 class ReadWriteStore(ReadStore, Protocol):
     """Ordered byte keys; writes last only if the operation returns.  Keys 1..4096 bytes, values up to 2 MiB."""
+
+    @property
+    def keeping_work(self) -> int:
+        """The work that is added to `work` if the operation returns now, for keeping its writes."""
+        ...
 
     def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
         """Write `value`.  For the store's limit and for quotas the value counts as `counts_as` bytes, if given.

@@ -55,6 +55,10 @@ class StoreHooks:
     def on_new_limits(self, ctx: Context) -> None:
         """Write what follows from a change of the limits.  Called after `end_batch` and `set_limits`."""
 
+    def may_apply_many(self, operation: bytes) -> bool:
+        """Return False if `apply_many` would execute nothing from this operation on, which saves its call."""
+        return True
+
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
         """Execute several consecutive operations from `start` on in one call, for speed; return the results.
 

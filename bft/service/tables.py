@@ -52,19 +52,25 @@ class Table(Generic[K, V]):
     def get(self, ctx: ReadContext, key: K, default: D | None = None) -> V | D | None:
         """The row under `key`, or `default`."""
         data = ctx.store.get(self._key(key))
+        self._charge_key(ctx)
         return default if data is None else self.rows.read(ctx, data)
 
     def has(self, ctx: ReadContext, key: K) -> bool:
         """Whether there is a row under `key`."""
-        return ctx.store.get(self._key(key)) is not None
+        data = ctx.store.get(self._key(key))
+        self._charge_key(ctx)
+        return data is not None
 
     def put(self, ctx: Context, key: K, row: V) -> None:
         """Write a row.  Raises TypeError if the key or the row has another type than declared."""
         ctx.store.put(self._key(key), self.rows.encode(ctx, row))
+        self._charge_key(ctx)
 
     def delete(self, ctx: Context, key: K) -> bool:
         """Remove a row; False if there was none."""
-        return ctx.store.delete(self._key(key))
+        existed = ctx.store.delete(self._key(key))
+        self._charge_key(ctx)
+        return existed
 
     def items(
         self,
@@ -82,7 +88,10 @@ class Table(Generic[K, V]):
         start, end = self._range(leading)
         if after is not None:
             start, end = (start, min(end, self._key(after))) if reverse else (max(start, self._key(after) + b"\0"), end)
-        for key, data in ctx.store.range(start, max(start, end), limit=limit, reverse=reverse):
+        rows = ctx.store.range(start, max(start, end), limit=limit, reverse=reverse)
+        ctx.store.charge(ctx.store.rules.prices.table_range)
+        for key, data in rows:
+            self._charge_key(ctx)
             texts = key[len(self._prefix) :].split(b"/", len(self._parts) - 1)
             parts: Any = tuple([decode(text) for (_, decode), text in zip(self._parts, texts, strict=True)])
             yield parts if self._is_tuple else parts[0], self.rows.read(ctx, data)
@@ -90,6 +99,9 @@ class Table(Generic[K, V]):
     def count(self, ctx: ReadContext, *leading: str | int) -> int:
         """How many rows `items` would yield; the cost does not depend on their number."""
         return ctx.store.count(*self._range(leading))[0]
+
+    def _charge_key(self, ctx: ReadContext) -> None:
+        ctx.store.charge(ctx.store.rules.prices.table_key * len(self._parts))
 
     def _key(self, key: Any) -> bytes:
         if self._single is not None:

@@ -57,12 +57,12 @@ class Codec(Generic[T]):
             data = dumps_in_order(without_later_fields(msgspec.json.decode(data), self.schema(ctx.version)))
         prices = ctx.store.rules.prices
         if len(data) > prices.free_json_bytes:
-            ctx.store.charge(prices.encoding_factor * work_of(data, prices))
+            ctx.store.charge(prices.encoding + prices.encoding_factor * work_of(data, prices))
         return data
 
     def read(self, ctx: ReadContext, data: bytes) -> T:
         """As `decode`, at the client's cost."""
         prices = ctx.store.rules.prices
         if len(data) > prices.free_json_bytes:
-            ctx.store.charge(work_of(data, prices))
+            ctx.store.charge(prices.decoding + work_of(data, prices))
         return self.decode(data)

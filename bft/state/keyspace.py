@@ -85,6 +85,11 @@ class KeySpace:
             self._was_too_much = True
             raise RefusalKind.TOO_MUCH_WORK.error()
 
+    @property
+    def keeping_work(self) -> int:
+        """See `ReadWriteStore.keeping_work`."""
+        return self.rules.prices.kept_write * len(self._changed)
+
     def _charge_paths(self, keys: Iterable[bytes]) -> None:
         if self._paid is not None:
             for key in keys:
@@ -145,6 +150,7 @@ class KeySpace:
     def _records(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Yield the tree's records and the records that were written before the first step, with their values now."""
         changed, tree, strip = self._changed, self._tree, len(self._prefix)
+        prices = self.rules.prices
         runs = tree.runs(low, high, reverse=reverse)
         if self._paid is not None:
             runs = map(self._charged_run, runs)
@@ -152,9 +158,10 @@ class KeySpace:
             (leaf.keys[at], leaf, at) for leaf, run in runs for at in run
         )
         if written := self._changed_keys(low, high):
+            if prices.changed_key:
+                self.charge(prices.changed_key * len(written))
             unplaced = ((key, None, 0) for key in (reversed(written) if reverse else written))
             places = merge(places, unplaced, key=itemgetter(0), reverse=reverse)
-        prices = self.rules.prices
         previous = None
         for key, leaf, at in places:
             if key == previous:

@@ -1,6 +1,7 @@
 """Today's replica processes go on with the directories that each released version left behind."""
 
 import os
+import re
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -55,8 +56,9 @@ def test_a_receipt_of_a_release_verifies(release: Path, tmp_path: Path) -> None:
 def test_the_journal_of_a_release_verifies_and_replays(release: Path, tmp_path: Path) -> None:
     cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
     archive, at = cluster.directory / "archive", ("--cluster", cluster.directory)
-    assert "valid: all 32 batches" in cluster.bft("journal", "verify", archive, *at)
-    assert "equal: the batches 1 to 32" in cluster.bft("journal", "replay", archive, *at)
+    verified = re.search(r"valid: all (\d\d+) batches", cluster.bft("journal", "verify", archive, *at))
+    assert verified is not None
+    assert f"equal: the batches 1 to {verified[1]}" in cluster.bft("journal", "replay", archive, *at)
     assert "before the checkpoint" in cluster.bft("journal", "show", archive, "--key", "order/1", *at)
 
 

@@ -71,6 +71,10 @@ def _mutant_counts(logs: list[str]) -> str:
     return "".join(re.findall(r"^\d+ of \d+ mutants caught", "".join(logs), re.MULTILINE))
 
 
+def _worst_ratio(logs: list[str]) -> str:
+    return "".join(re.findall(r"^the worst request .*", "".join(logs), re.MULTILINE))
+
+
 def _runs(logs: list[str]) -> str:
     counts = [int(count) for log in logs for count in re.findall(r"^(\d+) runs in ", log, re.MULTILINE)]
     return f"{sum(counts):,} runs"
@@ -98,6 +102,7 @@ def steps(jobs: int, seeds: int, slow: list[str]) -> list[Step]:
         Step("coverage", "branch coverage of that run", 15 * _MINUTE, other, _coverage),
         Step("lowest", "`make test` with the lowest versions", 15 * _MINUTE, [_make("test-lowest")], tally),
         Step("kubernetes", "Kubernetes", 15 * _MINUTE, [_make("kubernetes")], tally),
+        Step("prices", "the search for underpriced requests", 15 * _MINUTE, [_make("prices")], _worst_ratio),
         Step("crash", "kills at random moments", 15 * _MINUTE, [_make("crash")], tally),
         Step("soak", f"soak of {_SOAK_MINUTES} minutes", 10 * _MINUTE, [soak], tally),
         Step("sim", f"simulator, {seeds:,} seeds with 4 to 7 replicas", 5 * _MINUTE + 40 * seeds, sim, _runs),

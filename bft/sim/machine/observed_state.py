@@ -71,8 +71,8 @@ class _CheckedFetch(StateFetch):
 class ObservedOperations(Operations):
     """Keeps the executed operations until the checker has read them.  A dry run has lists of its own."""
 
-    def __init__(self, workspace: Workspace) -> None:
-        super().__init__(workspace)
+    def __init__(self, workspace: Workspace, *, is_dry_run: bool = False) -> None:
+        super().__init__(workspace, is_dry_run=is_dry_run)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
         self.work = 0  # of the executed operations, until the host has taken the time for the work
 

@@ -84,7 +84,7 @@ def test_an_operation_loads_no_more_bytes_of_nodes_than_its_work_pays_for(name, 
         return loaded[-1]
 
     monkeypatch.setattr(Blocks, "read", noted)
-    work = long.work([ALL_OVER[name]], "m")
+    work = long.work([ALL_OVER[name]], "m") * RULES[NEWEST].prices.work_per_cost_unit
     assert 1 << 20 < sum(map(len, loaded)) < 4 * work
 
 
@@ -99,13 +99,13 @@ def test_queries_among_long_keys_use_up_their_budget_sooner(short, long):
         len(each.state.reads.query_all(gets, client=b"", client_name="m", budget=1 << 19)) for each in (short, long)
     ]
     assert answered[0] == 200
-    assert answered[1] < 50
+    assert answered[1] < 100
 
 
 def test_a_tree_that_stays_high_without_its_long_keys_is_still_more_work(short, long, monkeypatch):
     monkeypatch.setattr(working_tree, "EVEN_LONG_KEYS_MAX", 1 << 30)
     monkeypatch.setattr(working_tree, "EVEN_HEIGHT_MAX", 2)
-    assert long.work([ALL_OVER["get"]], "m") > 2 * short.work([ALL_OVER["get"]], "m")
+    assert long.work([ALL_OVER["get"]], "m") > 1.5 * short.work([ALL_OVER["get"]], "m")
 
 
 def test_the_work_depends_on_no_cache_no_hashing_no_query_and_no_restart():
@@ -132,7 +132,7 @@ def test_a_batch_pays_again_for_the_nodes_that_have_left_the_memory(long, monkey
     monkeypatch.setattr(path_work, "PAID_NODES_MAX", 1000)
     remembered = repeated(long)
     monkeypatch.setattr(path_work, "PAID_NODES_MAX", 100)
-    assert repeated(long) > 2 * remembered
+    assert repeated(long) > 1.5 * remembered
 
 
 def test_a_dry_run_among_long_keys_is_exact_up_to_the_first_write(long):

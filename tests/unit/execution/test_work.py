@@ -26,7 +26,9 @@ from tests.golden.executions.script import Script
 REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
 RESULT_BYTES_MAX = Parameters(n=4).result_bytes_max
 OPERATIONS_MAX = 1024
-FREE_WORK = RULES[NEWEST].prices.free
+PRICES = RULES[NEWEST].prices
+FREE_WORK = PRICES.free
+COST_UNIT = PRICES.work_per_cost_unit
 PUTS = [kv.encode_put(b"new%d" % i, b"v") for i in range(OPERATIONS_MAX)]
 LARGE = kv.encode_put(b"large", bytes(1_000_000))
 SMALL = [kv.encode_put(b"k%d" % i, b"") for i in range(3000)]
@@ -253,23 +255,26 @@ class Together(StoreHooks, Service):
 
 
 def executed_together(work: int, budget: int, work_max: int | None = None) -> tuple[list[bytes], int]:
-    return ReplicatedState(Together(work)).apply_all(
+    """The results, and the cost beyond what the operations declare."""
+    results, cost = ReplicatedState(Together(work)).apply_all(
         [b""] * 6, client=bytes(32), client_name="mallory", seq=1, time_ns=1, budget=budget, work_max=work_max
     )
+    return results, cost - PRICES.declared_operation * len(results)
 
 
 def test_operations_that_are_executed_together_count_for_their_work_beyond_the_free_work():
     assert executed_together(2 * FREE_WORK, 1000) == ([b"\0together"] * 6, 0)
-    assert executed_together(2 * FREE_WORK + 100, 1000) == ([b"\0together"] * 6, 300)
+    assert executed_together(2 * FREE_WORK + 100 * COST_UNIT, 1000) == ([b"\0together"] * 6, 300)
 
 
 def test_the_work_of_operations_that_are_executed_together_ends_their_request():
-    assert executed_together(2 * FREE_WORK + 600, 1000) == ([b"\0together"] * 4, 1200)
+    assert executed_together(2 * FREE_WORK + 600 * COST_UNIT, 1000) == ([b"\0together"] * 4, 1200)
 
 
 @pytest.mark.parametrize("work_max", [None, 100_000])
 def test_operations_that_are_too_much_work_together_are_executed_one_by_one(work_max):
-    assert executed_together((work_max or OPERATION_WORK_MAX) + 1, 1000, work_max) == ([b"\0done"] * 6, 0)
+    most = OPERATION_WORK_MAX if work_max is None else work_max * COST_UNIT
+    assert executed_together(most + 1, 1000, work_max) == ([b"\0done"] * 6, 0)
 
 
 def test_a_query_sees_its_own_work():

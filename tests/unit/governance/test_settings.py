@@ -26,8 +26,11 @@ def timeouts_s(cluster: Cluster) -> tuple[float, float]:
 
 
 def granted(cluster: Cluster, leases: range) -> int:
-    outcome = cluster.order("north/ada", *[kv.encode_lease_grant(lease, 3600) for lease in leases])
-    return sum(isinstance(decode_result(result), Ok) for result in outcome.results)
+    grants = [kv.encode_lease_grant(lease, 3600) for lease in leases]
+    results: list[bytes] = []
+    while len(results) < len(grants):
+        results += cluster.order("north/ada", *grants[len(results) :]).results
+    return sum(isinstance(decode_result(result), Ok) for result in results)
 
 
 def test_settings_change_with_the_last_approval_and_not_before():
@@ -55,8 +58,9 @@ def test_the_rest_of_the_batch_has_the_old_limits_and_two_changes_in_one_batch_b
     words = [("approve", each.digest, approval("east", each, cluster.config.domain)) for each in proposals]
     last = [cluster.request("east/admin", encode_decision(*each), kind=RequestKind.PROPOSAL) for each in words]
     grants = [kv.encode_lease_grant(lease, 3600) for lease in range(1, 111)]
-    executed = cluster.execute(*last, cluster.request("north/ada", *grants, kind=RequestKind.APPLICATION))
-    assert all(isinstance(decode_result(result), Ok) for result in executed.outcomes[-1].results)
+    halves = [cluster.request("north/ada", *half, kind=RequestKind.APPLICATION) for half in (grants[:55], grants[55:])]
+    results = [result for outcome in cluster.execute(*last, *halves).outcomes[-2:] for result in outcome.results]
+    assert [type(decode_result(result)) for result in results] == [Ok] * 110
     assert (cluster.state.in_force.settings, granted(cluster, range(111, 112))) == (decode_settings(CHANGE), 0)
 
 

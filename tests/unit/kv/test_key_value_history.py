@@ -4,6 +4,7 @@ import msgpack
 import pytest
 
 from bft import kv
+from bft.governance.versions import Versions
 from bft.kv import EventKind, Put
 from bft.kv.records import HEAD, TABLE
 from bft.rules.limits import REVISION_EVENTS_MAX
@@ -225,6 +226,7 @@ def test_an_answer_with_more_events_than_any_has_is_refused_early(event):
 
 
 def test_the_longest_answers_are_taken(client):
+    client.state.set_initial_versions(Versions(1, 1))  # where an operation may write the most
     count = 3 * REVISION_EVENTS_MAX // 4
     for first in range(3):
         client.work([kv.encode_put(b"%d.%d" % (first, number), b"") for number in range(count // 3)])

@@ -41,7 +41,8 @@ def test_a_range_that_is_too_large_for_one_operation_is_removed_in_several(clien
     removed = client.delete_range(b"b")
     assert removed.next is not None
     assert removed.deleted > 1000
-    assert client.delete_range(removed.next).next is None
+    while removed.next is not None:
+        removed = client.delete_range(removed.next)
     assert keys(client) == [b"a"]
 
 
@@ -103,8 +104,11 @@ def test_a_page_at_a_revision_passes_over_a_bounded_number_of_newer_keys_and_say
         client.work([kv.encode_put(b"b%04d" % number, bytes(100)) for number in range(first, first + 1000)])
     page = client.range(position=then.position)
     assert page.next is not None
-    rest = client.range(page.next, position=page.position)
-    assert (page.items + rest.items, rest.next) == (then.items, None)
+    items = page.items
+    while page.next is not None:
+        page = client.range(page.next, position=page.position)
+        items += page.items
+    assert items == then.items
 
 
 # --- counts -----------------------------------------------------------------------------------------------------------

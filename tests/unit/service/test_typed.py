@@ -205,8 +205,7 @@ def test_a_query_that_is_sent_as_a_call_cannot_write():
 
 def test_a_short_call_with_many_items_pays_for_their_check():
     probe = ServiceHarness(Probe()).service(Probe)
-    assert probe.work([0] * 5) == 0
-    assert probe.work([0] * 100) > 100 * 500
+    assert probe.work([0] * 100) > probe.work([]) + 100 * 500
 
 
 def test_a_call_that_takes_too_long_to_check_is_refused_before_the_check():

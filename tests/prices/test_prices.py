@@ -1,0 +1,49 @@
+"""The prices bound the time of a request.  Calls of functions stand for time here: they are the same in every run."""
+
+import cProfile
+import random
+from collections.abc import Callable
+
+import pytest
+from msgpack import packb
+
+from bft.kv import Opcode
+from bft.rules.versions import NEWEST
+from tests.prices.measure import Replica, reference
+from tests.prices.plans import Choices, Scene
+from tests.prices.run import GENERATORS, RATIO_MAX, SHARES, main
+
+
+def calls(action: Callable[[], object]) -> float:
+    with cProfile.Profile() as profile:
+        action()
+    return sum([function.callcount for function in profile.getstats()])
+
+
+def ratio_of(scene: Scene, version: int) -> float:
+    return Replica(scene, version).measure(calls).per_unit / Replica(reference(), version).measure(calls).per_unit
+
+
+@pytest.mark.parametrize("version", [1, NEWEST])
+def test_ten_thousand_empty_pages_of_an_old_revision_are_too_cheap_only_in_version_1(version):
+    scene = reference()
+    pages = [[[], [[Opcode.RANGE, b"hz", b"i", 1, 5]] * 80, []]] * 127
+    scene.request = [packb([Opcode.TXN, [], [[Opcode.TXN]] * 127, [], pages])]
+    assert (ratio_of(scene, version) > RATIO_MAX) == (version == 1)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("generator", SHARES)
+def test_no_drawn_request_calls_many_more_functions_for_its_charge_than_the_reference(generator):
+    limit = RATIO_MAX * Replica(reference(), NEWEST).measure(calls).per_unit
+    for seed in range(6):
+        choices = Choices({}, random.Random(seed))
+        measurement = Replica(GENERATORS[generator](choices), NEWEST).measure(calls)
+        assert measurement.per_unit <= limit, (choices.kinds, choices.words)
+
+
+@pytest.mark.campaign
+def test_the_search_ends_within_its_budget_and_shows_a_table(monkeypatch, capsys):
+    monkeypatch.setattr("sys.argv", ["prices", "imports", "--budget", "1", "--show", "1", "--seed", "1"])
+    main()
+    assert "seed 1" in capsys.readouterr().out

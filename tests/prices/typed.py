@@ -1,0 +1,151 @@
+"""Builds typed calls.  The service does nothing but call the framework, so all its time is bft's to charge."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from enum import Enum
+from typing import Annotated, Any
+
+from bft.service import Context, Meta, ReadContext, Record, Service, Table, Topic, operation, query, since, timer
+from bft.service.canonical import dumps_in_order
+from bft.service.typed import DESCRIBE
+from tests.prices.plans import Choices, Scene, one_request
+
+
+class Colour(Enum):
+    RED = "r"
+    GREEN = "g"
+
+
+class Circle(Record, tag="c"):
+    radius: Annotated[int, Meta(gt=-1, le=9, multiple_of=1)] = 0
+
+
+class Square(Record, tag="s"):
+    side: int = 0
+
+
+@dataclass(slots=True)
+class Place:
+    floor: int = 0
+
+
+class Value(Record):
+    """Each field has many items of one type."""
+
+    numbers: list[Annotated[int, Meta(ge=0, lt=10, multiple_of=1)]] | None = None
+    choices: list[bool | int | Colour | None] | None = None
+    words: list[Annotated[str, Meta(pattern="^[a-z]*$", max_length=9)]] | None = None
+    blobs: list[bytes] | None = None
+    lists: list[list[list[tuple[()]]]] | None = None
+    shapes: list[Circle | Square | None] | None = None
+    places: list[Place] | None = None
+    table: dict[Annotated[str, Meta(max_length=9)], int] | None = None
+    text: str | None = None
+    later: Annotated[int, since(2)] = 0
+
+
+class Bulk(Service):
+    version = 2
+    values = Table[int, Value]()
+    numbers = Table[tuple[str, int, int], int]()
+    news = Topic[int]()
+
+    @operation
+    def take(self, ctx: Context, value: Value) -> None:
+        pass
+
+    @operation
+    def echo(self, ctx: Context, value: Value) -> Value:
+        return value
+
+    @operation
+    def keep(self, ctx: Context, value: Value, count: int) -> None:
+        for number in range(count):
+            self.values.put(ctx, number, value)
+
+    @query
+    def read(self, ctx: ReadContext, count: int) -> None:
+        for _ in range(count):
+            self.values.get(ctx, 0)
+
+    @operation
+    def loop(self, ctx: Context, action: str, count: int) -> None:
+        for number in range(count):
+            ACTIONS[action](self, ctx, number)
+
+    @timer
+    def later(self, ctx: Context, number: int) -> None:
+        pass
+
+
+ACTIONS: dict[str, Callable[[Bulk, Context, int], object]] = {
+    "insert": lambda bulk, ctx, number: bulk.numbers.put(ctx, ("a", number, 0), 0),
+    "overwrite": lambda bulk, ctx, number: bulk.numbers.put(ctx, ("a", 0, 0), 0),
+    "scatter": lambda bulk, ctx, number: bulk.numbers.put(ctx, ("b", number * 7919 % 10_007, 0), 0),
+    "get": lambda bulk, ctx, number: bulk.numbers.get(ctx, ("a", number, 0)),
+    "has": lambda bulk, ctx, number: bulk.numbers.has(ctx, ("a", number, 0)),
+    "delete": lambda bulk, ctx, number: bulk.numbers.delete(ctx, ("a", number, 0)),
+    "count": lambda bulk, ctx, number: bulk.numbers.count(ctx, "a", number),
+    "one row": lambda bulk, ctx, number: list(bulk.numbers.items(ctx, "a", number)),
+    "no rows": lambda bulk, ctx, number: list(bulk.numbers.items(ctx, "z", number)),
+    "all rows": lambda bulk, ctx, number: list(bulk.numbers.items(ctx)),
+    "emit": lambda bulk, ctx, number: bulk.news.emit(ctx, "a", number),
+    "schedule": lambda bulk, ctx, number: bulk.later.schedule(ctx, 10**18 - number, number),
+}
+
+
+def _value(choose: Choices) -> dict[str, Any]:
+    items = choose.size("items", 0, 60_000)
+    fields: dict[str, Callable[[], object]] = {
+        "numbers": lambda: [0] * items,
+        "choices": lambda: ["g"] * items,
+        "words": lambda: [""] * items,
+        "blobs": lambda: [""] * items,
+        "lists": lambda: [[[[]]]] * items,
+        "shapes": lambda: [{"type": "c", "radius": 0}] * items,
+        "places": lambda: [{}] * items,
+        "table": lambda: dict.fromkeys(sorted(map(str, range(items))), 0),
+        "text": lambda: choose.pick("character", 'a\n"\U0001fa77') * items,
+    }
+    name = choose.named("field", {name: name for name in fields})
+    value = {name: fields[name]()}
+    if name != "text" and choose.flag("has an escape"):
+        value["text"] = "\n"
+    return value
+
+
+def calls(choose: Choices) -> Scene:
+    def call(method: str, **arguments: object) -> bytes:
+        return dumps_in_order([method, arguments])
+
+    before: list[bytes] = []
+    method = choose.named("method", {name: name for name in ("take", "echo", "keep", "read", "loop", "other")})
+    if method == "loop":
+        before = [call("loop", action="insert", count=choose.size("rows", 1, 3000))]
+        encoded = call(
+            "loop",
+            action=choose.named("action", {name: name for name in ACTIONS}),
+            count=choose.size("count", 1, 40_000),
+        )
+    elif method == "read":
+        before = [call("keep", value=_value(choose), count=1)]
+        encoded = call("read", count=choose.size("count", 1, 40_000))
+    elif method == "keep":
+        encoded = call("keep", value=_value(choose), count=choose.size("count", 1, 20_000))
+    elif method == "other":
+        encoded = choose.pick(
+            "bytes",
+            (DESCRIBE, call("unknown"), call("take"), b"", call("read", count=0), b'["take",' + b"]" * 1_500_000),
+        )
+    else:
+        encoded = call(method, value=_value(choose))
+        if choose.flag("is malformed at its end"):
+            encoded += b" "
+    request = one_request([encoded] * choose.size("operations", 1, 1024))
+    is_query = method in ("read", "other") and choose.flag("as a query")
+    return Scene(Bulk(), before, request, is_query=is_query)
+
+
+def calls_before_an_upgrade(choose: Choices) -> Scene:
+    """The code knows a version with a new field, which is not in force yet."""
+    return replace(calls(choose), service_version=1)

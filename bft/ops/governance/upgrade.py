@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Collection, Sequence
+from pathlib import Path
 from shlex import quote
 from typing import Final, TypeVar
 
@@ -17,6 +18,7 @@ from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import Report, ignore
 from bft.ops.status.health import approved_code
 from bft.ops.status.observation import Observation, observe
+from bft.rules.versions import NEWEST
 
 _POLL_S: Final = 0.2
 T = TypeVar("T", int, Versions)
@@ -49,7 +51,7 @@ def upgrade_cluster(
         report(f"note: no replica runs the code that is installed here, {installed[:12]}: `{restart}` starts it")
     wanted = next_upgrade(observations, quorums, without=without)
     if wanted is None:
-        report("nothing to do: the replicas know no newer version")
+        report(nothing_to_do(cluster.directory, observations))
     while wanted is not None:
         _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report, reason=reason)
         observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
@@ -59,6 +61,18 @@ def upgrade_cluster(
     for o in observations:
         if not o.reachable:
             report(f"replica {o.id} does not answer: it needs the new version too")
+
+
+def nothing_to_do(directory: Path, observations: Sequence[Observation]) -> str:
+    """Explain why there is no upgrade.  Often a newer bft is installed, but the replicas have not restarted yet."""
+    outdated = [o.id for o in observations if o.reachable and claimed_versions(o)[1].bft < NEWEST]
+    if not outdated:
+        return "nothing to do: the replicas know no newer version"
+    names = ", ".join(map(str, outdated))
+    return (
+        f"nothing to do yet: the bft that is installed here is newer than that of replica {names}: "
+        f"install it there, restart with `bft cluster restart {quote(str(directory))}`, and run this command again"
+    )
 
 
 def next_upgrade(

@@ -1,5 +1,6 @@
 """When `bft cluster upgrade` switches to the next versions of execution, whatever f replicas claim."""
 
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -8,8 +9,9 @@ import pytest
 from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.governance.versions import UpgradeCommand, Versions
-from bft.ops.governance.upgrade import NotYet, next_upgrade, next_versions
+from bft.ops.governance.upgrade import NotYet, next_upgrade, next_versions, nothing_to_do
 from bft.ops.status.observation import Observation
+from bft.rules.versions import NEWEST
 
 FOUR = Quorums.of(4)
 ADDRESS = Address("127.0.0.1", 1)
@@ -94,3 +96,10 @@ def test_a_replica_with_other_code_holds_up_an_upgrade_unless_it_is_excused() ->
 def test_no_code_is_proposed_that_less_than_a_quorum_runs() -> None:
     with pytest.raises(NotYet, match="different code"):
         next_upgrade(observed(*map(running, "bbcc")), FOUR, without=[2, 3])
+
+
+def test_an_upgrade_that_comes_before_the_restart_names_the_replicas_with_the_older_bft() -> None:
+    newest = new(known=f"{NEWEST}.1")
+    advice = nothing_to_do(Path("prod"), observed(OLD, newest, OLD, None))
+    assert "newer than that of replica 0, 2: install it there, restart with `bft cluster restart prod`" in advice
+    assert nothing_to_do(Path("prod"), observed(*[newest] * 4)) == "nothing to do: the replicas know no newer version"

@@ -6,6 +6,7 @@ BUDGET ?= 300
 DEPTH ?= 2
 ROUNDS ?= 50
 MINUTES ?= 30
+UPGRADE_ROUNDS ?= 3
 OTHER_PYTHON ?= 3.14
 OTHER := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/python-$(OTHER_PYTHON)
 LOWEST := $(dir $(OTHER))lowest
@@ -31,7 +32,7 @@ PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loads
 # A path in ARGS asks for all its tests but the slow ones.  An -m in ARGS comes later, and wins.
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and not e2e and not campaign)
 
-.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest release-check check check-macos format golden sim crash soak kubernetes attacks prices mutants mutants-sim track-record twins spec sumdb bench lock clean
+.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim crash soak kubernetes attacks prices mutants mutants-sim track-record twins spec sumdb bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -69,6 +70,12 @@ test-other-python: $(READY) $(OTHER)-tests/.deps ## Run `make test` under OTHER_
 test-lowest: $(READY) $(LOWEST)/.deps ## Run `make test` with each direct dependency at the lowest version that pyproject.toml allows
 	@$(LOWEST)/bin/python $(INSTALL) --no-deps --no-build-isolation --editable .
 	@$(MAKE) test PY=$(LOWEST)/bin/python
+
+old-release: $(READY) ## Install release 0.1.0 from the repository's history into the cache, for the upgrade test
+	@$(PY) -m tests.upgrade.releases
+
+test-upgrade: old-release ## Upgrade real clusters of 0.1.0 under load, with UPGRADE_ROUNDS=3 rollbacks: no call may fail (at most 10 minutes a round)
+	@UPGRADE_ROUNDS=$(UPGRADE_ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_old_release.py -m slow
 
 release-check: $(READY) ## Run all that CI leaves out, and print one table; goes on where it stopped; ARGS='mutants spec' for some steps, ARGS=--help
 	@exec $(PY) -m tests.release.run $(ARGS)

@@ -6,7 +6,7 @@ Without the program the test is skipped.  With REQUIRE_PROGRAMS=1, as in `.ci/ru
 import os
 import shutil
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 import pytest
 
@@ -17,6 +17,11 @@ def need(*programs: str) -> None:
     """End the test unless all are installed.  Each is a name on PATH, or the absolute path of a file."""
     for program in programs:
         if not (Path(program).is_file() if program.startswith("/") else shutil.which(program)):
-            if os.environ.get(REQUIRE):
-                pytest.fail(f"{program} is not installed, and {REQUIRE} forbids skipping the test", pytrace=False)
-            pytest.skip(f"{program} is not installed")
+            skip_unless_required(f"{program} is not installed")
+
+
+def skip_unless_required(reason: str) -> NoReturn:
+    """End the test because this machine is missing something: skip it, or fail it under REQUIRE_PROGRAMS."""
+    if os.environ.get(REQUIRE):
+        pytest.fail(f"{reason}, and {REQUIRE} forbids skipping the test", pytrace=False)
+    pytest.skip(reason)

@@ -26,7 +26,9 @@ _SIZES: Final = "-n 4 -n 5 -n 6 -n 7"
 _SOAK_MINUTES: Final = 3
 _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m", "slow")
 # Other steps do what the slow tests of these files do, and CI runs test_install.py.
-ELSEWHERE: Final = [f"tests/e2e/test_{name}.py" for name in ("attacks", "control_plane", "crash", "install", "soak")]
+ELSEWHERE: Final = [
+    f"tests/e2e/test_{name}.py" for name in ("attacks", "control_plane", "crash", "install", "old_release", "soak")
+]
 
 
 def slow_files() -> list[str]:
@@ -104,6 +106,7 @@ def steps(jobs: int, seeds: int, slow: list[str]) -> list[Step]:
         Step("kubernetes", "Kubernetes", 15 * _MINUTE, [_make("kubernetes")], tally),
         Step("prices", "the search for underpriced requests", 15 * _MINUTE, [_make("prices")], _worst_ratio),
         Step("crash", "kills at random moments", 15 * _MINUTE, [_make("crash")], tally),
+        Step("upgrade", "upgrade from 0.1.0", 30 * _MINUTE, [_make("test-upgrade")], tally),
         Step("soak", f"soak of {_SOAK_MINUTES} minutes", 10 * _MINUTE, [soak], tally),
         Step("sim", f"simulator, {seeds:,} seeds with 4 to 7 replicas", 5 * _MINUTE + 40 * seeds, sim, _runs),
         Step("slow", "slow tests", 60 * _MINUTE, [Part(file, (*_PYTEST, file)) for file in slow], tally, jobs),

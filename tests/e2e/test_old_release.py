@@ -1,0 +1,44 @@
+"""The real release 0.1.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
+
+import itertools
+import os
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.programs import skip_unless_required
+from tests.upgrade import scenario
+from tests.upgrade.releases import MissingHistory, Release, old_release
+from tests.upgrade.workloads import STORE, TYPED, Workload
+
+pytestmark = [pytest.mark.e2e, pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda workload: workload.name)]
+
+ROUNDS: Final = int(os.environ.get("UPGRADE_ROUNDS", "3"))  # of the slow test
+
+
+@pytest.fixture(scope="module")
+def old() -> Release:
+    try:
+        return old_release()
+    except MissingHistory as error:
+        skip_unless_required(str(error))
+
+
+@pytest.mark.timeout(900)  # the first test may have to install the old release
+def test_a_cluster_of_0_1_0_is_upgraded_under_load_and_no_call_fails(
+    old: Release, workload: Workload, tmp_path: Path
+) -> None:
+    """The load is light, checkpoints are frequent and the replicas keep few batches, so that each step is short."""
+    protocol = {"checkpoint_interval": 8, "window": 32, "archive_batches_max": 16}
+    scenario.run(old, workload, scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)]), tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600 + 600 * ROUNDS)
+def test_a_cluster_with_the_default_parameters_survives_several_upgrades_and_rollbacks(
+    old: Release, workload: Workload, tmp_path: Path
+) -> None:
+    pairs = itertools.cycle([(0, 1), (2, 0), (3, 2), (1, 3), (0, 3), (2, 1)])
+    form = scenario.Form(protocol={}, pause_s=0.02, first_upgraded=list(itertools.islice(pairs, ROUNDS)))
+    scenario.run(old, workload, form, tmp_path)

@@ -1,0 +1,140 @@
+"""Today's code and release 0.1.0, each run as a separate program.
+
+Release 0.1.0 comes from the repository's history, and is installed once into the user's cache.
+`python -m tests.upgrade.releases` does that ahead of the tests.
+"""
+
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Final
+
+import bft
+
+OLD_VERSION: Final = "0.1.0"
+OLD_COMMIT: Final = "80c810fe7b0c27909107e735dbe643db8296f9ab"
+ROOT: Final = Path(__file__).resolve().parents[2]
+PROGRAMS: Final = Path(__file__).resolve().with_name("programs")  # both releases import these
+
+_LOCK: Final = "deploy/requirements-dev.lock"  # the only lock that includes the gateways' dependencies
+_PIP_INSTALL: Final = ("-I", "-m", "pip", "--quiet", "--disable-pip-version-check", "--no-input", "install")
+_COMMAND_MAX_S: Final = 240
+
+
+class MissingHistory(Exception):
+    """The old release cannot be installed, because its commit is not available."""
+
+
+@dataclass(frozen=True)
+class Release:
+    """An installation of bft.  Its processes import only from that installation and from `import_path`."""
+
+    version: str
+    python: Path
+    import_path: tuple[Path, ...]
+
+    def start(self, *arguments: str | Path, log: Path) -> subprocess.Popen[bytes]:
+        """Start Python in the background, with a pipe as its input."""
+        with log.open("ab") as output:
+            return subprocess.Popen(
+                self._command(*arguments), env=self._environment(), stdin=subprocess.PIPE, stdout=output, stderr=output
+            )
+
+    def run(self, *arguments: str | Path, code: int = 0) -> subprocess.CompletedProcess[str]:
+        """Run Python, which must end with the given exit code."""
+        done = subprocess.run(
+            self._command(*arguments),
+            env=self._environment(),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=_COMMAND_MAX_S,
+            check=False,
+        )
+        command = " ".join(map(str, arguments))
+        assert done.returncode == code, f"{self.version}: `{command}` ended with {done.returncode}\n{done.stderr}"
+        return done
+
+    def bft(self, *arguments: str | Path) -> str:
+        """Run the release's `bft` command, which must succeed, and return its standard output."""
+        return self.run("-m", "bft.cli.main", *arguments).stdout
+
+    def bft_error(self, *arguments: str | Path, code: int) -> str:
+        """Run the release's `bft` command, which must end with the given exit code, and return its error output."""
+        return self.run("-m", "bft.cli.main", *arguments, code=code).stderr
+
+    def _command(self, *arguments: str | Path) -> list[str | Path]:
+        return [self.python, "-P", *arguments]  # -P keeps the working directory off the import path
+
+    def _environment(self) -> dict[str, str]:
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "BFT_"))}
+        return inherited | {"PYTHONPATH": os.pathsep.join(map(str, self.import_path))}
+
+
+NEW: Final = Release(bft.__version__, Path(sys.executable), (PROGRAMS, ROOT, ROOT / "crypto"))
+
+
+def old_release() -> Release:
+    """Return release 0.1.0, and install it first if necessary.  Raises MissingHistory."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "bft"
+    cache.mkdir(parents=True, exist_ok=True)
+    name = f"release-{OLD_COMMIT[:8]}-{sys.implementation.cache_tag}"
+    environment = cache / name
+    python = environment / "bin" / "python"
+    ready = environment / ".ready"
+    with (cache / f"{name}.lock").open("wb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # several workers of pytest may get here at once
+        if not (ready.exists() and python.exists()):
+            ready.unlink(missing_ok=True)
+            _install(environment, lock)
+            ready.touch()
+    release = Release(OLD_VERSION, python, (PROGRAMS,))
+    _assert_isolated(release, environment)
+    return release
+
+
+def _install(environment: Path, lock: IO[bytes]) -> None:
+    def run(*command: str | Path) -> None:
+        # The child inherits the lock, so that it keeps other installers out even if this process is killed.
+        subprocess.run(command, check=True, pass_fds=[lock.fileno()])
+
+    archive = _archive()
+    shutil.rmtree(environment, ignore_errors=True)  # the remains of an interrupted installation
+    with tempfile.TemporaryDirectory() as source:
+        subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
+        run(sys.executable, "-I", "-m", "venv", environment)
+        install = (environment / "bin" / "python", *_PIP_INSTALL)
+        run(*install, "--no-compile", "--require-hashes", "--requirement", Path(source, _LOCK))
+        run(*install, "--no-deps", "--no-build-isolation", source)
+
+
+def _archive() -> bytes:
+    if shutil.which("git") is None:
+        raise MissingHistory(f"cannot install release {OLD_VERSION}: git is not installed")
+    done = subprocess.run(["git", "archive", OLD_COMMIT], cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        raise MissingHistory(
+            f"cannot install release {OLD_VERSION} from commit {OLD_COMMIT[:8]} ({done.stderr.decode().strip()}): "
+            "use a full clone of the repository, or run `git fetch --unshallow`"
+        )
+    return done.stdout
+
+
+def _assert_isolated(release: Release, environment: Path) -> None:
+    script = "import bft, bft_crypto; print(bft.__version__, bft.__file__, bft_crypto.__file__, sep='\\n')"
+    version, *files = release.run("-c", script).stdout.splitlines()
+    assert version == release.version, f"expected release {release.version} in {environment}, found {version}"
+    for file in files:
+        assert Path(file).resolve().is_relative_to(environment.resolve()), f"release {version} imports {file}"
+
+
+if __name__ == "__main__":
+    try:
+        old_release()
+    except MissingHistory as error:
+        sys.exit(f"error: {error}")

@@ -1,0 +1,60 @@
+"""The two services of the upgrade test, and the refusals that their clients must see."""
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+
+class ExpectedRefusal(NamedTuple):
+    code: str
+    text: str  # under version 1 of execution
+    fields: str | None = None  # what a client of 0.1.0 shows under version 2; None if the text is promised for ever
+
+
+@dataclass(frozen=True)
+class Workload:
+    name: str  # for programs/clients.py
+    implementation: str
+    gateway: str  # the command
+    events: tuple[str, ...]  # that each write causes
+    write: tuple[str, ...]  # a command that sets the key `marker` to `kept`
+    read: tuple[str, ...]  # a command that reads that key
+    refusals: dict[str, ExpectedRefusal]  # by the cause that programs/clients.py records
+
+
+STORE: Final = Workload(
+    name="store",
+    implementation="bft.kv:KeyValue",
+    gateway="etcd",
+    events=("written",),
+    write=("kv", "put", "marker", "kept"),
+    read=("kv", "get", "marker"),
+    refusals={
+        "missing lease": ExpectedRefusal(
+            "no_lease", "there is no lease 77, or it is over", 'bft:lease_missing {"lease":77}'
+        ),
+        "read that writes": ExpectedRefusal(
+            "bad_operation", "a query of the key-value service cannot write", "bft:query_writes"
+        ),
+        "etcd's missing lease": ExpectedRefusal("5", "etcdserver: requested lease not found"),
+        "etcd's future revision": ExpectedRefusal("11", "etcdserver: mvcc: required revision is a future revision"),
+    },
+)
+
+TYPED: Final = Workload(
+    name="typed",
+    implementation="registers:Registers",
+    gateway="http",
+    events=("written", "reminded"),
+    write=("call", "put", "key=marker", "value=kept"),
+    read=("query", "get", "key=marker"),
+    refusals={
+        "missing role": ExpectedRefusal(
+            "permission_denied",
+            "this takes the role teller, and access control is disabled",
+            'bft:roles_disabled {"role":"teller"}',
+        ),
+        "the service's own": ExpectedRefusal("declined", "the service declines"),
+        "long key": ExpectedRefusal("bad_argument", "put.key must have at most 16 characters"),
+        "read without a key": ExpectedRefusal("bad_argument", "get needs key"),
+    },
+)

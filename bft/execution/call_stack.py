@@ -63,7 +63,8 @@ class UncountedStore:
         self.get: Final = uncounted(store.get)
         self.peek: Final = uncounted(store.peek)
         self.count: Final = uncounted(store.count)
-        self.charge: Final = store.charge  # its depth depends on no cache
+        self.charge: Final = uncounted(store.charge)
+        self.surcharge: Final = store.surcharge  # it stays within the depth of the calls beside it
         self.put: Final = uncounted(store.put)
         self.delete: Final = uncounted(store.delete)
         self.defer: Final = uncounted(store.defer)

@@ -196,13 +196,12 @@ class Operations:
     def _kept_result(self, value: object) -> bytes:
         """Encode what the service returned, and charge for keeping its writes.  Raises as the service's calls do."""
         result = checked_result(value)
-        if work := self._keys.keeping_work:
-            self._keys.charge(work)
+        self._keys.surcharge(self._keys.keeping_work)
         return result
 
     def _kept_results(self, values: Iterable[object]) -> list[bytes] | None:
         results = [checked_result(value) for value in values]
-        self._keys.charge(self._keys.keeping_work)
+        self._keys.surcharge(self._keys.keeping_work)
         return results
 
     def _failure_result(self, error: BaseException) -> bytes:

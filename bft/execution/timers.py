@@ -5,7 +5,6 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.execution.activity import Activity
-from bft.execution.service_calls import unchecked
 from bft.execution.workspace import Workspace
 from bft.rules.limits import DUE_WORK_MAX, TIMER_PAUSES_S
 from bft.service import Context
@@ -91,13 +90,19 @@ class ServiceTimers:
         workspace.position.offset += 1
         workspace.keys.begin()
         workspace.events.begin(context)
-        result = calls.guarded(method, (context,), check=unchecked, on_failure=self._failed, is_ordered=True)
+        result = calls.guarded(method, (context,), check=self._kept, on_failure=self._failed, is_ordered=True)
         if result is _FAILED:
             workspace.keys.rollback()
         else:
             workspace.keys.commit()
         workspace.position.offset += workspace.events.end(is_kept=result is not _FAILED)
         calls.on_activity(None)
+        return result
+
+    def _kept(self, result: object) -> object:
+        """Charge for keeping the writes, as for an operation.  Raises as the service's calls do."""
+        keys = self._workspace.keys
+        keys.surcharge(keys.keeping_work)
         return result
 
     def _set_pause(self, failures: int, until_ns: int) -> None:

@@ -61,7 +61,7 @@ class Served(asyncio.Protocol):
         keeps_open = self._inner.eof_received()
         if self._transport.get_extra_info("ssl_object") is None:
             return keeps_open
-        self._transport.abort()
+        asyncio.get_running_loop().call_soon(self._transport.abort)  # uvloop is in the middle of its shutdown now
         return False
 
     def pause_writing(self) -> None:

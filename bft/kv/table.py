@@ -129,10 +129,15 @@ class KeyTable:
         return self._position if self._written else last_position(self.head.revision)
 
     @property
+    def _work(self) -> int:
+        """The work so far, with that of keeping the writes."""
+        return self.store.work + self.store.keeping_work
+
+    @property
     def is_spent(self) -> bool:
         """Whether a limit is near, so that an operation that may leave keys for later should stop."""
         return (
-            self.store.work + self.store.keeping_work + self.expiry.closing_work > SPENT_WORK
+            self._work + self.expiry.closing_work > SPENT_WORK
             or self._event_bytes > SPENT_EVENT_BYTES
             or self._written > SPENT_EVENTS
         )
@@ -305,7 +310,7 @@ class KeyTable:
         """
         removed = 0
         for key in self.expiry.keys_of(lease):
-            if removed == most or self.is_spent or self.store.work > work_max:
+            if removed == most or self.is_spent or self._work > work_max:
                 if found.expires_ns > self.ctx.time_ns:
                     self.expiry.move(lease, found, self.ctx.time_ns)
                 return removed, True
@@ -318,7 +323,7 @@ class KeyTable:
         self.end_revision()
         removed = 0
         for item in self.expiry.due_items(tenant):
-            if removed >= most or self.is_spent or self.store.work > EXPIRY_WORK_MAX:
+            if removed >= most or self.is_spent or self._work > EXPIRY_WORK_MAX:
                 break
             if isinstance(item, bytes):
                 if (stored := self.get(item)) is not None:
@@ -335,7 +340,7 @@ class KeyTable:
         tenants = self.expiry.due_tenants(EXPIRING_TENANTS_PER_BATCH)
         removed = 0
         for tenant in tenants:
-            if removed >= EXPIRED_PER_BATCH or self.store.work > EXPIRY_WORK_MAX:
+            if removed >= EXPIRED_PER_BATCH or self._work > EXPIRY_WORK_MAX:
                 break
             removed += self.expire(tenant, EXPIRED_PER_BATCH // len(tenants))
             self.expiry.end_turn(tenant)

@@ -11,6 +11,7 @@ import msgspec.json
 
 from bft.errors import ApplicationError
 from bft.rules.limits import MESSAGE_LENGTH_MAX
+from bft.rules.refusals import RefusalKind
 
 MARK: Final = "bft:"
 OWN_TEXT_MARK: Final = "bft:text "  # stands before a service's own text that begins with `MARK`
@@ -25,11 +26,11 @@ def text_of(error: ApplicationError) -> str:
 
 def fields_of(error: ApplicationError) -> str:
     """Version 2: return the name and the fields, or a service's own text.  Raises AttributeError if it has neither."""
-    refusal = error._refusal  # noqa: SLF001 (see `RefusalKind.error`)
-    if refusal is None:
+    kind, fields = error._bft_refusal or (None, {})  # noqa: SLF001 (see `RefusalKind.error`)
+    # A service may have caught the framework's error, and have given it a code or a text of its own.
+    if type(kind) is not RefusalKind or error.code != kind.code or error.message != kind.text(**fields):
         text = text_of(error)
         return OWN_TEXT_MARK + text if text.startswith(MARK) else text
-    kind, fields = refusal
     head: str = MARK + kind.name.lower()
     if not fields:
         return head

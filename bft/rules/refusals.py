@@ -7,6 +7,7 @@ The text is also what a service sees if it catches the error, in every version, 
 """
 
 from enum import Enum, unique
+from operator import methodcaller
 from types import MappingProxyType
 from typing import Final
 
@@ -44,16 +45,22 @@ class _Template(Enum):
     def text(self, **fields: int | str) -> str:
         return self.template.format_map(fields)
 
+    def error(self, **fields: int | str) -> ApplicationError:
+        """Return the error to raise.  It is no subclass, because a service may store the name of its class.
+
+        This takes exactly as many levels of recursion as the call of `ApplicationError` in 0.1.0: one frame, and on
+        Python 3.11 two calls in C.  Otherwise a service at its limit would get this error from some replicas and
+        `too_deep` from others.  So it avoids `__init__`, and formats through `methodcaller`.
+        """
+        text = methodcaller("format_map", fields)(self.template)
+        error = ApplicationError.__new__(ApplicationError, text)
+        vars(error).update(code=self.code, message=text, _bft_refusal=(self, fields))
+        return error
+
 
 @unique
 class RefusalKind(_Template):
     """A refusal by the framework or by the key-value service.  From version 2 on, a result has its name and fields."""
-
-    def error(self, **fields: int | str) -> ApplicationError:
-        """Return the error to raise."""
-        error = ApplicationError(self.code, self.template.format_map(fields))
-        error._refusal = self, fields  # noqa: SLF001 (not a subclass, because a service may store the class's name)
-        return error
 
     # --- any service
     INTERNAL = "internal", "the service failed: the log of a replica says where"
@@ -221,10 +228,6 @@ class RefusalKind(_Template):
 @unique
 class TypedRefusal(_Template):
     """A refusal by the typed layer.  Its text is promised to every client, so a result has the text in all versions."""
-
-    def error(self, **fields: int | str) -> ApplicationError:
-        """Return the error to raise."""
-        return ApplicationError(self.code, self.template.format_map(fields))
 
     CALL_MALFORMED = (
         BAD_OPERATION,

@@ -5,7 +5,6 @@ from collections.abc import Iterable
 from operator import itemgetter
 from typing import Final, Literal, TypeAlias
 
-from bft.errors import ApplicationError
 from bft.rules.refusals import RefusalKind, quoted_key
 
 ROOT: Final = "root"  #: the built-in role that has every right and every other role
@@ -68,7 +67,8 @@ class Grants:
     def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
         """Raise ApplicationError unless `may`; the error names the missing right."""
         if not self.may(access, start, end):
-            raise _denial(self.name, access, start, end)
+            kind, keys = _denial(start, end)
+            raise kind.error(name=self.name, access=access, **keys)
 
     @property
     def writes(self) -> bool:
@@ -80,17 +80,17 @@ class Grants:
         return role in self._roles or ROOT in self._roles
 
 
-def _denial(name: str, access: Access, start: bytes, end: bytes | None) -> ApplicationError:
-    """The refusal that describes the range best."""
+def _denial(start: bytes, end: bytes | None) -> tuple[RefusalKind, dict[str, str]]:
+    """The refusal that describes the range best, and its fields for the range."""
     if end == start + b"\0":
-        return RefusalKind.KEY_DENIED.error(name=name, access=access, key=quoted_key(start))
+        return RefusalKind.KEY_DENIED, {"key": quoted_key(start)}
     if end is None and not start:
-        return RefusalKind.ALL_KEYS_DENIED.error(name=name, access=access)
+        return RefusalKind.ALL_KEYS_DENIED, {}
     if end is None:
-        return RefusalKind.LAST_KEYS_DENIED.error(name=name, access=access, start=quoted_key(start))
+        return RefusalKind.LAST_KEYS_DENIED, {"start": quoted_key(start)}
     if start and start[:-1] == end[:-1] and start[-1:] < end[-1:] == bytes([start[-1] + 1]):
-        return RefusalKind.PREFIX_DENIED.error(name=name, access=access, prefix=quoted_key(start))
-    return RefusalKind.RANGE_DENIED.error(name=name, access=access, start=quoted_key(start), end=quoted_key(end))
+        return RefusalKind.PREFIX_DENIED, {"prefix": quoted_key(start)}
+    return RefusalKind.RANGE_DENIED, {"start": quoted_key(start), "end": quoted_key(end)}
 
 
 def _merged(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:

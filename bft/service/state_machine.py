@@ -57,6 +57,10 @@ class ReadStore(Protocol):
         """Count work that the store does not see, such as a loop over the bytes of a value; one unit is about 2 ns."""
         ...
 
+    def surcharge(self, work: int) -> None:
+        """As `charge`, for a price of bft's own that may be 0.  Then it does nothing, even after too much work."""
+        ...
+
     def range(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
@@ -99,7 +103,7 @@ class ReadWriteStore(ReadStore, Protocol):
 class ReadView:
     """A read-only view of a key space: the store that a query gets."""
 
-    __slots__ = ("_store", "charge", "count", "deferred", "get", "peek", "range")
+    __slots__ = ("_store", "charge", "count", "deferred", "get", "peek", "range", "surcharge")
 
     def __init__(self, store: ReadStore) -> None:
         self._store: Final = store
@@ -109,6 +113,7 @@ class ReadView:
         self.get: Final = store.get
         self.peek: Final = store.peek
         self.range: Final = store.range
+        self.surcharge: Final = store.surcharge
 
     @property
     def work(self) -> int:

@@ -89,7 +89,7 @@ class Table(Generic[K, V]):
         if after is not None:
             start, end = (start, min(end, self._key(after))) if reverse else (max(start, self._key(after) + b"\0"), end)
         rows = ctx.store.range(start, max(start, end), limit=limit, reverse=reverse)
-        ctx.store.charge(ctx.store.rules.prices.table_range)
+        ctx.store.surcharge(ctx.store.rules.prices.table_range)
         for key, data in rows:
             self._charge_key(ctx)
             texts = key[len(self._prefix) :].split(b"/", len(self._parts) - 1)
@@ -101,7 +101,7 @@ class Table(Generic[K, V]):
         return ctx.store.count(*self._range(leading))[0]
 
     def _charge_key(self, ctx: ReadContext) -> None:
-        ctx.store.charge(ctx.store.rules.prices.table_key * len(self._parts))
+        ctx.store.surcharge(ctx.store.rules.prices.table_key * len(self._parts))
 
     def _key(self, key: Any) -> bytes:
         if self._single is not None:

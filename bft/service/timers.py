@@ -49,7 +49,7 @@ class Timer(Method, Generic[P]):
         """
         encoded = self.arguments.encode(ctx, self.bound(*arguments, **named))
         _put(ctx, at_ns, Scheduled(b"%s,%s]" % (self.head, encoded), ctx.client_name))
-        ctx.store.charge(ctx.store.rules.prices.timer)
+        ctx.store.surcharge(ctx.store.rules.prices.timer)
 
 
 def timer(method: Callable[Concatenate[Any, Context, P], None]) -> Timer[P]:

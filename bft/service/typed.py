@@ -174,7 +174,7 @@ class Service(StateMachine):
         return self._execute(called, ctx, operation)
 
     def _called(self, ctx: ReadContext, call: bytes) -> _AnyOperation:
-        ctx.store.charge(ctx.store.rules.prices.call)
+        ctx.store.surcharge(ctx.store.rules.prices.call)
         called = self._operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0])
         if called is None or called.since > ctx.version:
             if not call.startswith(b'["'):

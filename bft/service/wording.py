@@ -166,6 +166,8 @@ def sentence_for(code: str, message: str) -> str:
     if kind is not None and kind.code == code:
         with suppress(ValueError, KeyError, RecursionError):
             fields = json.loads(encoded or "{}")
-            if type(fields) is dict:
-                return SENTENCES[kind].format_map(fields)
+            if type(fields) is dict and all(type(value) in (int, str) for value in fields.values()):
+                sentence = SENTENCES[kind].format_map(fields)
+                sentence.encode()  # raises for a lone surrogate
+                return sentence
     return message

@@ -85,6 +85,11 @@ class KeySpace:
             self._was_too_much = True
             raise RefusalKind.TOO_MUCH_WORK.error()
 
+    def surcharge(self, work: int) -> None:
+        """See `ReadStore.surcharge`."""
+        if work:
+            self.charge(work)
+
     @property
     def keeping_work(self) -> int:
         """See `ReadWriteStore.keeping_work`."""
@@ -158,8 +163,7 @@ class KeySpace:
             (leaf.keys[at], leaf, at) for leaf, run in runs for at in run
         )
         if written := self._changed_keys(low, high):
-            if prices.changed_key:
-                self.charge(prices.changed_key * len(written))
+            self.surcharge(prices.changed_key * len(written))
             unplaced = ((key, None, 0) for key in (reversed(written) if reverse else written))
             places = merge(places, unplaced, key=itemgetter(0), reverse=reverse)
         previous = None

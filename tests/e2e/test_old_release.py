@@ -1,6 +1,7 @@
 """The real release 0.1.0 and today's code in one cluster under load; tests/upgrade/scenario.py has the steps."""
 
 import itertools
+import json
 import os
 from pathlib import Path
 from typing import Final
@@ -9,11 +10,12 @@ import pytest
 
 from tests.programs import skip_unless_required
 from tests.upgrade import scenario
-from tests.upgrade.releases import MissingHistory, Release, old_release
+from tests.upgrade.releases import NEW, MissingHistory, Release, old_release
 from tests.upgrade.workloads import STORE, TYPED, Workload
 
-pytestmark = [pytest.mark.e2e, pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda workload: workload.name)]
+pytestmark = pytest.mark.e2e
 
+WORKLOADS: Final = pytest.mark.parametrize("workload", [STORE, TYPED], ids=lambda workload: workload.name)
 ROUNDS: Final = int(os.environ.get("UPGRADE_ROUNDS", "3"))  # of the slow test
 
 
@@ -26,6 +28,15 @@ def old() -> Release:
 
 
 @pytest.mark.timeout(900)  # the first test may have to install the old release
+def test_a_service_is_too_deep_at_the_same_depth_in_both_releases(old: Release) -> None:
+    """Otherwise a client that controls the depth could split a mixed cluster with one call."""
+    before, now = [json.loads(release.run("-m", "depths").stdout) for release in (old, NEW)]
+    assert now == before
+    assert all(480 < depth < 500 for depth in now.values())
+
+
+@WORKLOADS
+@pytest.mark.timeout(900)
 def test_a_cluster_of_0_1_0_is_upgraded_under_load_and_no_call_fails(
     old: Release, workload: Workload, tmp_path: Path
 ) -> None:
@@ -34,6 +45,7 @@ def test_a_cluster_of_0_1_0_is_upgraded_under_load_and_no_call_fails(
     scenario.run(old, workload, scenario.Form(protocol, pause_s=0.25, first_upgraded=[(1, 3)]), tmp_path)
 
 
+@WORKLOADS
 @pytest.mark.slow
 @pytest.mark.timeout(600 + 600 * ROUNDS)
 def test_a_cluster_with_the_default_parameters_survives_several_upgrades_and_rollbacks(

@@ -20,7 +20,7 @@ def lines() -> Iterator[str]:
     for module in (prices, limits, refusals, messages):
         constants = {name: value for name, value in vars(module).items() if name[0].isupper()}
         for name, value in constants.items():
-            if isinstance(value, EnumType):
+            if isinstance(value, EnumType) and value.__module__ == module.__name__:
                 yield from [f"{name}.{kind.name} = {kind.code}: {kind.template!a}" for kind in value]  # type: ignore[var-annotated]
             elif isinstance(value, int | str | bytes | tuple | Mapping):
                 yield from _lines(name, value)

@@ -17,5 +17,6 @@ async def test_a_connection_ends_with_its_input_only_if_it_has_tls(has_tls):
     served = Served(lambda: inner, Holdings("a client", dict.fromkeys(Limited, 1)))
     served.connection_made(transport)
     keeps_open = served.eof_received()
+    await asyncio.sleep(0)
     served.connection_lost(None)
     assert (keeps_open, transport.abort.called) == (not has_tls, has_tls)

@@ -1,12 +1,27 @@
 """A typed service's class, and the calls that any client may send to it."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
-from bft.service import ApplicationError, Context, ReadContext, Record, Service, Table, Topic, operation, query
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.versions import Versions
+from bft.service import (
+    OPERATION_WORK_MAX,
+    ApplicationError,
+    Context,
+    ReadContext,
+    Record,
+    Service,
+    Table,
+    Topic,
+    operation,
+    query,
+)
 from bft.service.calls import malformed_call
+from bft.service.results import encode_ok
 from bft.service.typed import DESCRIBE
 from bft.testing import ServiceHarness
 from tests.registry import Item, Registry
@@ -231,3 +246,19 @@ def test_a_result_of_another_type_is_a_bug_of_the_service():
 def test_the_description_is_written_once_however_often_clients_ask(harness):
     assert Registry.describe(1, documented=True) is Registry.describe(1, documented=True)
     assert harness.query(DESCRIBE) == Registry.describe(1, documented=True)
+
+
+def test_under_version_1_a_call_is_executed_after_its_service_has_caught_too_much_work():
+    class Wrapper(Service):
+        @operation
+        def ping(self, ctx: Context) -> int:
+            return 1
+
+        def apply(self, ctx: Context, operation: bytes) -> bytes:
+            with suppress(ApplicationError):
+                ctx.store.charge(OPERATION_WORK_MAX + 1)
+            return super().apply(ctx, operation)
+
+    state = ReplicatedState(Wrapper())
+    state.set_initial_versions(Versions(1, 1))
+    assert state.apply(Wrapper.ping.encode(), client=b"", client_name="ada", seq=1, time_ns=1) == encode_ok(b"1")

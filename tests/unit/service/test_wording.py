@@ -74,6 +74,20 @@ def test_a_services_own_refusal_keeps_its_text(beginning, rest):
     assert as_0_1_0_reads(result)
 
 
+@pytest.mark.parametrize("changed", [{"code": "own"}, {"message": "my own words"}])
+def test_a_service_may_make_a_refusal_of_the_framework_its_own(changed):
+    error = RefusalKind.LEASE_MISSING.error(lease=7)
+    vars(error).update(changed)
+    assert encode_refusal(error, RULES[2]) == encode_refusal(error, RULES[1])
+
+
+def test_an_error_of_the_framework_looks_as_if_a_service_had_made_it():
+    error = RefusalKind.LEASE_MISSING.error(lease=7)
+    made = ApplicationError(error.code, error.message)
+    assert (type(error), error.args, str(error)) == (type(made), made.args, str(made))
+    assert vars(error).items() >= vars(made).items()
+
+
 def test_the_longest_own_text_fits_the_decoder_of_0_1_0():
     assert as_0_1_0_reads(encode_refusal(ApplicationError("own", "bft:" + "\U0001fa77" * 300), RULES[2]))
 
@@ -91,6 +105,8 @@ def test_a_typed_refusal_has_its_promised_text_for_clients_of_both_releases():
         "bft:lease_missing [7]",
         'bft:lease_missing {"lease":',
         "bft:lease_missing " + "[" * 238,
+        'bft:lease_missing {"lease":[7]}',
+        'bft:lease_missing {"lease":"\\ud800"}',
         "bft:internal",  # under another code
     ],
 )

@@ -189,7 +189,7 @@ class ApplicationError(BftError):
     printable ASCII characters.  A replica cuts `message` after 256 characters.
     """
 
-    _bft_refusal: Any = None  # the kind and the fields, if `bft.rules.refusals` made the error
+    _bft_refusal: Any = None  # the kind, the fields and the text, if `bft.rules.refusals` made the error
 
     def __init__(self, code: str, message: str = "") -> None:
         super().__init__(message or code)

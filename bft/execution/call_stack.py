@@ -6,11 +6,12 @@ caches of one replica.  docs/coding/own-services.md says where the depth still d
 """
 
 from collections.abc import Callable, Iterator
+from functools import cache
+from operator import attrgetter
 from sys import getrecursionlimit, setrecursionlimit
 from typing import Any, Final, ParamSpec, TypeVar
 
 from bft.rules.limits import CALL_DEPTH_MAX
-from bft.rules.versions import Rules
 from bft.service import ReadWriteStore
 
 P = ParamSpec("P")
@@ -33,9 +34,15 @@ def _depth() -> int:
     """The depth as the interpreter counts it, which on 3.11 includes calls in C.  Only this error tells it."""
     try:
         setrecursionlimit(1)
-    except RecursionError as error:  # "cannot set the recursion limit to 1 at the recursion depth 12: ..."
-        return int(error.args[0].partition(":")[0].rpartition(" ")[2])
+    except RecursionError as error:
+        return _depth_in(error.args[0])
     raise AssertionError("no stack is that shallow")
+
+
+@cache
+def _depth_in(message: str) -> int:
+    """The message is "cannot set the recursion limit to 1 at the recursion depth 12: ..."."""
+    return int(message.partition(":")[0].rpartition(" ")[2])
 
 
 def uncounted(function: Callable[P, T]) -> Callable[P, T]:
@@ -77,9 +84,7 @@ class UncountedStore:
     def keeping_work(self) -> int:
         return self._store.keeping_work
 
-    @property
-    def rules(self) -> Rules:
-        return self._store.rules
+    rules = property(attrgetter("_store.rules"))  # without a frame, because a call reads it several times
 
     def range(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int | None = None, reverse: bool = False

@@ -26,12 +26,12 @@ def text_of(error: ApplicationError) -> str:
 
 def fields_of(error: ApplicationError) -> str:
     """Version 2: return the name and the fields, or a service's own text.  Raises AttributeError if it has neither."""
-    kind, fields = error._bft_refusal or (None, {})  # noqa: SLF001 (see `RefusalKind.error`)
+    kind, fields, text = error._bft_refusal or (None, {}, None)  # noqa: SLF001 (set by `RefusalKind.error`)
     # A service may have caught the framework's error, and have given it a code or a text of its own.
-    if type(kind) is not RefusalKind or error.code != kind.code or error.message != kind.text(**fields):
+    if type(kind) is not RefusalKind or error.code != kind.code or error.message != text:
         text = text_of(error)
         return OWN_TEXT_MARK + text if text.startswith(MARK) else text
-    head: str = MARK + kind.name.lower()
+    head: str = MARK + kind.lower_name
     if not fields:
         return head
     fields = {name: _cut(value) if isinstance(value, str) else value for name, value in fields.items()}

@@ -41,6 +41,7 @@ class _Template(Enum):
     def __init__(self, code: str, template: str) -> None:
         self.code: Final = code
         self.template: Final = template
+        self.lower_name: Final = self._name_.lower()  # as a result has it
 
     def text(self, **fields: int | str) -> str:
         return self.template.format_map(fields)
@@ -54,7 +55,7 @@ class _Template(Enum):
         """
         text = methodcaller("format_map", fields)(self.template)
         error = ApplicationError.__new__(ApplicationError, text)
-        vars(error).update(code=self.code, message=text, _bft_refusal=(self, fields))
+        vars(error).update(code=self.code, message=text, _bft_refusal=(self, fields, text))
         return error
 
 

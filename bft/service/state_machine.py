@@ -6,6 +6,7 @@ keeps nothing between calls except in the store, and reads no clock, randomness 
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
+from operator import attrgetter
 from typing import Any, Final, Protocol
 
 from msgspec import Struct
@@ -119,9 +120,7 @@ class ReadView:
     def work(self) -> int:
         return self._store.work
 
-    @property
-    def rules(self) -> Rules:
-        return self._store.rules
+    rules = property(attrgetter("_store.rules"))  # without a frame, because a call reads it several times
 
 
 class ReadContext(Struct, frozen=True, kw_only=True):

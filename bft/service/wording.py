@@ -150,7 +150,7 @@ SENTENCES: Final = {
     RefusalKind.CARD_PROOF: "the proof of a replica's key on the card is not a signature",
     RefusalKind.CARD_ADDRESS: "an address on the card has no valid host or no port",
 }
-_KINDS: Final = {MARK + kind.name.lower(): kind for kind in RefusalKind}
+_KINDS: Final = {MARK + kind.lower_name: kind for kind in RefusalKind}
 
 
 def sentence_for(code: str, message: str) -> str:

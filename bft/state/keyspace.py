@@ -87,8 +87,9 @@ class KeySpace:
 
     def surcharge(self, work: int) -> None:
         """See `ReadStore.surcharge`."""
-        if work:
-            self.charge(work)
+        self.work += work
+        if self.work > self.work_max and work:
+            self.charge(0)
 
     @property
     def keeping_work(self) -> int:

@@ -2,7 +2,7 @@
 
 from bft.execution.reads import Reads
 from bft.execution.replicated_state import ReplicatedState
-from bft.service import StateMachine
+from bft.service import ReadContext, StateMachine
 from bft.service.store_hooks import Poll
 
 
@@ -12,7 +12,10 @@ class AlteredReads(ReplicatedState):
     def __init__(self, service: StateMachine) -> None:
         super().__init__(service)
         self._true = Reads(self._workspace)
-        vars(self.reads).update(query=self.query, poll=self.poll, poll_events=self.poll_events)
+        vars(self.reads).update(answer=self._answer, poll=self.poll, poll_events=self.poll_events)
+
+    def _answer(self, context: ReadContext, operation: bytes) -> bytes:
+        return self.query(operation, client=context.client, client_name=context.client_name)
 
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
         return self._true.query(operation, client=client, client_name=client_name)

@@ -7,6 +7,7 @@ from itertools import accumulate
 from typing import Final, Self
 
 from bft.execution.activity import Activity, Occasion
+from bft.execution.request_budget import RequestBudget
 from bft.execution.service_calls import checked_result
 from bft.execution.workspace import Workspace
 from bft.rules.limits import OPERATION_WORK_MAX
@@ -66,9 +67,8 @@ class Operations:
         """Execute the operations of the request `number` in order, until the results or the work exhaust `budget`.
 
         Returns the encoded results (refusals where the service refused or failed) and the work.  That work, `budget`
-        and `work_max` are in the units of a request's cost: see `bft.rules.prices`.  Each operation has a
-        little work free, so that only expensive operations count.  An operation whose work or result exceeds
-        `work_max` is undone and has no result, and ends the request; without `work_max` there is at least one result.
+        and `work_max` are in the units of a request's cost: see `RequestBudget`.  An operation that the budget
+        postpones is undone and has no result, and ends the request; without `work_max` there is at least one result.
         With `is_query` the operations go to the service's `query`: they change nothing and use up no offset.
 
         Raises nothing that an operation can cause.  MemoryError comes from the host's condition: other replicas may
@@ -83,24 +83,22 @@ class Operations:
         position.time_ns = time_ns
         grants = workspace.in_force.policy.of(client_name)
         results: list[bytes] = []
-        work = 0
         together = len(operations) > 1 and self._calls.has_hooks and not is_query  # one operation gains nothing by it
         may_apply_many = self._calls.hooks.may_apply_many
         prices = keys.rules.prices
-        keys.work_max = OPERATION_WORK_MAX if work_max is None else work_max * prices.work_per_cost_unit
-        while budget > 0 and len(results) < len(operations):
+        allowed = RequestBudget(prices, budget, work_max)
+        while allowed.left > 0 and len(results) < len(operations):
+            keys.work_max = allowed.operation_work_max
             context = workspace.context(client, client_name, grants)
             operation = operations[len(results)]
             if together and may_apply_many(operation):
-                done = self._apply_many(context, operations, len(results), budget)
+                done = self._apply_many(context, operations, len(results), allowed.left)
                 # Not after a failure: otherwise a client could have operations executed and undone many times.
                 together = done is not None
                 if done:
-                    counted = prices.cost_of(keys.work, operations[len(results) :][: len(done)])
+                    allowed.spend(keys.work, operations[len(results) :][: len(done)], sum(map(len, done)))
                     position.offset += len(done)
                     results += done
-                    work += counted + prices.declared_operation * len(done)
-                    budget -= max(sum(map(len, done)), counted)
                     continue
             keys.begin()
             workspace.events.begin(context)
@@ -108,20 +106,18 @@ class Operations:
                 result, verdict = self._query_one(context, operation), _UNDO
             else:
                 result, verdict = self._apply_one(context, operation)
-            is_too_much = work_max is not None and (keys.work > keys.work_max or len(result) > work_max)
+            is_too_much = allowed.postpone_if_too_much(keys.work, result)
             self._end(len(results), is_kept=verdict is _KEEP and not is_too_much)
             if is_too_much:
                 break
             if verdict is _UNDO_FOR_SPACE:
                 workspace.note_refusal()
-            counted = prices.cost_of(keys.work, (operation,))
+            allowed.spend(keys.work, (operation,), len(result))
             position.offset += not is_query
             results.append(result)
-            work += counted + prices.declared_operation
-            budget -= max(len(result), counted)
         keys.work_max = OPERATION_WORK_MAX
         self._calls.on_activity(None)
-        return results, work
+        return results, allowed.cost + prices.declared_operation * len(results)
 
     def _end(self, index: int, *, is_kept: bool) -> None:
         """Keep or undo the writes and the events of the request's operation at `index`."""

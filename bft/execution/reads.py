@@ -6,8 +6,10 @@ from itertools import chain, islice
 from typing import Final, TypeVar
 
 from bft.execution.activity import Activity
+from bft.execution.request_budget import RequestBudget
 from bft.execution.service_calls import checked_result, unchecked
 from bft.execution.workspace import Workspace
+from bft.rules.limits import OPERATION_WORK_MAX
 from bft.service import ReadContext, Service
 from bft.service.results import encode_ok
 from bft.service.store_hooks import Changes, Poll
@@ -32,30 +34,37 @@ class Reads:
 
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
         """Return the encoded answer to a fast read."""
-        calls, context = self._calls, self._begin(client, client_name)
-        calls.on_activity(Activity("query", context.seq, client_name, 0, operation, 1))
-        result = calls.guarded(
-            self._describe if operation == DESCRIBE else calls.service.query,
+        return self.query_all((operation,), client=client, client_name=client_name, budget=1)[0]
+
+    def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
+        """Answer reads in order, as many as a request with this `budget` would hold; there is at least one result."""
+        keys, context = self._workspace.keys, self._workspace.read_context(client, client_name)
+        allowed = RequestBudget(keys.rules.prices, budget)
+        self._calls.on_activity(Activity("query", context.seq, client_name, 0, operations[0], len(operations)))
+        results: list[bytes] = []
+        for operation in operations:
+            keys.work_max = allowed.operation_work_max
+            result = self.answer(context, operation)
+            if allowed.postpone_if_too_much(keys.work, result):
+                break
+            results.append(result)
+            allowed.spend(keys.work, (operation,), len(result))
+            if allowed.left <= 0:
+                break
+        keys.work_max = OPERATION_WORK_MAX
+        self._calls.on_activity(None)
+        return results
+
+    def answer(self, context: ReadContext, operation: bytes) -> bytes:
+        """Return the encoded answer to one read of `query_all`.  A Byzantine replica overrides this."""
+        self._workspace.store.begin_query()
+        return self._calls.guarded(
+            self._describe if operation == DESCRIBE else self._calls.service.query,
             (context, operation),
             check=checked_result,
             on_failure=self._failure_result,
             is_ordered=False,
         )
-        calls.on_activity(None)
-        return result
-
-    def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
-        """Answer reads in order, as many as a request with this `budget` would hold; there is at least one result."""
-        keys = self._workspace.keys
-        cost_of = keys.rules.prices.cost_of
-        results: list[bytes] = []
-        for operation in operations:
-            result = self.query(operation, client=client, client_name=client_name)
-            results.append(result)
-            budget -= max(len(result), cost_of(keys.work, (operation,)))
-            if budget <= 0:
-                break
-        return results
 
     def _describe(self, context: ReadContext, _: bytes) -> bytes:
         """With the docstrings, which an ordered query must not show: they may differ between replicas."""

@@ -32,6 +32,7 @@ class Prices:
     operation_bytes_per_free_unit: int
     work_per_cost_unit: int  # the request's cost counts one unit for this much of the further work
     declared_operation: int  # the cost that stands for the free work, and to which the further work adds
+    budget_stretch: int  # see `bft.execution.request_budget`
     refusal: int  # to raise, roll back and encode it
 
     # --- the store
@@ -105,6 +106,7 @@ VERSION_1: Final = Prices(
     operation_bytes_per_free_unit=2,
     work_per_cost_unit=1,
     declared_operation=0,
+    budget_stretch=1,
     refusal=0,
     read=1024,
     write=2048,
@@ -163,6 +165,7 @@ VERSION_2: Final = replace(
     free=9216,
     work_per_cost_unit=2,
     declared_operation=OPERATION_COST,
+    budget_stretch=6,
     refusal=8192,
     kept_write=3072,
     range=4096,

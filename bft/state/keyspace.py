@@ -87,9 +87,10 @@ class KeySpace:
 
     def surcharge(self, work: int) -> None:
         """See `ReadStore.surcharge`."""
-        self.work += work
-        if self.work > self.work_max and work:
-            self.charge(0)
+        if self.work + work <= self.work_max:
+            self.work += work
+        elif work:
+            self.charge(work)
 
     @property
     def keeping_work(self) -> int:

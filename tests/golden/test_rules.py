@@ -123,7 +123,7 @@ def test_execution_charges_no_number_outside_the_rules() -> None:
     charged = []
     for path in EXECUTION:
         additions = [node for node in ast.walk(ast.parse(path.read_text())) if is_work(node)]
-        for charge in (*calls_in(path, "charge"), *additions):
+        for charge in (*calls_in(path, "charge", "surcharge"), *additions):
             indexes = {node.slice for node in ast.walk(charge) if isinstance(node, ast.Subscript)}
             numbers = [node for node in ast.walk(charge) if isinstance(node, ast.Constant) and type(node.value) is int]
             charged += [place(path, number) for number in numbers if number not in indexes]

@@ -52,6 +52,7 @@ _POLICY = "bft/governance/policy.py"
 _IN_FORCE = "bft/execution/in_force.py"
 _OPERATIONS = "bft/execution/operations.py"
 _READS = "bft/execution/reads.py"
+_REQUEST_BUDGET = "bft/execution/request_budget.py"
 _WORKSPACE = "bft/execution/workspace.py"
 _STATE = "bft/execution/replicated_state.py"
 _KEY_VALUE = "bft/kv/service.py"
@@ -2712,6 +2713,18 @@ MUTANTS = (
     ),
     Mutant(
         "typed: a timer can be set in the past", "bft/service/timers.py", "max(at_ns, ctx.time_ns + 1)", "max(at_ns, 0)"
+    ),
+    # --- a request's budget, and prices
+    Mutant("a stretched request keeps the full limit of work", _REQUEST_BUDGET, "self.cost > self._amount:", "False:"),
+    Mutant("a small request's budget stretches", _REQUEST_BUDGET, " if work_max is None else 1", ""),
+    Mutant(
+        "a postponed operation is free",
+        _REQUEST_BUDGET,
+        "        self.cost += max(0, self.operation_work_max) // self._prices.work_per_cost_unit\n",
+        "",
+    ),
+    Mutant(
+        "a timer's writes are kept for free", "bft/execution/timers.py", "keys.surcharge(keys.keeping_work)", "pass"
     ),
     # --- ordered queries
     Mutant("an ordered query goes to apply", _OPERATIONS, "            if is_query:\n", "            if False:\n"),

@@ -14,7 +14,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.execution.workspace import Workspace
 from bft.protocol.messages import Authenticated, Batch, Evidence, Prepare, ReplicaId
 from bft.protocol.parameters import Parameters
-from bft.service import StateMachine
+from bft.service import ReadContext, StateMachine
 from bft.service.store_hooks import Poll
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.conspiracy import Conspiracy
@@ -137,8 +137,8 @@ class _ByzantineReads(Reads):
         super().__init__(workspace)
         self._behaviour = behaviour
 
-    def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
-        return self._behaviour.answer(operation, super().query(operation, client=client, client_name=client_name))
+    def answer(self, context: ReadContext, operation: bytes) -> bytes:
+        return self._behaviour.answer(operation, super().answer(context, operation))
 
     def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         answer, quiet = super().poll(operation, since, client=client, client_name=client_name)

@@ -131,7 +131,7 @@ def test_only_an_administrators_admin_command_counts_for_no_tenant(is_administra
 
 
 def test_the_credit_for_deleted_keys_pays_for_no_large_value(bench):
-    txn = kv.encode_txn([], [kv.DeleteRange(b"k", b"l"), kv.Put(b"large", bytes(100_000))])
+    txn = kv.encode_txn([], [kv.DeleteRange(b"k", b"l"), kv.Put(b"large", bytes(LARGE))])
     assert [each.credit for each in bench.run(txn)] == [0, 0]
 
 

@@ -38,9 +38,9 @@ def test_a_bundle_that_searches_much_for_small_results_is_bounded(search: bytes)
     stage.order(1, register())
     puts = [encode_put(b"%d" % number, b"") for number in range(1000)]
     stage.order(2, operation(1, *puts))
-    happened = stage.order(3, operation(2, *[search] * 64))
+    happened = stage.order(3, operation(2, *[search] * 1024))
     (outcome,) = outcomes(happened)
-    assert 1 <= len(outcome.results) <= 32
+    assert 1 <= len(outcome.results) <= 64
 
 
 def test_a_request_after_a_long_search_waits_for_the_next_batch() -> None:

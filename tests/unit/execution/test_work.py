@@ -268,7 +268,8 @@ def test_operations_that_are_executed_together_count_for_their_work_beyond_the_f
 
 
 def test_the_work_of_operations_that_are_executed_together_ends_their_request():
-    assert executed_together(2 * FREE_WORK + 600 * COST_UNIT, 1000) == ([b"\0together"] * 4, 1200)
+    cost = 600 * PRICES.budget_stretch
+    assert executed_together(2 * FREE_WORK + cost * COST_UNIT, 1000) == ([b"\0together"] * 4, 2 * cost)
 
 
 @pytest.mark.parametrize("work_max", [None, 100_000])

@@ -1,0 +1,47 @@
+"""Decides where a request ends, so that its results and its work are bounded."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from bft.rules.limits import OPERATION_WORK_MAX
+from bft.rules.prices import Prices
+
+
+class RequestBudget:
+    """Each operation uses up its result's length or its cost, whichever is more.  The last one may overdraw.
+
+    From version 2 on, the budget stretches over several times its amount in cost, so that a full bundle of ordinary
+    calls fits one request.  What the stretch adds is taken from the limit of the following operations.  So a request
+    never costs more than the budget and one operation.
+
+    `work_max`, in units of cost, is a lower limit for each operation and each result.  Then nothing is stretched.
+    """
+
+    __slots__ = ("_amount", "_prices", "_stretch", "_work_max", "cost", "left", "operation_work_max")
+
+    def __init__(self, prices: Prices, amount: int, work_max: int | None = None) -> None:
+        self._prices: Final = prices
+        self._amount: Final = amount
+        self._work_max: Final = work_max
+        self._stretch: Final = prices.budget_stretch if work_max is None else 1
+        self.left = amount  # in bytes of results; the request ends when nothing is left
+        self.cost = 0  # so far, without the operations' free work
+        # The limit of the next operation, in units of work.
+        self.operation_work_max = OPERATION_WORK_MAX if work_max is None else work_max * prices.work_per_cost_unit
+
+    def spend(self, work: int, operations: Iterable[bytes], result_bytes: int) -> None:
+        """Count one operation, or several that were executed together."""
+        cost = self._prices.cost_of(work, operations)
+        self.cost += cost
+        self.left -= max(result_bytes, cost // self._stretch)
+        if self.cost > self._amount:
+            self.operation_work_max = OPERATION_WORK_MAX - (self.cost - self._amount) * self._prices.work_per_cost_unit
+
+    def postpone_if_too_much(self, work: int, result: bytes) -> bool:
+        """Return whether an operation exceeded a limit that a later request may not have, and so has to be undone."""
+        if self._work_max is not None:
+            return work > self.operation_work_max or len(result) > self._work_max
+        if self.cost <= self._amount or work <= self.operation_work_max:
+            return False
+        self.cost += max(0, self.operation_work_max) // self._prices.work_per_cost_unit
+        return True

@@ -44,6 +44,7 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
         mixed.settle()
         files = OldFiles(old, workload, cluster.directory, folder)
         files.make()
+        _assert_the_restart_is_missed(cluster.directory)
 
         for pair in form.first_upgraded:
             for replica in pair:
@@ -60,6 +61,12 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
         files.assert_archive_continues()
         files.assert_proofs_verify()
     files.assert_backup_restores()
+
+
+def _assert_the_restart_is_missed(cluster: Path) -> None:
+    """Today's commands notice that the replicas still run the old release."""
+    error = NEW.bft_error("cluster", "upgrade", cluster, code=ExitCode.UNAVAILABLE)
+    assert "newer than the one running at replica 0, 1, 2, 3" in error
 
 
 def _work_half_and_half(mixed: MixedCluster, load: Load, old: Release) -> None:

@@ -18,7 +18,7 @@ from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.doctor.divergence import explain_divergence
 from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.stopped_replicas import HANGS, explain_silence
-from bft.ops.governance.upgrade import NotYet, next_versions
+from bft.ops.governance.upgrade import NotYet, next_versions, older_bft_advice
 from bft.ops.journal.reach import journal_notes
 from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge, stuck
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
@@ -57,13 +57,15 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *differences,
         *silences,
     ]
-    notes = [*_newer_version(observations, quorums), *(_slow_python() if cluster.local else ())]
+    notes = [*_newer_version(cluster, observations, quorums), *(_slow_python() if cluster.local else ())]
     notes += [*_raised_timeouts(observations), *journal_notes(observations)]
     return replace(verdict, findings=tuple(findings)), notes
 
 
-def _newer_version(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
-    """A note if the replicas could execute by a newer version: the last step of an upgrade is easily forgotten."""
+def _newer_version(cluster: ClusterDirectory, observations: Sequence[Observation], quorums: Quorums) -> list[str]:
+    """A note that names the next step of an upgrade, which is easily forgotten."""
+    if advice := older_bft_advice(cluster.directory, observations, quorums):
+        return [advice]
     try:
         wanted = next_versions(observations, quorums)
     except NotYet:

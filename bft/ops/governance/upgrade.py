@@ -51,27 +51,35 @@ def upgrade_cluster(
         report(f"note: no replica runs the code that is installed here, {installed[:12]}: `{restart}` starts it")
     wanted = next_upgrade(observations, quorums, without=without)
     if wanted is None:
-        report(nothing_to_do(cluster.directory, observations))
+        if advice := older_bft_advice(cluster.directory, observations, quorums):
+            raise NotYet(f"nothing was changed: {advice}")
+        report("nothing to do: the replicas know no newer version")
     while wanted is not None:
         _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report, reason=reason)
         observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
         with_code = f", with the code {wanted.code}" * bool(wanted.code)
-        report(f"all replicas that answer execute by version {wanted.versions}{with_code}")
+        behind = [o.id for o in observations if o.reachable and _is_before(o, wanted)]
+        for replica in behind:
+            report(f"replica {replica} was not waited for: it counts as faulty until it has the new version")
+        switched = "the other" if behind else "all"
+        report(f"{switched} replicas that answer execute by version {wanted.versions}{with_code}")
         wanted = next_upgrade(observations, quorums, without=without)
     for o in observations:
         if not o.reachable:
             report(f"replica {o.id} does not answer: it needs the new version too")
 
 
-def nothing_to_do(directory: Path, observations: Sequence[Observation]) -> str:
-    """Explain why there is no upgrade.  Often a newer bft is installed, but the replicas have not restarted yet."""
-    outdated = [o.id for o in observations if o.reachable and claimed_versions(o)[1].bft < NEWEST]
-    if not outdated:
-        return "nothing to do: the replicas know no newer version"
-    names = ", ".join(map(str, outdated))
+def older_bft_advice(directory: Path, observations: Sequence[Observation], quorums: Quorums) -> str:
+    """Name the replicas that keep the cluster from the newest rules of the bft that is installed here; "" if none does.
+
+    Usually that bft has been installed, and the replicas have not restarted yet.
+    """
+    older = [o.id for o in observations if o.reachable and claimed_versions(o)[1].bft < NEWEST]
+    if not older or versions_in_force(observations, quorums).bft >= NEWEST:
+        return ""
     return (
-        f"nothing to do yet: the bft that is installed here is newer than that of replica {names}: "
-        f"install it there, restart with `bft cluster restart {quote(str(directory))}`, and run this command again"
+        f"the bft that is installed here is newer than the one running at replica {', '.join(map(str, older))}: "
+        f"install it on any other machines, and restart with `bft cluster restart {quote(str(directory))}`"
     )
 
 

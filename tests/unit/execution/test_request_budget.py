@@ -10,8 +10,20 @@ from bft.protocol.parameters import Parameters
 from bft.rules.prices import SMALL
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST, RULES
-from bft.service import OPERATION_WORK_MAX, Context, ReadContext, Service, StateMachine, Table, operation, query
+from bft.service import (
+    OPERATION_WORK_MAX,
+    ApplicationError,
+    Context,
+    ReadContext,
+    Service,
+    StateMachine,
+    Table,
+    operation,
+    query,
+    timer,
+)
 from bft.service.results import encode_ok, has_code, is_ok
+from bft.testing import ServiceHarness
 
 BUDGET = Parameters(n=4).result_bytes_max
 BUNDLE = ClientSettings().bundle_operations_max
@@ -113,3 +125,31 @@ def test_the_budget_does_not_stretch_in_version_1():
     state = ReplicatedState(Worker())
     state.set_initial_versions(Versions(1, 1))
     assert len(execute(state, working(*[BUDGET // 4 + RULES[1].prices.free] * 9))[0]) == 4
+
+
+class Filler(Service):
+    rows = Table[int, int]()
+
+    @operation
+    def fill(self, ctx: Context, count: int) -> None:
+        for number in range(count):
+            self.rows.put(ctx, number, 0)
+
+    @operation
+    def fill_later(self, ctx: Context, count: int) -> None:
+        self.fill_now.schedule(ctx, 0, count)
+
+    @timer
+    def fill_now(self, ctx: Context, count: int) -> None:
+        for number in range(count):
+            self.rows.put(ctx, number, 0)
+
+
+def test_a_timer_may_write_no_more_than_an_operation():
+    harness = ServiceHarness(Filler())
+    with pytest.raises(ApplicationError, match="too much"):
+        harness.service(Filler).fill(7000)
+    harness.service(Filler).fill_later(7000)
+    with pytest.raises(ApplicationError, match="ApplicationError") as failed:
+        harness.wait(1)
+    assert "too much" in str(failed.value.__cause__)

@@ -9,7 +9,7 @@ import pytest
 from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.governance.versions import UpgradeCommand, Versions
-from bft.ops.governance.upgrade import NotYet, next_upgrade, next_versions, nothing_to_do
+from bft.ops.governance.upgrade import NotYet, next_upgrade, next_versions, older_bft_advice
 from bft.ops.status.observation import Observation
 from bft.rules.versions import NEWEST
 
@@ -100,6 +100,12 @@ def test_no_code_is_proposed_that_less_than_a_quorum_runs() -> None:
 
 def test_an_upgrade_that_comes_before_the_restart_names_the_replicas_with_the_older_bft() -> None:
     newest = new(known=f"{NEWEST}.1")
-    advice = nothing_to_do(Path("prod"), observed(OLD, newest, OLD, None))
-    assert "newer than that of replica 0, 2: install it there, restart with `bft cluster restart prod`" in advice
-    assert nothing_to_do(Path("prod"), observed(*[newest] * 4)) == "nothing to do: the replicas know no newer version"
+    advice = older_bft_advice(Path("prod"), observed(OLD, newest, OLD, None), FOUR)
+    assert "running at replica 0, 2: " in advice
+    assert advice.endswith("`bft cluster restart prod`")
+    assert older_bft_advice(Path("prod"), observed(*[newest] * 4), FOUR) == ""
+
+
+def test_a_replica_that_claims_an_older_bft_does_not_make_a_finished_upgrade_fail() -> None:
+    upgraded = new(f"{NEWEST}.1", f"{NEWEST}.1")
+    assert older_bft_advice(Path("prod"), observed(OLD, *[upgraded] * 3), FOUR) == ""

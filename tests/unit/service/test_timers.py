@@ -136,31 +136,3 @@ def test_a_time_in_the_past_does_not_put_a_timer_ahead_of_those_that_are_due():
     state = ReplicatedState(Alarms())
     state.apply(Alarms.set.encode("a", -5), client=bytes(32), client_name="alice", seq=1, time_ns=10 * SECOND)
     assert state.timers.due_ns == 10 * SECOND + 1
-
-
-class Filler(Service):
-    rows = Table[int, int]()
-
-    @operation
-    def fill(self, ctx: Context, count: int) -> None:
-        for number in range(count):
-            self.rows.put(ctx, number, 0)
-
-    @operation
-    def fill_later(self, ctx: Context, count: int) -> None:
-        self.fill_now.schedule(ctx, 0, count)
-
-    @timer
-    def fill_now(self, ctx: Context, count: int) -> None:
-        for number in range(count):
-            self.rows.put(ctx, number, 0)
-
-
-def test_a_timer_may_write_no_more_than_an_operation():
-    harness = ServiceHarness(Filler())
-    with pytest.raises(ApplicationError, match="too much"):
-        harness.service(Filler).fill(7000)
-    harness.service(Filler).fill_later(7000)
-    with pytest.raises(ApplicationError, match="ApplicationError") as failed:
-        harness.wait(1)
-    assert "too much" in str(failed.value.__cause__)

@@ -96,7 +96,7 @@ def test_the_key_value_commands_do_what_they_say(running: Cluster) -> None:
     history = running.directory / "history.receipt"
     running.bft("call", "--hex", "940701c400c0", "--json", "--receipt", history, *where)
     assert "events 1 '' None" in running.bft("receipt", "verify", history, *where)
-    assert "bad_operation: not an operation of the key-value service" in running.bft(
+    assert "bad_operation: not a valid operation of the key-value service" in running.bft(
         "call", "nonsense", *where, code=ExitCode.FAILED
     )
 

@@ -14,7 +14,7 @@ from tests.e2e.harness import Cluster, set_protocol, stop
 from tests.upgrade.load import Load
 from tests.upgrade.mixed_cluster import PATIENT, REPLICAS, MixedCluster, status_at
 from tests.upgrade.releases import NEW, Release
-from tests.upgrade.workloads import Workload
+from tests.upgrade.workloads import STORE, Workload
 
 _VIEW_CHANGES_MAX: Final = 8
 
@@ -44,7 +44,8 @@ def run(old: Release, workload: Workload, form: Form, folder: Path) -> None:
         mixed.settle()
         files = OldFiles(old, workload, cluster.directory, folder)
         files.make()
-        _assert_the_restart_is_missed(cluster.directory)
+        if workload is STORE:  # with a typed service, the command would approve the code
+            _assert_the_restart_is_missed(cluster.directory)
 
         for pair in form.first_upgraded:
             for replica in pair:

@@ -64,6 +64,8 @@ def upgrade_cluster(
         switched = "the other" if behind else "all"
         report(f"{switched} replicas that answer execute by version {wanted.versions}{with_code}")
         wanted = next_upgrade(observations, quorums, without=without)
+    if advice := older_bft_advice(cluster.directory, observations, quorums):  # only the service was upgraded
+        report(f"note: {advice}")
     for o in observations:
         if not o.reachable:
             report(f"replica {o.id} does not answer: it needs the new version too")

@@ -968,6 +968,7 @@ class Replica:
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
         self._context.broadcast(self._status())
         self._release_ahead()
+        self._state_server.release_expired()
         self._vote_for_checkpoints()
         self._amnesia.ask()
         self._view_changes.reconsider()

@@ -470,6 +470,7 @@ class StateServer:
         # By reader, with one entry for all backups: the checkpoint that is read, and the lease's end, monotonic.
         self._leases: dict[int, tuple[Seq, int]] = {}
         self._replaced_ns: dict[Seq, int] = {}  # since when each checkpoint is kept below the stable one, monotonic
+        self._stable: Seq = 0  # of the last `release`
         self._behind_until_ns = 0  # a peer that claims to be behind counts as behind until then, monotonic
 
     def on_status(self, status: Status) -> None:
@@ -493,7 +494,7 @@ class StateServer:
 
     def release(self, stable: Seq) -> None:
         """Release checkpoints below the stable checkpoint, except each reader's and a milestone for lagging peers."""
-        now_ns = self._context.now_ns
+        self._stable, now_ns = stable, self._context.now_ns
         self._leases = {reader: lease for reader, lease in self._leases.items() if lease[1] > now_ns}
         keep = {seq for seq, _ in self._leases.values()}
         if now_ns < self._behind_until_ns:
@@ -501,6 +502,11 @@ class StateServer:
         self._replaced_ns = {seq: self._replaced_ns.get(seq, now_ns) for seq in sorted(keep) if seq < stable}
         young = [seq for seq, since_ns in self._replaced_ns.items() if now_ns < since_ns + _SERVE_AGE_MAX_NS]
         self._checkpoints.release_below(stable, keep=frozenset(young))
+
+    def release_expired(self) -> None:
+        """Release the kept checkpoints whose time is over, because an idle cluster takes no further checkpoint."""
+        if self._replaced_ns:
+            self.release(self._stable)
 
 
 def milestones(parameters: Parameters) -> int:

@@ -210,6 +210,17 @@ def test_a_reader_keeps_a_replaced_checkpoint_for_ten_minutes_and_no_longer() ->
     assert is_served == [True] * 31 + [False] * 5
 
 
+def test_an_idle_replica_releases_a_replaced_checkpoint_when_its_reader_has_finished() -> None:
+    """Otherwise deleted data stayed on the full disks of an idle cluster, because a peer had just fetched the state."""
+    honest, donor = Donor(), Donor()
+    donor.receive(LAGGARD, FetchState(4, (b"",)))
+    honest.four_more()
+    donor.four_more()
+    assert states_kept(donor) == states_kept(honest) + 1
+    donor.wait(40 * SECOND)
+    assert states_kept(donor) == states_kept(honest)
+
+
 def test_readers_that_ask_for_every_checkpoint_keep_one_each_and_all_backups_together_one() -> None:
     honest, donor = Donor(), Donor()
     for _ in range(10):

@@ -968,8 +968,8 @@ class Replica:
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
         self._context.broadcast(self._status())
         self._release_ahead()
-        self._state_server.release_expired()
         self._vote_for_checkpoints()
+        self._state_server.release_expired()
         self._amnesia.ask()
         self._view_changes.reconsider()
         self._retarget()

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from bft.rules.versions import NEWEST, RULES
 from bft.service import ApplicationError, Meta, ReadContext, Service, query
 from tests.registry import Circle, Colour, Name, Place, Size, Square
 
@@ -46,7 +47,7 @@ def operation_with(declared: Any) -> Any:
 
 
 OPERATIONS = [(operation_with(declared), values) for declared, values in TYPES]
-CONTEXT = SimpleNamespace(version=1, store=SimpleNamespace(charge=lambda _: None))
+CONTEXT = SimpleNamespace(version=1, store=SimpleNamespace(charge=lambda _: None, rules=RULES[NEWEST]))
 
 
 def verdict(decode: Callable[..., object], *arguments: object) -> str:

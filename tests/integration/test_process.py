@@ -233,7 +233,7 @@ def break_cluster(home: Path) -> None:
 
 
 def upgrade_cluster(home: Path) -> None:
-    edit(home / "cluster.toml", 'execution = "1.1"', 'execution = "3.1"')
+    edit(home / "cluster.toml", "threshold =", 'execution = "3.1"\nthreshold =')
 
 
 def damage_data(home: Path) -> None:

@@ -40,7 +40,6 @@ from bft.rules.limits import CLOCK_ERROR_NS
 _COMMIT_NS = 500 * MS  # a batch that takes longer from proposal to execution makes the clock run slow
 _AHEAD_NS = CLOCK_ERROR_NS - _COMMIT_NS  # a backup votes at once for a reading so far ahead of the backup's own
 _EMPTY_BATCH_GAP_NS = 25 * MS  # between the readings of any batch and of an empty batch for work that is due
-_HELD_BACK_MAX_NS = 30_000_000_000  # a primary may lose so much, plus three quarters of its time as primary
 
 
 class AgreedClock:
@@ -49,6 +48,7 @@ class AgreedClock:
     def __init__(self, context: ReplicaContext, execution: Execution) -> None:
         self._context = context
         self._execution = execution
+        self._lag_max_ns = context.parameters.thresholds.clock_lag_max_ns
         self._offset_ns: int | None = None  # None until a batch was executed: the clock begins as a wall clock
         self._claims: dict[ReplicaId, tuple[Seq, int]] = {}  # by peer: the last executed batch, and the offset
         self._view_began: tuple[int, int] | None = None  # when the view began, monotonic, and the offset then
@@ -201,7 +201,7 @@ class AgreedClock:
             return 0
         began_ns, offset_ns = self._view_began
         held_back_ns = self._context.now_ns + offset_ns - batch.clock_ns
-        return held_back_ns - _HELD_BACK_MAX_NS - (self._context.now_ns - began_ns) * 3 // 4
+        return held_back_ns - self._lag_max_ns - (self._context.now_ns - began_ns) * 3 // 4
 
     def enter_view(self) -> None:
         self._view_began = None if self._offset_ns is None else (self._context.now_ns, self._offset_ns)
@@ -221,7 +221,7 @@ class AgreedClock:
             return
         for batch in reproposed:
             is_late = batch.seq > executed[needed - 1] and batch.digest != NULL_DIGEST
-            if is_late and self.read_ns() - batch.clock_ns < _HELD_BACK_MAX_NS:
+            if is_late and self.read_ns() - batch.clock_ns < self._lag_max_ns:
                 self._count_from(batch.clock_ns)
 
     def on_executed(self, batch: Batch) -> None:

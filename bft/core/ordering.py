@@ -35,8 +35,6 @@ from bft.protocol.messages import (
     Seq,
 )
 
-_IN_FLIGHT_BYTES_MIN = 1 << 18
-
 
 class Ordering:
     """Assigns batches to sequence numbers in the current view, and collects the votes on the batches."""
@@ -71,7 +69,7 @@ class Ordering:
         On a slow link a small request then waits for a single large request, and not for a pipeline of them.
         """
         in_flight = sum([slot.batch.size for slot in self.log.beyond(last_executed) if slot.batch is not None])
-        window = max(_IN_FLIGHT_BYTES_MIN, self._bytes_lately() // 2)
+        window = max(self._context.parameters.thresholds.in_flight_bytes_min, self._bytes_lately() // 2)
         return min(window - in_flight, self._context.parameters.batch_bytes_max)
 
     def on_executed(self, batch: Batch) -> None:

@@ -17,7 +17,7 @@ from bft.config import ClusterConfig, ReplicaConfig
 from bft.config.runtime import runtime_of
 from bft.core import effects as fx
 from bft.core.effects import Effect
-from bft.core.events import DiskMeasured, Event, Received, Start, TransferLeadership
+from bft.core.events import DiskMeasured, Event, Start, TransferLeadership
 from bft.core.replica import Replica
 from bft.errors import ConfigurationError
 from bft.execution.executor import BatchExecutor
@@ -43,8 +43,9 @@ from bft.node.scrub import Scrubber
 from bft.node.service_watch import ServiceWatch
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.proofs.state_proof import StateProof
-from bft.protocol.messages import CheckpointCertificate, DiskRoom, Seq, StableCheckpoint
+from bft.protocol.messages import CheckpointCertificate, DiskRoom, Seq
 from bft.protocol.parameters import MS
+from bft.rounds.epoch_end import Succession
 from bft.rounds.greeting import client_refusal, peer_refusal
 from bft.rounds.ports import JournalPorts, Ports
 from bft.rounds.rounds import Rounds
@@ -286,7 +287,7 @@ class Node:
         except MemoryError:
             with self.watch.blaming():
                 raise
-        if self.rounds.has_ended and not self._over.done():
+        if self.rounds.epoch_end.is_reached and not self._over.done():
             self._advance_epoch()
         return due_ns
 
@@ -336,39 +337,28 @@ class Node:
             for connection in self.rounds.connections.of_clients:
                 connection.transport.send(frame)
                 connection.transport.flush()
-            self._over.set_result(NextEpoch(epochs, self._detach(), amnesiac=self.core.is_amnesiac))
-
-    def _detach(self) -> EpochHandoff | None:
-        if self.core.is_amnesiac:
-            return None
-        is_first = self._is_first_here() or self.core.asked_before(self.core.stable.seq)
-        return EpochHandoff(self._state, self.data, self.network.detach(), is_first, self._observations.history)
-
-    def _is_first_here(self) -> bool:
-        """Whether no earlier process of this replica can have signed anything in this epoch."""
-        return self._handoff is not None and self._handoff.is_first
+            self._leave_epoch(epochs, self.rounds.epoch_end.advance())
 
     def _follow(self, proofs: bytes) -> None:
         """Follow a peer's proofs to a later epoch. Raises InvalidMessage if the proofs are invalid."""
         epochs = self._epochs.follow(proofs)
-        if self.core.is_over and not (self.core.is_amnesiac or self.core.repairing):
-            # The next epoch may need this replica's copy of the state, so the state goes to disk first
-            # (`Rounds.has_ended`).  The peers have left the epoch, and no longer say that the checkpoint is stable.
-            certificate = certificate_in(epochs.proofs[len(self._epochs.proofs)], self.config.cluster)
-            others = [vote.message.replica for vote in certificate.checkpoints if vote.message.replica != self.core.id]
-            self.rounds.post(Received(others[0], StableCheckpoint(certificate)))
-        elif not self._over.done():
-            self._over.set_result(NextEpoch(epochs, None, amnesiac=self.core.is_amnesiac))
+        certificate = certificate_in(epochs.proofs[len(self._epochs.proofs)], self.config.cluster)
+        succession = self.rounds.epoch_end.follow(certificate)
+        if succession is not None and not self._over.done():
+            self._leave_epoch(epochs, succession)
+
+    def _leave_epoch(self, epochs: Epochs, succession: Succession) -> None:
+        handoff = None
+        if succession.keeps_state:
+            ports = self.network.detach()
+            handoff = EpochHandoff(self._state, self.data, ports, succession.is_first, self._observations.history)
+        self._over.set_result(NextEpoch(epochs, handoff, amnesiac=succession.is_amnesiac))
 
     # --- start
 
     def _start(self) -> Start:
-        """Every process asks the peers for this replica's earlier votes, because the files may be an old copy.
-
-        Files of an earlier epoch hide the votes of later epochs, so even a replica that advances to the next epoch has
-        to be sure that no later epoch had begun.
-        """
-        if self._is_first_here():
+        """Every process asks the peers for this replica's earlier votes, because the files may be an old copy."""
+        if self._handoff is not None and self._handoff.is_first:
             return Start()
         if self._is_amnesiac:
             lost = str(self.config.data)

@@ -24,6 +24,27 @@ ORIGIN = Beginning()  # of a new cluster
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Thresholds:
+    """Spans of time and sizes that no file sets.  The simulator scales them down, so that a short run reaches each."""
+
+    clock_lag_max_ns: int = 30 * SECOND  # a primary may hold the agreed clock back by this much
+    transfer_lease_ns: int = 30 * SECOND  # a checkpoint that a peer is reading is kept this long after its last query
+    transfer_age_max_ns: int = 600 * SECOND  # and no longer than this, so that a reader cannot keep deleted data
+    transfer_cheap_bytes: int = 32 << 10  # a query this small may go to a second peer immediately
+    milestone_intervals: int = 16  # checkpoints between two milestones, which peers keep for a lagging replica
+    repair_intervals: int = 16  # a state that goes wrong again within this many checkpoints will always do so
+    handover_ns: int = 5 * SECOND  # a primary that is about to stop waits this long for a checkpoint
+    in_flight_bytes_min: int = 256 << 10  # a primary may always have this much in flight
+    resent_slots: int = 16  # the unfinished slots for which a stalled replica repeats its votes
+    resent_proposals: int = 4  # and its proposals
+    fetched_bodies: int = 16  # in one FETCH-BODIES
+    large_batch_bytes: int = 64 << 10  # a larger batch is not repeated while the first copy may still be in transit
+    commits_measured: int = 16  # the recent commit times against which a backup compares the primary
+    late_proposals: int = 8  # late proposals, less two for each prompt one, until a backup finds the primary slow
+    prompt_proposals: int = 256  # prompt proposals until a backup tolerates less delay again
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Parameters:
     """Sizes, limits and timeouts of the protocol; times in nanoseconds. Raises ValueError for unworkable values."""
 
@@ -71,6 +92,7 @@ class Parameters:
     transfer_nodes_max: int = 256  # nodes asked for in one FetchState
     transfer_bytes_max: int = 1 << 20  # answer to one Fetch*
     transfer_timeout_ns: int = 1 * SECOND  # until another peer is asked
+    thresholds: Thresholds = Thresholds()
 
     @property
     def silence_max_ns(self) -> int:

@@ -21,6 +21,7 @@ from bft.protocol.parameters import MS, Parameters
 from bft.rounds.accounts import AccountedConnection, Frame
 from bft.rounds.answers import Answers
 from bft.rounds.connections import Connections
+from bft.rounds.epoch_end import EpochEnd
 from bft.rounds.fair_share import FairShare
 from bft.rounds.gate import Gate, JournalFrame
 from bft.rounds.journal import JournalKeeper
@@ -61,6 +62,7 @@ class Rounds:
         self.outgoing: Final = Outgoing(self.connections, ports)
         self.journal: Final = JournalKeeper(core, executor, self.connections, self.outgoing, ports)
         self.saves: Final = Saves(state, self.journal, ports, self.post)
+        self.epoch_end: Final = EpochEnd(core, self.saves, self.post)
         self.answers: Final = Answers(
             core,
             state,
@@ -93,6 +95,7 @@ class Rounds:
 
     def start(self, start: Start) -> None:
         """The first round, before any connection is open."""
+        self.epoch_end.on_start(start)
         self.saves.on_stable(self._core.stable)  # a new replica also saves the initial state of its first epoch
         self.step(*((start, StateDamaged()) if self._is_lost else (start,)))
 
@@ -114,12 +117,6 @@ class Rounds:
         """Whether a planned stop has to wait: this replica leads, and the connected peers alone are a quorum."""
         connected = sum(map(self.connections.is_connected, self.accounts.peers))
         return self._core.blocks_shutdown and connected >= self._core.quorums.quorum
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the next epoch may begin: the last checkpoint of this epoch is certified and on disk."""
-        core = self._core
-        return core.is_over and not core.repairing and self.saves.durable >= core.stable.seq >= core.last_executed
 
     def stop(self) -> None:
         """Stop in order: write the last record.  The earlier rounds' messages still leave, but no round may follow."""

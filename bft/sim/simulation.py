@@ -328,7 +328,7 @@ class Simulation(Carrier):
         healed_ns = scheduler.now_ns + self.options.fault_phase_ns
         deadline_ns = healed_ns + self.options.liveness_timeout_ns
         scheduler.run_until(scheduler.now_ns + chance.randrange(self.options.fault_phase_ns // 2))
-        while not all(host.up and host.rounds.has_ended for host in self.correct):
+        while not all(host.up and host.rounds.epoch_end.is_reached for host in self.correct):
             if scheduler.now_ns >= deadline_ns:
                 raise Violation(f"the epoch does not end; {self._why_stuck()}", event=self.checker.events, now_ns=0)
             self.clients[0].propose(CommandKind.MEMBERS, symbolic_change(self.members.begun))

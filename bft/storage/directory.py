@@ -29,7 +29,16 @@ from bft.protocol.messages import Seq
 from bft.storage.disk_space import DiskSpace
 from bft.storage.files import remove, rename, sync_directory, touch
 from bft.storage.journal import JournalWriter
-from bft.storage.records import RecordType, WalEntry, decode_records, encode_record, epoch_begins, of_epoch, retained
+from bft.storage.records import (
+    WalEntry,
+    decode_records,
+    encode_record,
+    epoch_begins,
+    has_noted_loss,
+    of_epoch,
+    retained,
+    still_needed,
+)
 from bft.storage.snapshot import Saved, SnapshotStore, salvage_if_reported
 from bft.storage.wal import SEGMENT_BYTES, FileWal, MemoryWal, Wal
 from bft.storage.wal_batches import WalBatches
@@ -230,7 +239,7 @@ class DataDirectory:
         snapshots = SnapshotStore(path, identity, limits, sync=sync)
         try:
             disk_space.keep_reserve()
-            if any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries):
+            if has_noted_loss(entries):
                 remove(path / LOST)
             amnesiac = (path / LOST).exists()
             saved = snapshots.load()
@@ -241,7 +250,7 @@ class DataDirectory:
                     "from the others"
                 )
             if saved is not None:
-                entries = [entries[i] for i in retained([(entry.type, entry.seq) for entry in entries], seq)]
+                entries = still_needed(entries, seq)
             batches = WalBatches(wal, limits)
             records = decode_records(load(entries), limits, truncated=seq, index=batches.index)
         except BaseException:

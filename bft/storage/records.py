@@ -121,6 +121,16 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
     ]
 
 
+def still_needed(entries: Sequence[E], truncated: Seq) -> list[E]:
+    """The entries that `retained` keeps."""
+    return [entries[position] for position in retained([(entry.type, entry.seq) for entry in entries], truncated)]
+
+
+def has_noted_loss(entries: Iterable[_Head]) -> bool:
+    """Whether the entries of an epoch tell how far a recovery from a lost disk has come, so that no marker has to."""
+    return any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries)
+
+
 def epoch_begins(after: Seq) -> WalEntry:
     """The first entry of an epoch that begins after this checkpoint, in the WAL of the epoch before."""
     return WalEntry(RecordType.EPOCH, after, b"")
@@ -160,17 +170,31 @@ def decode_records(
 
     Raises DataDirectoryError if a later batch is missing, and ForeignDataError as `decode_record`.
     """
-    index = index or BatchIndex()
-    for entry in entries:
-        record = decode_record(entry, limits)
+    records = (decode_record(entry, limits) for entry in entries)
+    return with_batches(records, truncated=truncated, index=index or BatchIndex())
+
+
+def with_batches(records: Iterable[Record], *, truncated: Seq, index: BatchIndex) -> Iterator[Record]:
+    """The records, without the votes up to `truncated` whose batch is gone.  Raises as `decode_records`."""
+    for record in records:
         index.note(record)
-        if not isinstance(record, AcceptedAgain) or (entry.seq, record.header.message.digest) in index:
+        if not isinstance(record, AcceptedAgain):
             yield record
-        elif entry.seq > truncated:  # a replica that forgot the vote could contradict it
+            continue
+        header = record.header.message
+        if (header.seq, header.digest) in index:
+            yield record
+        elif header.seq > truncated:  # a replica that forgot the vote could contradict it
             raise DataDirectoryError(
-                f"the WAL is damaged: batch {entry.seq} is missing, though a later record refers to it; "
+                f"the WAL is damaged: batch {header.seq} is missing, though a later record refers to it; "
                 "`bft replica repair` sets this replica's data aside and rejoins from its peers"
             )
+
+
+def head_of(record: Record) -> tuple[RecordType, int]:
+    """The type and the sequence number of the record's entry."""
+    type_, seq_of, _ = _WRITERS[type(record)]
+    return type_, seq_of(record)
 
 
 def encode_record(record: Record) -> WalEntry:

@@ -898,7 +898,7 @@ MUTANTS = (
         "self._long = max(0, self._long)",
     ),
     Mutant("a slow network counts against the primary", _SLOW_PRIMARY, "_TIMES_A_COMMIT = 4", "_TIMES_A_COMMIT = 0"),
-    Mutant("nobody is slow", _SLOW_PRIMARY, "return self._long >= _LATE_TO_SUSPECT", "return False"),
+    Mutant("nobody is slow", _SLOW_PRIMARY, "return self._long >= self._thresholds.late_proposals", "return False"),
     Mutant(
         "a view change in vain makes the detector no more tolerant",
         _SLOW_PRIMARY,
@@ -2059,10 +2059,13 @@ MUTANTS = (
         "transfer_timeout_ns, 2 * took_ns)",
         "transfer_timeout_ns, 0)",
     ),
-    Mutant("catch-up: batches on a slow link are overdue", _TRANSFER, "within_ns=min(2 * took_ns,", "within_ns=min(0,"),
     Mutant(
-        "catch-up: a reader keeps a checkpoint for ever", _TRANSFER, " if now_ns < since_ns + _SERVE_AGE_MAX_NS]", "]"
+        "catch-up: batches on a slow link are overdue",
+        _TRANSFER,
+        "patience_ns = min(2 * took_ns,",
+        "patience_ns = min(0,",
     ),
+    Mutant("catch-up: a reader keeps a checkpoint for ever", _TRANSFER, " if now_ns < since_ns + age_max_ns]", "]"),
     Mutant("state: an export may end early", _SNAPSHOT, "if ahead != []:", "if ahead is None:"),
     Mutant(
         "state: a row's checksum is not compared",

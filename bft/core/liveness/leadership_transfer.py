@@ -32,11 +32,7 @@ from bft.core.execution import Execution
 from bft.core.ordering import Ordering
 from bft.core.view_change import ViewChanges
 from bft.protocol.messages import ReplicaId, Seq, Status, View
-from bft.protocol.parameters import SECOND
 from bft.scheduling.request_pool import RequestPool
-
-_CHECKPOINT_WAIT_NS = 5 * SECOND
-_COMMIT_WAIT_NS = 6 * SECOND
 
 
 class LeadershipTransfer:
@@ -60,6 +56,8 @@ class LeadershipTransfer:
         self._execution = execution
         self._checkpoints = checkpoints
         self._view_changes = view_changes
+        self._checkpoint_wait_ns = context.parameters.thresholds.handover_ns
+        self._commit_wait_ns = self._checkpoint_wait_ns * 6 // 5  # from the same moment
         self._is_needed = context.quorums.quorum == context.quorums.n  # the peers alone are no quorum
         self._can_lead_ns: dict[ReplicaId, int] = {}  # when each peer last claimed to be able to lead
         self._since_ns: int | None = None
@@ -91,7 +89,7 @@ class LeadershipTransfer:
         """Whether to propose nothing more: the checkpoint is there, or does not come in time."""
         if self._since_ns is None:
             return False
-        is_late = self._context.now_ns >= self._since_ns + _CHECKPOINT_WAIT_NS
+        is_late = self._context.now_ns >= self._since_ns + self._checkpoint_wait_ns
         return is_late or min(self._checkpoints.stable.seq, self._saved) >= self._checkpoint
 
     @property
@@ -101,7 +99,7 @@ class LeadershipTransfer:
             return False
         if self._context.recovering or not (self._current.active and self._ordering.is_primary):
             return False
-        is_late = self._context.now_ns >= self._since_ns + _COMMIT_WAIT_NS
+        is_late = self._context.now_ns >= self._since_ns + self._commit_wait_ns
         return is_late or self._execution.last_executed + 1 >= self._ordering.next_seq
 
     @property

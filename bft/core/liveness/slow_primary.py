@@ -45,12 +45,9 @@ from bft.core.events import Received
 from bft.core.liveness.pending_requests import PendingRequests
 from bft.protocol.messages import Batch, Seq
 
-_COMMITS_KEPT = 16
-_LATE_TO_SUSPECT = 8  # long turn-arounds, less two for each short turn-around
 _TIMES_A_COMMIT = 4
 _TIMEOUT_FRACTION = 4  # a turn-around below such a fraction of the request timeout is never long
 _RELAXED_MAX = 6
-_SHORT_TO_TIGHTEN = 256  # short turn-arounds until less is tolerated again
 
 
 class SlowPrimaryDetector:
@@ -59,7 +56,8 @@ class SlowPrimaryDetector:
     def __init__(self, context: ReplicaContext, pending: PendingRequests) -> None:
         self._context = context
         self._pending = pending
-        self._commits: deque[int] = deque(maxlen=_COMMITS_KEPT)  # how long each commit took from the PRE-PREPARE
+        self._thresholds = context.parameters.thresholds
+        self._commits: deque[int] = deque(maxlen=self._thresholds.commits_measured)  # each from the PRE-PREPARE
         self._accepted_ns: dict[Seq, int | None] = {}  # of batches in flight; None: an earlier batch was missing
         self._executed: Seq = 0
         self._long = 0
@@ -76,7 +74,7 @@ class SlowPrimaryDetector:
     @property
     def tolerated_ns(self) -> int | None:
         """The longest turn-around that is not held against the primary; None while too little is known."""
-        if len(self._commits) < _COMMITS_KEPT // 2:
+        if len(self._commits) < self._thresholds.commits_measured // 2:
             return None
         upper_quartile = sorted(self._commits)[3 * len(self._commits) // 4]
         return max(self._least_ns, _TIMES_A_COMMIT * upper_quartile) << self._relaxed
@@ -84,7 +82,7 @@ class SlowPrimaryDetector:
     @property
     def is_slow(self) -> bool:
         """Whether the primary was slow again and again, so that the backup leaves the view."""
-        return self._long >= _LATE_TO_SUSPECT
+        return self._long >= self._thresholds.late_proposals
 
     def restart(self) -> None:
         """The primary is not to blame for any delay so far."""
@@ -151,6 +149,6 @@ class SlowPrimaryDetector:
         else:
             self._long = max(0, self._long - 2)
             self._short += 1
-        if self._short >= _SHORT_TO_TIGHTEN:
+        if self._short >= self._thresholds.prompt_proposals:
             self._short = 0
             self._relaxed = max(0, self._relaxed - 1)

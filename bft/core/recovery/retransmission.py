@@ -32,13 +32,8 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import SECOND
 
-_RESENT_SLOTS = 16  # for how many unfinished slots a stalled replica retransmits
-_RESENT_PROPOSALS = 4
-_FETCHED_BODIES = 16  # in one FETCH-BODIES
 _DOUBLINGS = 4  # of the time between two retransmissions, beginning with one status interval
-# A batch of more bytes is not repeated while the first copy may still be in transit, at 8 Mbit/s.
-_LARGE_BYTES = 1 << 16
-_NS_FOR_A_BYTE = 1_000
+_NS_FOR_A_BYTE = 1_000  # of a large batch that may still be in transit: 8 Mbit/s
 _COPY_WAIT_MAX_NS = 30 * SECOND
 _COPIES_REMEMBERED = 256
 
@@ -115,7 +110,7 @@ class LargeMessageBackoff:
 
     def may_resend(self, peer: ReplicaId, digest: Digest, size: int) -> bool:
         """Whether to repeat the message now; if so, the message counts as repeated. Small messages never wait."""
-        if size <= _LARGE_BYTES:
+        if size <= self._context.parameters.thresholds.large_batch_bytes:
             return True
         if (peer, digest) not in self._waits:  # the wait for a copy begins with the first call
             self._waits[peer, digest] = self._context.now_ns + size * _NS_FOR_A_BYTE, size * _NS_FOR_A_BYTE
@@ -153,6 +148,7 @@ class Retransmission:
         self._execution = execution
         self._checkpoints = checkpoints
         self._view_changes = view_changes
+        self._thresholds = context.parameters.thresholds
         self._backoff = ViewChangeBackoff(context)
         self._large_backoff = LargeMessageBackoff(context)
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's STATUS was last answered, monotonic
@@ -213,8 +209,8 @@ class Retransmission:
         """
         peers = [peer for peer in range(self._context.quorums.n) if peer != self._context.id]
         room_bytes = step_bytes_max(self._context.parameters)
-        for index, slot in enumerate(self.unfinished()[:_RESENT_SLOTS]):
-            if index < _RESENT_PROPOSALS and self._ordering.is_primary and room_bytes >= 0:
+        for index, slot in enumerate(self.unfinished()[: self._thresholds.resent_slots]):
+            if index < self._thresholds.resent_proposals and self._ordering.is_primary and room_bytes >= 0:
                 room_bytes -= self._propose_again(slot, [peer for peer in peers if not slot.has_vote_of(peer)])
             for vote in self._ordering.own_votes(slot):
                 self._context.broadcast(vote)
@@ -244,7 +240,7 @@ class Retransmission:
     def fetch_bodies(self) -> None:
         """Ask for missing batches that the view re-proposes, or that the new primary needs to begin the view."""
         if missing := (*self._ordering.missing_bodies(), *[digest for _, digest in self._view_changes.missing]):
-            self._context.broadcast(FetchBodies(missing[:_FETCHED_BODIES]))
+            self._context.broadcast(FetchBodies(missing[: self._thresholds.fetched_bodies]))
 
     def on_fetch_batches(self, sender: ReplicaId, message: FetchBatches) -> None:
         """Serve certified batches out of the archive."""
@@ -256,7 +252,7 @@ class Retransmission:
         found: list[Batch] = []
         size = 0
         held = {batch.digest: batch for batch in (*self._ordering.log.bodies, *self._execution.archive)}
-        for digest in message.digests[:_FETCHED_BODIES]:
+        for digest in message.digests[: self._thresholds.fetched_bodies]:
             batch = held.get(digest)
             if batch is not None and (not found or size + batch.size <= self._context.parameters.transfer_bytes_max):
                 found.append(batch.load())

@@ -26,21 +26,12 @@ from bft.protocol.messages import (
     StateChunk,
     Status,
 )
-from bft.protocol.parameters import SECOND, Parameters
+from bft.protocol.parameters import Parameters
 
-_SERVE_LEASE_NS = 30 * SECOND  # a checkpoint that a peer is reading is kept so long after the peer's last query
-_SERVE_AGE_MAX_NS = 600 * SECOND  # a replaced checkpoint is kept no longer, so that a reader cannot keep deleted data
-_SILENCE_MAX_NS = _SERVE_LEASE_NS // 3  # then a peer that owes an answer is asked again, whatever its pace
 _TOP = b""  # the name of the top node
-_CHEAP_BYTES_MAX = 32 << 10  # an idle peer is asked at once for the nodes of so small a query to another peer
 _BACKUP = -1  # stands for all administrators that read a backup, in the place of a replica's id
 
-# A checkpoint at a multiple of so many intervals is a milestone.  While a replica is behind, the peers keep the last
-# milestone, too.  A replica that needs longer for a state than checkpoints are apart would otherwise find no state to
-# fetch.
-_MILESTONE_INTERVALS = 16
 _TARGETS_GONE_MAX = 2  # after so many targets in a row that the peers no longer held, the target is a milestone
-_SOON_INTERVALS = 16  # a state that goes wrong again within so many checkpoint intervals will do so for ever
 
 
 @dataclass(slots=True)
@@ -92,6 +83,9 @@ class CatchUp:
     def __init__(self, context: ReplicaContext, state: IncomingState) -> None:
         self._context = context
         self._state = state
+        thresholds = context.parameters.thresholds
+        self._cheap_bytes = thresholds.transfer_cheap_bytes
+        self._silence_max_ns = thresholds.transfer_lease_ns // 3  # then a peer is asked again, whatever its pace
         others = [peer for peer in range(context.quorums.n) if peer != context.id]
         # The peer that was asked about the state longest ago comes first.
         self._sources = {peer: TransferSource() for peer in others}
@@ -189,13 +183,14 @@ class CatchUp:
         if len(able) < (quorums.weak if state_at > last_executed else 1):
             self._unanswered = 0
             return False
-        free = [peer for peer in able if not self._owes_batches(peer, within_ns=_SILENCE_MAX_NS)]
+        free = [peer for peer in able if not self._owes_batches(peer, within_ns=self._silence_max_ns)]
         best = sorted(free, key=lambda peer: (sources[peer].was_useless, sources[peer].batches_took_ns))[: quorums.weak]
         if not best:
             return True
         peer = best[(self._turn + 1) % len(best)]
         took_ns = self._usual_ns(peer, lambda source: source.batches_took_ns)
-        if self._awaited is not None and self._owes_batches(self._awaited, within_ns=min(2 * took_ns, _SILENCE_MAX_NS)):
+        patience_ns = min(2 * took_ns, self._silence_max_ns)
+        if self._awaited is not None and self._owes_batches(self._awaited, within_ns=patience_ns):
             return True
         if self._unanswered >= quorums.n - 1:
             self._unanswered = 0
@@ -412,11 +407,11 @@ class CatchUp:
     def _probe_ns(self, peer: ReplicaId) -> int:
         query, parameters = self._queries[peer], self._context.parameters
         wait_ns = max(parameters.transfer_timeout_ns, 2 * self._sources[peer].pace.slowest_ns)
-        return query.probed_ns + min(wait_ns << min(query.probes, 3), _SILENCE_MAX_NS)
+        return query.probed_ns + min(wait_ns << min(query.probes, 3), self._silence_max_ns)
 
     def _patience_ns(self, peer: ReplicaId) -> int:
         """How long another peer may owe nodes before ``peer`` is asked for them; bounded, because of pauses."""
-        took_ns = min(self._usual_ns(peer, lambda source: source.pace.slowest_ns), _SILENCE_MAX_NS)
+        took_ns = min(self._usual_ns(peer, lambda source: source.pace.slowest_ns), self._silence_max_ns)
         return max(self._context.parameters.transfer_timeout_ns, 2 * took_ns)
 
     def _idle(self) -> list[ReplicaId]:
@@ -447,7 +442,7 @@ class CatchUp:
                     self._release(query)
             if not (sizes := self._missing_for(peer)):
                 for query in self._owed():
-                    if query.size <= _CHEAP_BYTES_MAX:
+                    if query.size <= self._cheap_bytes:
                         self._release(query)
                 sizes = self._missing_for(peer)
             if sizes:
@@ -457,7 +452,7 @@ class CatchUp:
 
     def _missing_for(self, peer: ReplicaId) -> dict[bytes, int]:
         parameters = self._context.parameters
-        bytes_max = min(max(self._sources[peer].pace.bytes_max, _CHEAP_BYTES_MAX), parameters.transfer_bytes_max)
+        bytes_max = min(max(self._sources[peer].pace.bytes_max, self._cheap_bytes), parameters.transfer_bytes_max)
         return self._state.missing_nodes(parameters.transfer_nodes_max, bytes_max)
 
 
@@ -467,6 +462,7 @@ class StateServer:
     def __init__(self, context: ReplicaContext, checkpoints: CheckpointTrees) -> None:
         self._context = context
         self._checkpoints = checkpoints
+        self._thresholds = context.parameters.thresholds
         # By reader, with one entry for all backups: the checkpoint that is read, and the lease's end, monotonic.
         self._leases: dict[int, tuple[Seq, int]] = {}
         self._replaced_ns: dict[Seq, int] = {}  # since when each checkpoint is kept below the stable one, monotonic
@@ -476,7 +472,7 @@ class StateServer:
     def on_status(self, status: Status) -> None:
         """A peer that has not executed as far as its stable checkpoint will have to fetch a state."""
         if status.last_executed < status.stable:
-            self._behind_until_ns = self._context.now_ns + _SERVE_LEASE_NS
+            self._behind_until_ns = self._context.now_ns + self._thresholds.transfer_lease_ns
 
     def on_fetch_state(self, sender: ReplicaId, message: FetchState) -> None:
         self._context.send(sender, self._answer(sender, message))
@@ -489,7 +485,7 @@ class StateServer:
         names = message.names[: self._context.parameters.transfer_nodes_max]
         nodes = self._checkpoints.read_nodes(message.seq, names, self._context.parameters.transfer_bytes_max)
         if nodes:
-            self._leases[reader] = (message.seq, self._context.now_ns + _SERVE_LEASE_NS)
+            self._leases[reader] = (message.seq, self._context.now_ns + self._thresholds.transfer_lease_ns)
         return StateChunk(message.seq, tuple(nodes or ()))
 
     def release(self, stable: Seq) -> None:
@@ -500,7 +496,8 @@ class StateServer:
         if now_ns < self._behind_until_ns:
             keep.add(stable - stable % milestones(self._context.parameters))
         self._replaced_ns = {seq: self._replaced_ns.get(seq, now_ns) for seq in sorted(keep) if seq < stable}
-        young = [seq for seq, since_ns in self._replaced_ns.items() if now_ns < since_ns + _SERVE_AGE_MAX_NS]
+        age_max_ns = self._thresholds.transfer_age_max_ns
+        young = [seq for seq, since_ns in self._replaced_ns.items() if now_ns < since_ns + age_max_ns]
         self._checkpoints.release_below(stable, keep=frozenset(young))
 
     def release_expired(self) -> None:
@@ -510,15 +507,19 @@ class StateServer:
 
 
 def milestones(parameters: Parameters) -> int:
-    """How many sequence numbers milestones are apart."""
-    return _MILESTONE_INTERVALS * parameters.checkpoint_interval
+    """How many sequence numbers milestones are apart.
+
+    While a replica is behind, its peers also keep the last milestone.  Otherwise a replica that takes longer to fetch a
+    state than checkpoints are apart would find no state to fetch.
+    """
+    return parameters.thresholds.milestone_intervals * parameters.checkpoint_interval
 
 
 class Repair:
     """The repair of a wrong local state; the replica gives up if the state goes wrong again soon."""
 
     def __init__(self, parameters: Parameters) -> None:
-        self._soon = _SOON_INTERVALS * parameters.checkpoint_interval
+        self._soon = parameters.thresholds.repair_intervals * parameters.checkpoint_interval
         self.under_way = False
         self.must_stop = False  # the replica has to stop
         self.seq: Seq = 0  # the checkpoint at which the last repair began

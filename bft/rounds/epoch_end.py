@@ -1,0 +1,62 @@
+"""When a replica leaves its epoch, and what it may assume in the next one (docs/consensus.md, "Another replica")."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from bft.core.events import Event, Received, Start
+from bft.core.replica import Replica
+from bft.protocol.messages import CheckpointCertificate, StableCheckpoint
+from bft.rounds.saves import Saves
+
+
+@dataclass(frozen=True, slots=True)
+class Succession:
+    """How the process continues in a later epoch."""
+
+    keeps_state: bool  # the state in memory is the next epoch's initial state; otherwise the data is opened again
+    is_first: bool  # no earlier process of this replica can have signed anything in the next epoch
+    is_amnesiac: bool  # the replica may have lost votes of the later epoch, too
+
+
+class EpochEnd:
+    """Reads the core and the saves of one epoch."""
+
+    def __init__(self, core: Replica, saves: Saves, post: Callable[[Event], None]) -> None:
+        self._core = core
+        self._saves = saves
+        self._post = post
+        self._is_first = False  # no earlier process of this replica can have signed anything in this epoch
+
+    def on_start(self, start: Start) -> None:
+        self._is_first = start.nonce is None
+
+    @property
+    def is_reached(self) -> bool:
+        """Whether the next epoch may begin: the last checkpoint of this epoch is certified and on disk."""
+        core = self._core
+        return core.is_over and not core.repairing and self._saves.durable >= core.stable.seq >= core.last_executed
+
+    def advance(self) -> Succession:
+        """Leave the epoch, whose end `is_reached`.
+
+        Files of an earlier epoch hide the votes of later epochs.  So the replica asks its peers for its votes in the
+        next epoch, unless it knows that the next epoch had not begun when this process started.
+        """
+        core = self._core
+        if core.is_amnesiac:
+            return Succession(keeps_state=False, is_first=False, is_amnesiac=True)
+        is_first = self._is_first or core.asked_before(core.stable.seq)
+        return Succession(keeps_state=True, is_first=is_first, is_amnesiac=False)
+
+    def follow(self, certificate: CheckpointCertificate) -> Succession | None:
+        """A peer has proven that the epoch ended with this checkpoint.  Returns None if the replica stays for now.
+
+        The next epoch may need this replica's copy of the final state, so that state goes to disk first.  The peers
+        have left the epoch and no longer announce the checkpoint as stable, so the certificate comes from the proof.
+        """
+        core = self._core
+        if not core.is_over or core.is_amnesiac or core.repairing:
+            return Succession(keeps_state=False, is_first=False, is_amnesiac=core.is_amnesiac)
+        others = [vote.message.replica for vote in certificate.checkpoints if vote.message.replica != core.id]
+        self._post(Received(others[0], StableCheckpoint(certificate)))
+        return None

@@ -16,24 +16,35 @@ from bft.cli.output import examples, print_json, print_table
 from bft.errors import ConfigurationError, ExitCode
 
 if TYPE_CHECKING:
-    from bft.sim.campaign import Draw, SeedResult, Summary
+    from bft.sim.campaign import SeedResult, Summary
     from bft.sim.options import SimOptions
 
 
 @click.command(
-    epilog=examples("bft sim --seeds 200", "bft sim --seed 123 -n 4", "bft sim -n 7 --family partition --family crash"),
+    epilog=examples(
+        "bft sim --seeds 200",
+        "bft sim --kind dense --seeds 2000 --fail-fast",
+        "bft sim --seed 123 -n 4",
+        "bft sim -n 7 --family partition --family crash",
+    ),
 )
 @click.option("--seeds", default=200, show_default=True, type=click.IntRange(1), help="How many seeds.")
 @click.option("--start", default=0, show_default=True, type=click.IntRange(0), help="The first seed.")
 @click.option("--seed", type=click.IntRange(0), help="Run a single seed, with the full trace.")
 @click.option(
-    "-n", "--replicas", "sizes", multiple=True, type=click.IntRange(1, 31), help="Cluster size; may be repeated. [4, 7]"
+    "-n",
+    "--replicas",
+    "sizes",
+    multiple=True,
+    type=click.IntRange(1, 31),
+    help="Cluster size; may be repeated. Default: 4 and 7; each dense seed draws its own size, from 4 to 10.",
 )
 @click.option(
     "--kind",
-    type=click.Choice(["faults", "timely"]),
-    help="Only runs with faults of all kinds, or only timely runs, which check the bound on delay under attack. "
-    "Default: every third seed is timely; with --family or --behaviour, none.",
+    type=click.Choice(["faults", "timely", "dense"]),
+    help="Run only this kind: long runs with faults; timely runs, which check the bound on delay under attack; or "
+    "dense runs, which are short and find bugs of the protocol soonest. "
+    "Default: runs with faults, and every third seed timely unless you pass --family or --behaviour.",
 )
 @click.option("--family", "families", multiple=True, help="Only faults of this kind, as crash; may be repeated.")
 @click.option(
@@ -44,6 +55,7 @@ if TYPE_CHECKING:
     help="Replica N misbehaves in every run, as with `bft cluster up`; may be repeated.",
 )
 @click.option("--budget", type=Real(0), help="Stop waiting for results after this many seconds.")
+@click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
 @click.option("--shrink", is_flag=True, help="With --seed: minimise a failing run, and print it.")
 @click.option("--show-options", is_flag=True, help="Print the options that the seeds draw; run nothing.")
 @click.option("--jobs", default=0, type=click.IntRange(0), help="Number of processes. Default: one per core.")
@@ -59,6 +71,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
     families: tuple[str, ...],
     behaviours: tuple[str, ...],
     budget: float | None,
+    fail_fast: bool,
     shrink: bool,
     show_options: bool,
     jobs: int,
@@ -73,32 +86,54 @@ def sim(  # noqa: PLR0917 - click passes them by name
     and no correct primary may be deposed.  The clients' history has to be linearizable. Exits with 1 when a property
     did not hold, and prints the command that reproduces the violation.
     """
-    from bft.sim.campaign import Draw, Summary, run_seeds, within
+    from bft.sim.campaign import Draw, run_seeds
+    from bft.sim.dense import dense_size
     from bft.sim.options import RunKind
 
     if list_behaviours:
         _print_behaviours(as_json=as_json)
         return ExitCode.OK
-    if families and kind == RunKind.TIMELY:
-        raise click.UsageError("a timely run has no family of faults: leave out --family or --kind")
+    if families and kind in (RunKind.TIMELY, RunKind.DENSE):
+        raise click.UsageError(f"a {kind} run has no family of faults: leave out --family or --kind")
     only = RunKind(kind) if kind else RunKind.FAULTS if families or behaviours else None
     chosen = Draw(_checked_families(families), only, _checked_behaviours(behaviours, sizes or (4,)))
+
+    def sizes_of(seed: int) -> Sequence[int]:
+        return sizes or (dense_size(seed) if only is RunKind.DENSE else 4,)
+
     if show_options:
-        _show_options([seed] if seed is not None else range(start, start + seeds), sizes or (4,), chosen)
+        for each in range(start, start + seeds) if seed is None else [seed]:
+            for n in sizes_of(each):
+                click.echo(chosen.options(each, n).describe())
         return ExitCode.OK
     if seed is not None and shrink:
-        return _shrink_one(chosen.options(seed, (sizes or (4,))[0]), seconds=60.0 if budget is None else budget)
+        return _shrink_one(chosen.options(seed, sizes_of(seed)[0]), seconds=60.0 if budget is None else budget)
     if seed is not None:
-        return _show_one(chosen.options(seed, (sizes or (4,))[0]), quiet=quiet)
+        return _show_one(chosen.options(seed, sizes_of(seed)[0]), quiet=quiet)
     if shrink:
         raise click.UsageError("--shrink needs --seed: which run?")
-    clusters = sizes or (4, 7)
+    clusters = sizes if sizes or only is RunKind.DENSE else (4, 7)
+    return _run_campaign(
+        run_seeds(range(start, start + seeds), clusters, jobs=jobs, draw=chosen),
+        total=seeds * max(1, len(clusters)),
+        budget=budget,
+        fail_fast=fail_fast,
+        as_json=as_json,
+    )
+
+
+def _run_campaign(
+    running: Iterator[SeedResult], *, total: int, budget: float | None, fail_fast: bool, as_json: bool
+) -> int:
+    from bft.sim.campaign import Summary, within
+
     started = time.monotonic()
-    running = run_seeds(range(start, start + seeds), clusters, jobs=jobs, draw=chosen)
     results: list[SeedResult] = []
     try:
-        for result in _with_progress(within(budget, running, started), len(clusters) * seeds):
-            results.append(result)  # noqa: PERF402 (an interrupted campaign keeps them)
+        for result in _with_progress(within(budget, running, started), total):
+            results.append(result)
+            if fail_fast and result.violation is not None:
+                break
     finally:
         summary = Summary(tuple(results), time.monotonic() - started)
         if results:
@@ -170,12 +205,6 @@ def _print_json(summary: Summary) -> None:
     )
 
 
-def _show_options(seeds: Sequence[int], sizes: Sequence[int], draw: Draw) -> None:
-    for n in sizes:
-        for seed in seeds:
-            click.echo(draw.options(seed, n).describe())
-
-
 def _shrink_one(options: SimOptions, *, seconds: float) -> int:
 
     from bft.sim.shrinking import attempt, report_of, shrink
@@ -198,7 +227,7 @@ def _shrink_one(options: SimOptions, *, seconds: float) -> int:
     click.echo("\nhow it ended:")
     for line in story.tail:
         click.echo(f"  {line}")
-    click.echo(f"\nreplay: {small.options.replay}")
+    click.echo(f"\nreplay: {small.violation.replay}")
     return ExitCode.FAILED
 
 

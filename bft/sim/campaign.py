@@ -12,6 +12,7 @@ from multiprocessing import resource_tracker
 
 from bft.errors import InvalidArgument
 from bft.sim import simulation
+from bft.sim.dense import dense_size, draw_dense
 from bft.sim.options import Family, RunKind, SimOptions
 from bft.sim.violation import Violation
 
@@ -64,14 +65,17 @@ class Draw:
 
     def options(self, seed: int, n: int) -> SimOptions:
         """The options of a run.  Raises InvalidArgument when more replicas are faulty than any promise holds for."""
-        if (self.kind or RunKind.of(seed)) is RunKind.TIMELY:
+        kind = self.kind or RunKind.of(seed)
+        if kind is RunKind.DENSE:
+            options = draw_dense(seed, n)
+        elif kind is RunKind.TIMELY:
             options = SimOptions.draw_timely(seed, n)
         else:
             options = SimOptions.draw(seed, n, tuple(Family(family) for family in self.families))
         if not self.behaviours:
             return options
         try:
-            return replace(options, byzantine=self.behaviours, crash_stop=(), twins=(), rounds=())
+            return replace(options, byzantine=self.behaviours, liars=(), crash_stop=(), twins=(), rounds=())
         except ValueError as error:
             raise InvalidArgument(str(error)) from error
 
@@ -80,7 +84,9 @@ def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
     """Run one drawn seed: (seed, n, the choices to draw from)."""
     seed, n, draw = task
     options = draw.options(seed, n)
-    drawn = (str(RunKind.TIMELY),) if options.timely else tuple(str(family) for family in options.families)
+    drawn = tuple(str(family) for family in options.families)
+    if options.timely or options.beat_ns:
+        drawn = (str(RunKind.TIMELY if options.timely else RunKind.DENSE),)
     try:
         run = simulation.simulate(options)
     except Violation as violation:
@@ -104,8 +110,11 @@ def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
 
 
 def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Draw) -> Iterator[SeedResult]:
-    """The result of every seed with every cluster size, in order of completion; with `jobs` 0, a process per core."""
-    tasks = [(seed, n, draw) for n in sizes for seed in seeds]
+    """The result of every seed with every cluster size, in order of completion; with `jobs` 0, a process per core.
+
+    Without `sizes`, each seed draws its own.
+    """
+    tasks = [(seed, n, draw) for n in sizes for seed in seeds] or [(seed, dense_size(seed), draw) for seed in seeds]
     jobs = jobs or multiprocessing.cpu_count()
     if jobs == 1:
         yield from map(run_seed, tasks)

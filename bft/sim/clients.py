@@ -7,6 +7,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
+from bft import kv
 from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector, ViewTracker
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
@@ -14,6 +15,7 @@ from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy
+from bft.kv.encoding import encode_lease_grant, encode_lease_keep_alive
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -50,6 +52,7 @@ from bft_crypto.merkle import verify_inclusion
 _RETRY_NS = 700 * MS  # where the run is not timely
 _RETRY_MAX_NS = 4 * SECOND
 _DELAY_NS = 5 * MS  # of a message; on a slower network, Byzantine clients strike proportionally less often
+_DENSE_TO_ALL = 10  # a dense run has few requests, so they go to all replicas so many times as often
 _NEXT_KEY = 1000  # between the numbers of one client's keys
 _SESSIONS_PER_KEY = 5
 _POLICY_CHANGED = 0.15  # of a client's requests
@@ -57,7 +60,8 @@ _STRANGERS = 100  # certificates that nobody uses, revoked while a Byzantine cli
 _STRIKES_PER_NAME = 25  # of a client of the hostile member
 
 Transmit = Callable[[int, ReplicaId, Authenticated[Request]], None]
-OnAccepted = Callable[[Request, AcceptedOutcome], None]
+OnAccepted = Callable[["SimulatedClient", Request, AcceptedOutcome], None]
+OnLease = Callable[..., None]  # as `TimeChecker.on_lease`
 OnProposed = Callable[["SimulatedClient", Digest], None]
 
 
@@ -93,12 +97,14 @@ class SimulatedClient:
         transmit: Transmit,
         on_accepted: OnAccepted,
         on_proposed: OnProposed,
+        on_lease: OnLease = lambda *_, **__: None,
     ) -> None:
         self.index = index
         self._name = f"client {index}"
         self.key = registry.client_key(index)
         self.keys = [self.key]  # all keys that the client ever had
         self.accepted = 0  # requests, without registrations
+        self.wanted = options.requests
         self.latencies_ns: list[int] = []
         self._options = options
         self._scheduler = scheduler
@@ -113,11 +119,16 @@ class SimulatedClient:
         self._on_accepted = on_accepted
         self._quorums = Quorums.of(options.n)
         self._views = ViewTracker(self._quorums)
-        self._probe = PrimaryProbe(self._random.random)
+        to_all = _DENSE_TO_ALL if options.beat_ns else 1
+        self._probe = PrimaryProbe(lambda: self._random.random() / to_all)
+        self._on_lease = on_lease
+        self._leases: dict[tuple[bytes, ...], tuple[bytes, int]] = {}  # by a request's operations: key and ttl
+        self._renewals: list[tuple[bytes, ...]] = []  # the operations that would renew a lease
         self._policy_random = random.Random(f"policy {options.seed} {index}")
         self._unsent: deque[tuple[RequestKind, bytes]] = deque()  # about governance, until the window has room
         self._proposed: dict[bytes, Digest] = {}  # by operation, until the answer
-        self._retry_ns = options.request_timeout_ns // 4 if options.timely else _RETRY_NS
+        self._retry_ns = options.request_timeout_ns // 4 if options.timely else options.scaled_ns(_RETRY_NS)
+        self._think_ns = options.think_ns
         self._issued = 0
         self._issued_before = 0  # in earlier sessions
         self._sessions = 0
@@ -130,7 +141,7 @@ class SimulatedClient:
 
     @property
     def done(self) -> bool:
-        return self.accepted == self._options.requests and not (self._collecting or self._unsent)
+        return self.accepted == self.wanted and not (self._collecting or self._unsent)
 
     @property
     def waiting(self) -> list[tuple[int, int]]:
@@ -160,7 +171,7 @@ class SimulatedClient:
     def _next(self) -> None:
         """Submit another request, if the session's window and `in_flight` allow, and come back later."""
         window = self._window
-        if window is None or self._issued == self._options.requests:
+        if window is None or self._issued == self.wanted:
             return
         if self._issued - self._issued_before == self._options.session_requests > 0:
             if not self._collecting:
@@ -177,7 +188,41 @@ class SimulatedClient:
             only_reads = all(isinstance(action, RangeAction) for action in actions)
             kind = RequestKind.QUERY if only_reads else RequestKind.APPLICATION
             self._submit_in_session(window, kind, tuple(map(encoded, actions)), actions)
-        self._scheduler.after(int(self._options.think_ns * self._scheduler.exponential()), self._next)
+            if self._options.leases and window.is_open and self._random.random() < self._options.leases:
+                self._submit_in_session(window, RequestKind.APPLICATION, self._lease_operations())
+        self._scheduler.after(int(self._think_ns * self._scheduler.exponential()), self._next)
+
+    def hurry(self) -> None:
+        """Make one last request instead of those that are left, and make it now."""
+        self.wanted = self._issued + 1
+        self._think_ns = self._options.delay_ns
+        self._next()
+
+    def _lease_operations(self) -> tuple[bytes, ...]:
+        """Write a new key with a ttl or with a new lease, or renew a lease.  No range of the history has these keys."""
+        if self._renewals and self._random.random() < 0.5:
+            return self._renewals.pop()
+        number = self.index * _NEXT_KEY + self._issued
+        key = b"key-~~%d" % number
+        ttl_ms = self._random.randint(1, 2 * self._options.request_timeout_ns // MS)
+        if self._random.random() < 0.5:
+            operations: tuple[bytes, ...] = (kv.encode_put(key, b"held", ttl=ttl_ms / 1000),)
+        else:
+            operations = (encode_lease_grant(number, ttl_ms / 1000), kv.encode_put(key, b"held", lease=number))
+        self._leases[operations] = key, ttl_ms * MS
+        return operations
+
+    def _on_leased(self, request: Authenticated[Request], outcome: Outcome) -> None:
+        operations = request.message.operations
+        key, ttl_ns = self._leases.pop(operations)
+        done = [result for result in outcome.results if isinstance(decode_result(result), Ok)]
+        if outcome.status is not ReplyStatus.EXECUTED or len(done) < len(operations):
+            return
+        self._on_lease(key, ttl_ns, client=outcome.client, request=request.digest, seq=outcome.seq)
+        if len(operations) > 1:
+            renewal = (encode_lease_keep_alive(int(key.removeprefix(b"key-~~"))),)
+            self._leases[renewal] = key, ttl_ns
+            self._renewals.append(renewal)
 
     def _move(self) -> None:
         """Open another session, every fifth time under a new certificate."""
@@ -220,10 +265,9 @@ class SimulatedClient:
             kind, operation = self._unsent.popleft()
             self._submit_in_session(self._window, kind, (operation,))
 
-    def enter_epoch(self, options: SimOptions, transmit: Transmit, on_accepted: OnAccepted) -> None:
-        """Go on with the next epoch's replicas, keeping the session and the requests in flight."""
+    def enter_epoch(self, options: SimOptions) -> None:
+        """Go on with a later epoch's replicas, keeping the session and the requests in flight."""
         self._options = options
-        self._transmit, self._on_accepted = transmit, on_accepted
         self._quorums = Quorums.of(options.n)
         self._views = ViewTracker(self._quorums, options.parameters.begins.view)
         self._collecting = {
@@ -297,7 +341,7 @@ class SimulatedClient:
         del self._collecting[outcome.session, outcome.number]
         took_ns = self._scheduler.now_ns - entry.submitted_ns
         self._probe.observe(took_ns / SECOND, to_all=entry.to_all, retried=took_ns > self._retry_ns)
-        self._on_accepted(entry.signed.message, accepted)
+        self._on_accepted(self, entry.signed.message, accepted)
         if outcome.session == 0:
             self._on_registered(outcome)
             return
@@ -307,6 +351,8 @@ class SimulatedClient:
             self.accepted += 1
             self.latencies_ns.append(took_ns)
             self._record(entry, outcome)
+        elif entry.signed.message.operations in self._leases:
+            self._on_leased(entry.signed, outcome)
         else:
             self._on_governed(entry.signed.message, outcome)
         self._submit_unsent()
@@ -383,7 +429,7 @@ class ByzantineClient(SimulatedClient):
             registry=registry,
             members=members,
             transmit=transmit,
-            on_accepted=lambda _request, _outcome: None,
+            on_accepted=lambda _client, _request, _outcome: None,
             on_proposed=lambda _client, _digest: None,
         )
         self._behaviour = behaviour
@@ -400,9 +446,6 @@ class ByzantineClient(SimulatedClient):
     def start(self) -> None:
         super().start()
         self._strike()
-
-    def enter_epoch(self, options: SimOptions, transmit: Transmit, on_accepted: OnAccepted) -> None:
-        super().enter_epoch(options, transmit, self._on_accepted)
 
     def _next(self) -> None:
         pass

@@ -4,12 +4,47 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from enum import Enum, auto
 from typing import Any
 
 from bft.core.effects import CatchingUp, EvidenceFound, Rejected, ViewChangeStarted
 from bft.core.events import ClientRequest, Event, Received
 from bft.core.replica import Replica
 from bft.protocol.messages import Authenticated
+
+
+class Occasion(Enum):
+    """Something rare that a correct replica does, at which a fault of a dense run may begin or end."""
+
+    VIEW_LEFT = auto()
+    VIEW_ENTERED = auto()
+    STABLE = auto()
+    RESTART = auto()
+    EPOCH = auto()
+
+
+class ActiveFaults:
+    """Which kinds of faults are at work."""
+
+    def __init__(self) -> None:
+        self._active: Counter[str] = Counter()
+        self.now = "calm"
+
+    def begin(self, kind: str) -> None:
+        self._active[kind] += 1
+        self._name()
+
+    def end(self, kind: str) -> None:
+        self._active[kind] -= 1
+        self._name()
+
+    def clear(self) -> None:
+        self._active.clear()
+        self.now = "healed"
+
+    def _name(self) -> None:
+        kinds = sorted(kind for kind, count in self._active.items() if count > 0)
+        self.now = " and ".join(kinds) if 0 < len(kinds) < 3 else ("many" if kinds else "calm")
 
 
 class Coverage:

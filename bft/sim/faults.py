@@ -3,72 +3,118 @@
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import product
 
-from bft.protocol.messages import ReplicaId
+from bft.codec import MessageType
 from bft.scheduling.disk_guard import RESERVE_BYTES, DiskUse
-from bft.sim.lost_statements import AmnesiaTracker
+from bft.sim.coverage import ActiveFaults, Occasion
+from bft.sim.epoch import Epoch
 from bft.sim.machine.disk import DiskCopy
 from bft.sim.machine.hosts import AMPLE_DISK, Host
-from bft.sim.machine.network import Address, SimulatedNetwork
+from bft.sim.machine.network import FIRST_NEWCOMER, Address, Hold, SimulatedNetwork
+from bft.sim.operator import Operator
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.twins import Groups
 
 _TRANSFER_POLL_NS = 10 * MS
-_TRANSFER_MAX_NS = 8 * SECOND  # as in `bft.node`
+_AT_THE_START = 0.15  # the fraction of a dense run's faults that strike before the first batch
+_AT_AN_OCCASION = 0.35
+_UNTIL_AN_OCCASION = 0.25  # the fraction that end only then
+_KINDS = (  # of the messages that are held back together
+    (MessageType.REQUEST,),
+    (MessageType.PROPOSAL,),
+    (MessageType.PREPARE,),
+    (MessageType.COMMIT,),
+    (MessageType.PREPARE, MessageType.COMMIT),
+    (MessageType.COMMIT, MessageType.BATCHES),
+    (MessageType.CHECKPOINT,),
+    (MessageType.CHECKPOINT, MessageType.STABLE_CHECKPOINT),
+    (MessageType.VIEW_CHANGE,),
+    (MessageType.NEW_VIEW,),
+    (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW),
+    (MessageType.STATUS, MessageType.EVIDENCE),
+    (MessageType.STATE_CHUNK,),
+    (MessageType.BATCHES, MessageType.BODIES, MessageType.STATE_CHUNK),
+    (MessageType.FETCH_BATCHES, MessageType.FETCH_BODIES, MessageType.FETCH_STATE),
+    (MessageType.QUERY_STABLE, MessageType.REPLY_STABLE),
+)
 _SHORT_DISKS = (DiskUse(0, 1 << 30, 0, 0), DiskUse(0, 0, 0, 0), DiskUse(-RESERVE_BYTES, 0, 0, 0))  # tight, low, none
 Note = Callable[[str], None]
 
 
-class ActiveFaults:
-    """Which kinds of faults are at work."""
-
-    def __init__(self) -> None:
-        self._active: Counter[str] = Counter()
-        self.now = "calm"
-
-    def begin(self, kind: str) -> None:
-        self._active[kind] += 1
-        self._name()
-
-    def end(self, kind: str) -> None:
-        self._active[kind] -= 1
-        self._name()
-
-    def clear(self) -> None:
-        self._active.clear()
-        self.now = "healed"
-
-    def _name(self) -> None:
-        kinds = sorted(kind for kind, count in self._active.items() if count > 0)
-        self.now = " and ".join(kinds) if 0 < len(kinds) < 3 else ("many" if kinds else "calm")
-
-
 class Faults:
-    """Schedules partitions, crashes, power losses, pauses and clock steps inside the fault phase."""
+    """Schedules the faults of the fault phase, which strike the machines in whichever epoch they are."""
 
     def __init__(
         self,
         options: SimOptions,
         scheduler: Scheduler,
         network: SimulatedNetwork,
-        hosts: Sequence[Host],
-        amnesia: AmnesiaTracker,
+        epochs: Sequence[Epoch],
+        operator: Operator,
         note: Note,
     ) -> None:
+        """`epochs` grows during the run."""
         self._options = options
         self._scheduler = scheduler
         self._random = random.Random(f"faults {options.seed}")  # of the fault that strikes now, see `_strike`
         self._kind = ""
         self._network = network
-        self._hosts = hosts
-        self._amnesia = amnesia
+        self._epochs = epochs
+        self._operator = operator
         self._note = note
         self.is_healed = False
+        self.outsiders: set[Address] = set()  # whose faults stay after `heal`
+        self.changing_until = 0  # the number of the epoch to which a change of members leads that has been proposed
         self.active_faults = ActiveFaults()
+        swarm = random.Random(f"moves {options.seed}")
+        moves = list(epochs[0].liar.moves)
+        self._moves = swarm.sample(moves, swarm.randint(2, len(moves)))  # of the liar
+        self._kinds = swarm.sample(_KINDS, swarm.choice((2, 4, len(_KINDS))))  # that are held back one by one
+        self._occasions = [each for each in Occasion if each is not Occasion.EPOCH or options.changes]
+        self._waiting: defaultdict[Occasion, list[Callable[[], None]]] = defaultdict(list)
+
+    @property
+    def machines(self) -> list[Host]:
+        """The present host of each machine that is a replica, or is about to become one."""
+        hosts = {host.address: host for epoch in reversed(self._epochs) for host in epoch.hosts}  # the first of each
+        return [host.current for _, host in sorted(hosts.items()) if not host.current.has_left]
+
+    @property
+    def _replicas(self) -> list[Host]:
+        """The machines without the second twins."""
+        twins = self._epochs[0].hosts[self._options.n :]
+        return [host for host in self.machines if host not in twins]
+
+    def _epoch_of(self, host: Host) -> Epoch:
+        return self._epochs[host.parameters.begins.epoch]
+
+    def faulty(self) -> set[Address]:
+        """The machines that count against f: liars, outsiders, those that stop for good, and amnesiacs.
+
+        An amnesiac that has left its epoch counts until it has the next epoch's initial state, which it may have lost.
+        """
+        found = {*self._options.crash_stop, *self.outsiders}
+        for epoch in self._epochs:
+            found.update(host.address for host in epoch.hosts if not host.correct)
+            for replica in epoch.checker.amnesia.victims(epoch.hosts):
+                current = epoch.hosts[replica].current
+                if current.parameters is epoch.hosts[replica].parameters or not current.has_initial_state:
+                    found.add(current.address)
+        return found
+
+    def _may_fail(self, host: Host) -> bool:
+        """Whether one more faulty machine leaves at most f in the host's epoch and in all later ones."""
+        faulty = self.faulty() | {host.address}
+        first = min(machine.parameters.begins.epoch for machine in self.machines)
+        return all(
+            sum(each.address in faulty for each in epoch.hosts[: epoch.options.n]) <= epoch.quorums.f
+            for epoch in self._epochs[first:]
+        )
 
     def schedule(self) -> None:
         options = self._options
@@ -84,12 +130,25 @@ class Faults:
             ("rollback", options.rollbacks, self._copy_disk),
             ("damage", options.damages, self._damage_state),
             ("low-disk", options.low_disks, self._fill_disks),
+            ("hold", options.holds, self._hold),
+            ("lie", options.lies, self._lie),
+            ("halt", options.halts, self._install_wrong_code),
+            ("question", options.questions, self._ask),
         )
         for kind, count, strike in kinds:
             for index in range(count):
                 if (name := f"{kind} {index}") not in options.omitted:
                     chance = random.Random(f"{name} of {options.seed}")
-                    self._scheduler.after(chance.randrange(options.fault_phase_ns), self._strike, kind, chance, strike)
+                    self._plan(chance, partial(self._strike, kind, chance, strike))
+        hosts = self._epochs[0].hosts
+        if options.transfer_delay_ns:
+            addresses = [*range(options.n), *range(FIRST_NEWCOMER, FIRST_NEWCOMER + options.changes)]
+            links, chunks = frozenset(product(addresses, addresses)), frozenset({MessageType.STATE_CHUNK})
+            self._network.hold(Hold(links, chunks, drops=False, delay_ns=options.transfer_delay_ns))
+        for replica in options.latecomers:
+            self._strike(
+                "late", random.Random(f"late {replica} of {options.seed}"), partial(self._be_late, hosts[replica])
+            )
         begins_ns = 0
         for length_ns, groups in options.rounds:
             self._scheduler.at(
@@ -97,25 +156,67 @@ class Faults:
             )
             begins_ns += length_ns
         for replica, begin_ns, end_ns in options.cut_off:
-            links = [link for other in range(len(self._hosts)) for link in ((replica, other), (other, replica))]
-            self._scheduler.at(begin_ns, self._network.cut, links)
-            self._scheduler.at(end_ns, self._network.mend, links)
+            cut = [link for other in range(len(hosts)) for link in ((replica, other), (other, replica))]
+            self._scheduler.at(begin_ns, self._network.cut, cut)
+            self._scheduler.at(end_ns, self._network.mend, cut)
         for replica in options.old_code:
-            self._scheduler.at(self._some_time(), self._install, self._hosts[replica])
+            self._scheduler.at(self._some_time(), self._install, hosts[replica])
         for replica in options.crash_stop:
-            self._scheduler.after(self._some_time(), self._stop_for_good, self._hosts[replica])
+            at_ns = self._some_time() // 3 if options.beat_ns else self._some_time()
+            self._scheduler.after(at_ns, self._stop_for_good, hosts[replica])
+
+    def _plan(self, chance: random.Random, strike: Callable[[], None]) -> None:
+        """Strike at any time.  In a dense run also at the very start, or just when a replica does something rare."""
+        at_ns = chance.randrange(self._options.fault_phase_ns)
+        luck = chance.random() if self._options.beat_ns else 1
+        if luck < _AT_THE_START:
+            self._scheduler.at(2 * self._options.beat_ns, strike)
+        elif luck < _AT_THE_START + _AT_AN_OCCASION:
+            occasion = chance.choice(self._occasions)
+            self._scheduler.at(0 if occasion is Occasion.EPOCH else at_ns // 2, self._await, occasion, strike)
+        else:
+            self._scheduler.at(at_ns, strike)
+
+    def _await(self, occasion: Occasion, call: Callable[[], None]) -> None:
+        self._waiting[occasion].append(call)
+
+    def on_occasion(self, occasion: Occasion) -> None:
+        """Let the faults begin and end that wait for this, within the next beats."""
+        for call in self._waiting.pop(occasion, ()):
+            if not self.is_healed:
+                self._scheduler.after(self._scheduler.random.randrange(3 * self._options.beat_ns), call)
 
     def heal(self) -> None:
-        """From now on the network delivers, and every replica that did not stop for good is up."""
+        """End the faults, except those of the outsiders: the others run, with correct code, and reach each other.
+
+        This is the liveness mode of TigerBeetle's simulator.  An outsider that is down stays down, and one that hears
+        only some peers or some kinds of messages goes on like that.  Without outsiders all faults end.
+        """
+        self._choose_outsiders()
         self.is_healed = True
-        self._network.heal()
+        self._network.heal(self.outsiders)
         self.active_faults.clear()
-        self._note("heal")
-        for host in self._hosts:
+        self._note(f"heal, except {sorted(self.outsiders)}" if self.outsiders else "heal")
+        for host in self.machines:
             self._install(host)
-            host.disk_use = AMPLE_DISK
-            host.resume()
-            host.restart()
+            self._correct_code(host)
+            if host.address not in self.outsiders:
+                host.disk_use = AMPLE_DISK
+                host.resume()
+                host.restart()
+        if self._options.lies:
+            self._lie_for_ever(random.Random(f"later lies {self._options.seed}"))
+
+    def _choose_outsiders(self) -> None:
+        """The replicas that count against f come first, and then those that are down."""
+        chance = random.Random(f"outsiders {self._options.seed}")
+        faulty = self.faulty()
+        candidates = self._replicas
+        chance.shuffle(candidates)
+        candidates.sort(key=lambda host: (host.address not in faulty, host.up))
+        for host in candidates:
+            if len(self.outsiders) < self._options.outsiders and self._may_fail(host):
+                self.outsiders.add(host.address)
 
     def _some_time(self) -> int:
         return self._random.randrange(self._options.fault_phase_ns)
@@ -124,6 +225,16 @@ class Faults:
         """Every fault has a separate random generator, so that omitting a fault changes no other fault."""
         self._random, self._kind = chance, kind
         strike()
+
+    def _some_span(self, least_ns: int, most_ns: int) -> int:
+        """How long a fault lasts.  In a dense run a few beats, a few timeouts and the whole run are equally likely."""
+        options, chance = self._options, self._random
+        if not options.beat_ns:
+            return chance.randrange(least_ns, most_ns)
+        timeout_ns = options.request_timeout_ns
+        return chance.randrange(
+            chance.choice((4 * options.beat_ns, timeout_ns, 3 * timeout_ns, options.fault_phase_ns))
+        )
 
     def _while_faulty(self, delay_ns: int, call: Callable[..., None], *args: object) -> None:
         chance, kind = self._random, self._kind
@@ -135,43 +246,119 @@ class Faults:
                 self._random, self._kind = chance, kind
                 call(*args)
 
-        self._scheduler.after(delay_ns, unless_healed)
+        if self._options.beat_ns and chance.random() < _UNTIL_AN_OCCASION:
+            self._await(chance.choice(self._occasions), unless_healed)
+        else:
+            self._scheduler.after(delay_ns, unless_healed)
 
     def _victim(self) -> Host:
         """Any replica, half of the time the primary of some view in use."""
+        replicas = self._replicas
         if self._random.random() < 0.5:
-            return self._random.choice(self._hosts[: self._options.n])
-        views = [host.core.view for host in self._hosts if host.core is not None]
-        return self._hosts[max(views) % self._options.n] if views else self._hosts[0]
+            return self._random.choice(replicas)
+        views = [(host.parameters.begins.epoch, host.core.view) for host in self.machines if host.core is not None]
+        if not views:
+            return replicas[0]
+        number, view = max(views)
+        address = self._epochs[number].hosts[view % self._epochs[number].options.n].address
+        return next((host for host in replicas if host.address == address), replicas[0])
 
     def _partition(self) -> None:
         if self.is_healed:
             return
-        n = self._options.n
-        one = {self._victim().id, *self._random.sample(range(n), self._random.randrange(n // 2 + 1))}
+        addresses = [host.address for host in self._replicas]
+        one = {self._victim().address}
+        one.update(self._random.sample(addresses, self._random.randrange(len(addresses) // 2 + 1)))
         links: list[tuple[Address, Address]] = []
         for a in one:
-            for b in set(range(n)) - one:
+            for b in set(addresses) - one:
                 links += [(a, b), (b, a)]
         self._cut(sorted(links), f"partition {sorted(one)} from the rest")
 
     def _cut_one_way(self) -> None:
-        if self.is_healed or len(self._hosts) == 1:
+        if self.is_healed or len(self._replicas) == 1:
             return
-        victim = self._victim().id
-        others = [replica for replica in range(self._options.n) if replica != victim]
-        reached = self._random.sample(others, self._random.randint(1, len(others)))
+        victim = self._victim().address
+        others = [host.address for host in self._replicas if host.address != victim]
+        reached = sorted(self._random.sample(others, self._random.randint(1, len(others))))
         if self._random.random() < 0.5:
-            self._cut(
-                [(victim, other) for other in sorted(reached)], f"nothing from {victim} reaches {sorted(reached)}"
-            )
+            self._cut([(victim, other) for other in reached], f"nothing from {victim} reaches {reached}")
         else:
-            self._cut([(other, victim) for other in sorted(reached)], f"nothing of {sorted(reached)} reaches {victim}")
+            self._cut([(other, victim) for other in reached], f"nothing of {reached} reaches {victim}")
+
+    def _hold(self) -> None:
+        """Hold back or drop some kinds of messages on their way to some replicas, or from them."""
+        if self.is_healed:
+            return
+        chance, replicas = self._random, self._replicas
+        everybody = [*[host.address for host in replicas], self._epochs[-1].next_address]
+        some = {self._victim().address}
+        if chance.random() < 0.4:
+            some = set(chance.sample(everybody, chance.randint(1, len(everybody))))
+        correct = [host.address for host in replicas if host.correct]
+        others = chance.choice((everybody, everybody, correct, chance.sample(everybody, len(everybody) // 2)))
+        sources, targets = (some, others) if chance.random() < 0.3 else (others, some)
+        groups = chance.sample(self._kinds, chance.choice((1, 1, 2))) if chance.random() < 0.7 else _KINDS
+        kinds = frozenset([kind for group in groups for kind in group])
+        verb = chance.choice(("drop", "drop", "hold", "hold", "delay"))
+        delay_ns = chance.randint(1, self._options.request_timeout_ns) if verb == "delay" else 0
+        hold = Hold(frozenset(product(sources, targets)), kinds, drops=verb == "drop", delay_ns=delay_ns)
+        names = "everything" if groups is _KINDS else ", ".join(sorted(kind.name for kind in kinds))
+        what = f"{names} from {sorted(sources)} to {sorted(targets)}"
+        self._note(f"{verb} {what}")
+        self._network.hold(hold)
+        self._while_faulty(self._some_span(MS, 4 * SECOND), self._release, hold, what)
+
+    def _release(self, hold: Hold, what: str) -> None:
+        self._note(f"let pass {what}")
+        self._network.release(hold)
+
+    def _lie(self) -> None:
+        """The liar makes a few kinds of moves against some replicas, for some beats."""
+        chance = self._random
+        moves = chance.sample(self._moves, chance.randint(1, 2))
+        addresses = [host.address for host in self._replicas]
+        audience = chance.sample(addresses, chance.choice((1, 1, chance.randint(1, len(addresses)), len(addresses))))
+        pause_ns = self._options.delay_ns * chance.choice((1, 1, 3, 6))
+        for step in range(chance.choice((1, 3, 8))):
+            self._scheduler.after(step * pause_ns, self._move, chance, moves, audience)
+
+    def _move(self, chance: random.Random, moves: Sequence[str], audience: Sequence[Address]) -> None:
+        for epoch in self._epochs:
+            hosts = [host for host in epoch.hosts if host.address in audience and host.correct and host.is_serving]
+            if move := epoch.liar.strike(chance, moves, hosts):
+                self._note(f"the liar's move against {[host.id for host in hosts]}: {move}")
+
+    def _lie_for_ever(self, chance: random.Random) -> None:
+        self._strike("lie", random.Random(chance.random()), self._lie)
+        self._scheduler.after(self._options.request_timeout_ns, self._lie_for_ever, chance)
+
+    def _install_wrong_code(self) -> None:
+        """Not during a change of members: an epoch cannot end if the votes on its last checkpoint are spent."""
+        machines = [host for host in self.machines if host.correct and host.has_arrived]
+        if self.is_healed or any(host.parameters.begins.epoch < self.changing_until for host in self.machines):
+            return
+        victims = self._random.sample(machines, self._random.choice((1, len(machines) // 2 + 1, len(machines))))
+        span_ns = self._some_span(MS, 4 * SECOND)
+        for host in victims:
+            self._note(f"{host.id} has code that is not deterministic")
+            host.install_wrong_code()
+            self._while_faulty(span_ns + self._random.randrange(self._options.delay_ns * 4), self._correct_code, host)
+
+    def _correct_code(self, host: Host) -> None:
+        if host.has_wrong_code:
+            self._note(f"{host.id} has corrected code")
+            host.has_wrong_code = False
+            host.shut_down()
+            host.restart()
+
+    def _ask(self) -> None:
+        self._operator.ask(self._victim(), self._random)
 
     def _cut(self, links: list[tuple[Address, Address]], what: str) -> None:
         self._note(what)
         self._network.cut(links)
-        self._while_faulty(self._random.randrange(100 * MS, 4 * SECOND), self._mend, links)
+        self._while_faulty(self._some_span(100 * MS, 4 * SECOND), self._mend, links)
 
     def _begin_round(self, groups: Groups, length_ns: int) -> None:
         instances = sorted({instance for group in groups for instance in group})
@@ -190,12 +377,24 @@ class Faults:
             return
         self._note(f"crash {host.id}")
         host.crash()
-        self._while_faulty(self._random.randrange(1 * MS, 3 * SECOND), self._restart, host)
+        self._while_faulty(self._some_span(1 * MS, 3 * SECOND), self._restart, host)
+
+    def _be_late(self, host: Host) -> None:
+        """The replica starts only after the others have worked for a while, or have begun the next epoch."""
+        self._note(f"{host.id} is not started yet")
+        host.crash()
+        if self._options.changes:
+            self._await(Occasion.EPOCH, partial(self._restart, host))
+        else:
+            self._while_faulty(self._some_time(), self._restart, host)
 
     def _plan_power_loss(self) -> None:
         """Any replicas, or all, lose power together: now, or right after the next late vote of one of them."""
-        chance, hosts = self._random, self._hosts
+        chance, hosts = self._random, self.machines
         victims = hosts if chance.random() < 0.4 else chance.sample(hosts, chance.randint(1, len(hosts)))
+        if self._options.beat_ns and chance.random() < 0.6:  # one more than a cluster can do without
+            running = [host for host in hosts if host.up]
+            victims = chance.sample(running, min(len(running), self._epochs[-1].quorums.weak)) or victims
         if chance.random() < 0.5:
             self._lose_power(victims)
         else:
@@ -203,11 +402,15 @@ class Faults:
             chance.choice(victims).after_late_vote.append(strike)
 
     def _lose_power(self, victims: Sequence[Host]) -> None:
-        running = [] if self.is_healed else [host for host in victims if host.up]
+        running = [] if self.is_healed else [host.current for host in victims if host.current.up]
+        is_brief = self._options.beat_ns and self._random.random() < 0.6
         for host in running:
             self._note(f"{host.id} loses power")
             host.crash()
-            self._while_faulty(self._random.randrange(1 * MS, SECOND), self._restart, host)
+            if is_brief:
+                self._scheduler.after(self._random.randrange(2 * self._options.beat_ns), self._restart, host)
+            else:
+                self._while_faulty(self._some_span(1 * MS, SECOND), self._restart, host)
 
     def _stop_as_planned(self) -> None:
         """The replica hands over, stops and is started again, also if the faults end meanwhile."""
@@ -215,48 +418,44 @@ class Faults:
         if not self.is_healed and host.is_serving:
             self._note(f"{host.id} is about to stop")
             host.transfer_leadership()
-            self._stop_when_allowed(host, host.incarnation, self._scheduler.now_ns + _TRANSFER_MAX_NS)
+            until_ns = self._scheduler.now_ns + host.parameters.thresholds.handover_ns * 8 // 5  # as in `bft.node`
+            self._stop_when_allowed(host, host.incarnation, until_ns)
 
     def _stop_when_allowed(self, host: Host, incarnation: int, until_ns: int) -> None:
         if host.core is None or host.incarnation != incarnation:
             return
         if host.rounds.blocks_shutdown and self._scheduler.now_ns < until_ns:
-            self._scheduler.after(_TRANSFER_POLL_NS, self._stop_when_allowed, host, incarnation, until_ns)
+            self._scheduler.after(
+                self._options.beat_ns or _TRANSFER_POLL_NS, self._stop_when_allowed, host, incarnation, until_ns
+            )
         else:
             self._note(f"{host.id} stops as planned")
             host.shut_down()
-            self._scheduler.after(_TRANSFER_POLL_NS, self._restart, host)
+            self._scheduler.after(self._options.beat_ns or _TRANSFER_POLL_NS, self._restart, host)
 
     def _install(self, host: Host) -> None:
         """Install the newest code: a running replica is restarted, a stopped replica will start with the code."""
         if host.old_code:
             host.old_code = False
             self._note(f"{host.id} has new code")
-            self.restart(host.id)
+            self.restart(host)
 
     def _restart(self, host: Host) -> None:
         self._note(f"restart {host.id}")
         host.restart()
 
-    def restart(self, replica: ReplicaId) -> None:
+    def restart(self, host: Host) -> None:
         """Kill and at once restart the process, also after healing."""
-        host = self._hosts[replica]
+        host = host.current
         if host.up:
-            self._note(f"{replica} is restarted")
+            self._note(f"{host.id} is restarted")
             host.crash()
             host.restart()
 
     def _may_lose_disk(self, host: Host) -> bool:
         """Whether the replica may lose its disk: the replica is correct, and at most f replicas are faulty then."""
-        faulty = self._amnesia.victims(self._hosts)
-        return (
-            not self.is_healed
-            and host.correct
-            and host.up
-            and host.id not in self._options.crash_stop
-            and host.id not in faulty
-            and len(faulty) < self._options.spare
-        )
+        is_sound = host.correct and host.up and host.address not in self.faulty()
+        return not self.is_healed and is_sound and self._may_fail(host)
 
     def _lose_disk(self) -> None:
         host = self._victim()
@@ -265,17 +464,17 @@ class Faults:
         self._note(f"disk of {host.id} is lost")
         host.crash()
         host.disk.lose()
-        self._amnesia.strike(host, told=True)
-        self._while_faulty(self._random.randrange(1 * MS, 2 * SECOND), self._restart, host)
+        self._epoch_of(host).checker.amnesia.strike(host, told=True)
+        self._while_faulty(self._some_span(1 * MS, 2 * SECOND), self._restart, host)
 
     def _copy_disk(self) -> None:
         host = self._victim()
         self._while_faulty(
-            self._random.randrange(1 * MS, 3 * SECOND),
+            self._some_span(1 * MS, 3 * SECOND),
             self._roll_back,
             host,
             host.disk.copy(),
-            self._amnesia.written(host),
+            self._epoch_of(host).checker.amnesia.written(host),
         )
 
     def _roll_back(self, host: Host, copy: DiskCopy, written: frozenset[bytes]) -> None:
@@ -284,35 +483,35 @@ class Faults:
         self._note(f"disk of {host.id} is rolled back")
         host.crash()
         if host.disk.roll_back(copy):
-            self._amnesia.strike(host, told=False, kept=written)
+            self._epoch_of(host).checker.amnesia.strike(host, told=False, kept=written)
         else:
-            self._amnesia.set_back(host)
-        self._while_faulty(self._random.randrange(1 * MS, 2 * SECOND), self._restart, host)
+            self._epoch_of(host).checker.amnesia.set_back(host)
+        self._while_faulty(self._some_span(1 * MS, 2 * SECOND), self._restart, host)
 
     def _damage_state(self) -> None:
-        """Only if another replica has the state too: when an epoch begins, a replica may hold the only copy."""
+        """At one replica at a time, and not during a change of members, when a replica may hold the only copy."""
         host = self._victim()
-        cores = [other.core for other in self._hosts if other.correct and other.core is not None]
-        repairing = any(core.repairing for core in cores)
-        having = sum(core.last_executed >= self._options.parameters.begins.seq for core in cores)
-        if not self.is_healed and host.correct and having > 1 and not repairing and host.can_repair:
+        others = [other for other in self.machines if other.correct]
+        is_calm = all(other.has_initial_state and not other.lacks_sound_state for other in others)
+        is_changing = any(other.parameters.begins.epoch < self.changing_until for other in others)
+        if not self.is_healed and host.correct and is_calm and not is_changing and host.can_repair:
             self._note(f"the state of {host.id} is damaged")
             host.damage(self._random)
 
     def _fill_disks(self) -> None:
-        victims = self._random.sample(self._hosts, self._random.randint(1, len(self._hosts)))
+        victims = self._random.sample(self.machines, self._random.randint(1, len(self.machines)))
         for host in () if self.is_healed else victims:
             self._note(f"the disk of {host.id} is nearly full")
             host.disk_use = self._random.choice(_SHORT_DISKS)
-            self._while_faulty(self._random.randrange(100 * MS, 5 * SECOND), self._free_disk, host)
+            self._while_faulty(self._some_span(100 * MS, 5 * SECOND), self._free_disk, host)
 
     def _free_disk(self, host: Host) -> None:
         self._note(f"the disk of {host.id} has space")
-        host.disk_use = AMPLE_DISK
+        host.current.disk_use = AMPLE_DISK
 
     def _stop_for_good(self, host: Host) -> None:
         self._note(f"{host.id} stops for good")
-        host.stop()
+        host.current.stop()
 
     def _pause(self) -> None:
         host = self._victim()
@@ -320,7 +519,7 @@ class Faults:
             return
         self._note(f"pause {host.id}")
         host.pause()
-        self._while_faulty(self._random.randrange(50 * MS, 5 * SECOND), self._resume, host)
+        self._while_faulty(self._some_span(50 * MS, 5 * SECOND), self._resume, host)
 
     def _resume(self, host: Host) -> None:
         self._note(f"resume {host.id}")
@@ -328,6 +527,9 @@ class Faults:
 
     def _step_clock(self) -> None:
         host = self._victim()
-        step = self._random.randrange(-3 * SECOND, 3 * SECOND)
+        bound_ns = self._options.request_timeout_ns // 2 if self._options.beat_ns else 3 * SECOND
+        step = self._random.randrange(-bound_ns, bound_ns)
+        if not host.up:
+            return
         self._note(f"clock of {host.id} steps by {step}")
         host.clock.wall_offset_ns += step

@@ -45,14 +45,15 @@ class Family(StrEnum):
 
 
 class RunKind(StrEnum):
-    """The two kinds of drawn runs."""
+    """The kinds of drawn runs."""
 
     FAULTS = "faults"  # any faults, small tables and short timeouts; progress is demanded after the faults
     TIMELY = "timely"  # attackers alone, production parameters; the bound on delay is demanded throughout
+    DENSE = "dense"  # short runs in which all faults cross; progress is demanded of one quorum: see `bft.sim.dense`
 
     @classmethod
     def of(cls, seed: int) -> RunKind:
-        """The kind of the seed in a campaign of both kinds."""
+        """The kind of the seed in a campaign that chooses no kind."""
         return cls.TIMELY if seed % _TIMELY_EVERY == _TIMELY_EVERY - 1 else cls.FAULTS
 
 
@@ -100,6 +101,8 @@ class SimOptions:
     in_flight: int = 4  # requests of one client
     think_ns: int = 300 * MS  # mean pause of a client before the next request
     queries: bool = False  # after each result a client also reads without ordering
+    leases: float = 0.0  # the fraction of a client's turns in which it also takes or renews a lease
+    watched: int = 0  # so many correct replicas are watched
     session_requests: int = 0  # after so many a client opens another session; 0: never
 
     checkpoint_interval: int = 4
@@ -120,6 +123,7 @@ class SimOptions:
     liveness_bound_ns: int = 240 * SECOND  # from healing to the last result, were messages there at once
     events_max: int = 3_000_000  # besides `events_per_second`
     delay_ns: int = QUICK_NS  # mean, one way
+    beat_ns: int = 0  # in a dense run all messages arrive, and all replicas run, at multiples of this; 0: not dense
     loss: float = 0.0
     duplicate: float = 0.0
     reorder: float = 0.0
@@ -129,6 +133,10 @@ class SimOptions:
     round_ns: int = MS  # a round that is not full ends so long after the first event
     partitions: int = 0
     asymmetric_cuts: int = 0
+    holds: int = 0  # of some kinds of messages, in some directions
+    lies: int = 0  # bursts of moves of the liar, during the fault phase
+    halts: int = 0  # any replicas run code that is not deterministic, until their operators correct it
+    questions: int = 0  # of an administrator
     crashes: int = 0  # each followed by a restart
     restarts: int = 0  # spread evenly over the clients' requests, so that some meet full tables
     pauses: int = 0
@@ -143,12 +151,16 @@ class SimOptions:
     low_disks: int = 0  # any replicas at once measure little space, so that requests are judged by dry runs
     new_settings: int = 0  # proposals of other timeouts and limits, at any time of the fault phase
     crash_stop: tuple[int, ...] = ()  # replicas that stop for good, at some time of the fault phase
+    latecomers: tuple[int, ...] = ()  # replicas that start at some time of the fault phase, or with the next epoch
+    transfer_delay_ns: int = 0  # during the fault phase, each part of a state takes this much longer
     cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): isolated in both directions
     byzantine: tuple[tuple[int, str], ...] = ()  # (replica, behaviour), active to the end
+    liars: tuple[int, ...] = ()  # the replicas of the generic liar (`bft.sim.liar`), active to the end
     byzantine_clients: tuple[str, ...] = ()  # any number of behaviours, active to the end
     twins: tuple[int, ...] = ()  # replicas that run twice: two correct cores, two disks, one key
     rounds: tuple[Round, ...] = ()  # of the fault phase, one after the other: the groups that can talk
     omitted: tuple[str, ...] = ()  # faults, by kind and index as "crash 2", that do not strike; see `bft.sim.shrinking`
+    outsiders: int = 0  # when the fault phase ends, so many replicas stay as they are, counting the faulty ones
     timely: bool = False  # production parameters, and the promises of `bft.sim.checkers.delay` are demanded
     link_mbit_per_s: int = 0  # of each link in each direction; 0: messages take no time to send
     execution_ns_per_byte: int = 0  # of requests and of work; 0: execution takes no time
@@ -158,7 +170,7 @@ class SimOptions:
     within_f: bool = True  # False: more than f may be faulty, and safety is not demanded
 
     def __post_init__(self) -> None:
-        faulty = {replica for replica, _ in self.byzantine} | set(self.crash_stop) | set(self.twins)
+        faulty = self.faulty | set(self.crash_stop)
         if self.within_f and len(faulty) > (self.n - 1) // 3:
             raise ValueError(f"{len(faulty)} faulty replicas of {self.n}: no promise holds")
         if not 1 <= self.threshold <= max(1, self.clients):
@@ -265,7 +277,7 @@ class SimOptions:
             old_code=old_code,
             threshold=threshold,
             session_requests=tables.choice((3, 10, 30)),
-            limits=_draw_limits(tables, clients + len(hostile_clients)) if tables.random() < 0.7 else (),
+            limits=draw_limits(tables, clients + len(hostile_clients)) if tables.random() < 0.7 else (),
             store_bytes_max=store.choice((600, 1700, 2300)) if store.random() < 0.3 else STORE_BYTES_MAX,
             ballast=store.random() < 0.4,
             twins=(twin,) if twins else (),
@@ -345,10 +357,13 @@ class SimOptions:
         return size * 8000 // self.link_mbit_per_s if self.link_mbit_per_s else 0
 
     @property
-    def spare(self) -> int:
-        """How many more replicas may be faulty at any one time."""
-        faulty = {replica for replica, _ in self.byzantine} | set(self.crash_stop) | set(self.twins)
-        return max(0, (self.n - 1) // 3 - len(faulty))
+    def faulty(self) -> set[int]:
+        """The replicas that may lie."""
+        return {*dict(self.byzantine), *self.liars, *self.twins}
+
+    def scaled_ns(self, span_ns: int) -> int:
+        """A span of time that suits a request timeout of 800 ms, scaled to the timeout of a dense run."""
+        return span_ns * self.request_timeout_ns // (800 * MS) if self.beat_ns else span_ns
 
     @property
     def behaviours(self) -> list[str]:
@@ -362,48 +377,35 @@ class SimOptions:
         """The replicas' parameters: unless the run is timely, small windows and short timeouts, to meet every edge."""
         if self.timely:
             return Parameters(n=self.n, request_timeout_ns=self.request_timeout_ns, **dict(self.limits))
-        return Parameters(
-            n=self.n,
-            checkpoint_interval=self.checkpoint_interval,
-            window=self.window,
-            pipeline_depth=min(self.pipeline_depth, self.window),
-            batch_requests_max=self.batch_requests_max,
-            request_timeout_ns=self.request_timeout_ns,
-            view_change_timeout_ns=self.view_change_timeout_ns,
-            timeout_doublings_max=4,
-            archive_batches_max=3 * self.window,
-            batch_memory_bytes_max=_BATCH_MEMORY[self.seed % len(_BATCH_MEMORY)],
-            transfer_nodes_max=16,
-            transfer_timeout_ns=300 * MS,
-            held_messages_max=128,
-            rejoin_interval_ns=10 * SECOND,
-            straggler_wait_ns=3 * SECOND,
-            straggler_doublings_max=4,
-            journal_interval_ns=_JOURNAL_INTERVALS_NS[self.seed % len(_JOURNAL_INTERVALS_NS)],
-            **((_TIGHT if self.byzantine_clients else {"session_window": 16}) | dict(self.limits)),
-        )
+        small: dict[str, Any] = {
+            "checkpoint_interval": self.checkpoint_interval,
+            "window": self.window,
+            "pipeline_depth": min(self.pipeline_depth, self.window),
+            "batch_requests_max": self.batch_requests_max,
+            "request_timeout_ns": self.request_timeout_ns,
+            "view_change_timeout_ns": self.view_change_timeout_ns,
+            "timeout_doublings_max": 4,
+            "archive_batches_max": 3 * self.window,
+            "batch_memory_bytes_max": _BATCH_MEMORY[self.seed % len(_BATCH_MEMORY)],
+            "transfer_nodes_max": 16,
+            "transfer_timeout_ns": 300 * MS,
+            "held_messages_max": 128,
+            "rejoin_interval_ns": 10 * SECOND,
+            "straggler_wait_ns": 3 * SECOND,
+            "straggler_doublings_max": 4,
+            "journal_interval_ns": _JOURNAL_INTERVALS_NS[self.seed % len(_JOURNAL_INTERVALS_NS)],
+            "session_window": 16,
+        }
+        if self.byzantine_clients:
+            small |= _TIGHT
+        return Parameters(n=self.n, **(small | dict(self.limits)))
 
     def describe(self) -> str:
         """All options on one line, as Python source."""
         return "SimOptions(" + ", ".join(f"{f.name}={_written(getattr(self, f.name))}" for f in fields(self)) + ")"
 
-    @property
-    def replay(self) -> str:
-        """The command that runs this seed again, on one line."""
-        kind, draw_kind = (RunKind.TIMELY, self.draw_timely) if self.timely else (RunKind.FAULTS, self.draw)
-        if self == draw_kind(self.seed, self.n):
-            return f"bft sim --seed {self.seed} -n {self.n}" + (
-                "" if kind is RunKind.of(self.seed) else f" --kind {kind}"
-            )
-        if self.families and self == SimOptions.draw(self.seed, self.n, self.families):
-            return f"bft sim --seed {self.seed} -n {self.n}" + "".join(
-                f" --family {family}" for family in self.families
-            )
-        imports = "from bft.sim.attacks import *; from bft.sim.simulation import *"
-        return f"python -c '{imports}; simulate({self.describe()}, print)'"
 
-
-def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], ...]:
+def draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], ...]:
     """Limits so small that tables overflow: every replica, restarted or not, must evict the same entries."""
     drawn = {
         "session_window": chance.choice((2, 4, 16)),

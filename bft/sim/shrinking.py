@@ -29,6 +29,10 @@ _COUNTED = {  # field of SimOptions: name of the faults
     "low_disks": "low-disk",
     "planned_stops": "planned-stop",
     "power_losses": "power-loss",
+    "holds": "hold",
+    "lies": "lie",
+    "halts": "halt",
+    "questions": "question",
 }
 _LOAD = ("requests", "operations", "in_flight", "batch_requests_max", "pipeline_depth")
 _ORDINARY = {
@@ -40,6 +44,11 @@ _ORDINARY = {
     "access_control": False,
     "threshold": 1,
     "old_code": (),
+    "leases": 0.0,
+    "watched": 0,
+    "outsiders": 0,
+    "latecomers": (),
+    "transfer_delay_ns": 0,
 }
 _TAIL = 40  # lines of the trace that are kept
 
@@ -126,10 +135,12 @@ def _candidates(options: SimOptions) -> Iterator[SimOptions]:
 def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
     yield from _smaller_load(options)  # first, because a smaller load makes every later attempt short
     for n in (4, 7):
-        if n < options.n and all(replica < n for replica, _ in options.byzantine):
+        if n < options.n and all(replica < n for replica in (*dict(options.byzantine), *options.liars)):
             yield {"n": n, "crash_stop": tuple(r for r in options.crash_stop if r < n), "twins": (), "rounds": ()}
-    yield from ({name: value} for name, value in _ORDINARY.items())
-    for name in ("byzantine_clients", "byzantine", "crash_stop", "tenants"):
+    for name, value in _ORDINARY.items():
+        if not (options.beat_ns and name == "limits"):  # a dense run's spans of time are among its limits
+            yield {name: value}
+    for name in ("byzantine_clients", "byzantine", "liars", "crash_stop", "tenants"):
         held = getattr(options, name)
         yield {name: ()}
         yield from ({name: held[:i] + held[i + 1 :]} for i in range(len(held)) if len(held) > 1)
@@ -137,7 +148,8 @@ def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
     yield from _fewer_moves(options)
     yield from _fewer_faults(options)
     yield from ({name: 0} for name in ("loss", "duplicate", "reorder", "clock_offset_ns", "clock_drift_ppm"))
-    yield from ({name: value} for name, value in (("delay_ns", QUICK_NS), ("round_events_max", 1)))
+    yield {"delay_ns": options.beat_ns or QUICK_NS}
+    yield {"round_events_max": 1}
     yield from ({name: getattr(options, name) - 1} for name in _LOAD if getattr(options, name) > 1)
     for index, (replica, text) in enumerate(options.byzantine):
         for part in text.split("+") if "+" in text else ():

@@ -7,11 +7,13 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from bft.client.protocol.collector import AcceptedOutcome
-from bft.codec import QueryAnswer
+from bft.codec import WatchAnswer, WatchProgress
 from bft.core.quorum import Quorums
+from bft.core.replica import Replica
 from bft.governance.pending_commands import CommandKind
 from bft.governance.settings import encode_settings
 from bft.protocol.messages import (
@@ -23,7 +25,7 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.parameters import Beginning
-from bft.rounds.in_transit import LARGE_BYTES
+from bft.rounds.epoch_end import Succession
 from bft.rules.limits import TIMEOUTS
 from bft.sim.adversary import Adversary, Saboteur
 from bft.sim.behaviours.base import Behaviour
@@ -34,28 +36,31 @@ from bft.sim.byzantine_clients import parse as parse_client
 from bft.sim.checkers.accountability import AccountabilityChecker
 from bft.sim.checkers.invariants import Checker
 from bft.sim.clients import ByzantineClient, SimulatedClient
+from bft.sim.coverage import Occasion
+from bft.sim.epoch import Epoch
 from bft.sim.faults import Faults
 from bft.sim.linearizability.checks import check, check_by_witness
-from bft.sim.machine.clock import SimulatedClock
-from bft.sim.machine.dialling import Dialling
-from bft.sim.machine.disk import Saved, SimulatedDisk
-from bft.sim.machine.hosts import Carrier, Host
-from bft.sim.machine.network import Address, SimulatedNetwork
+from bft.sim.linearizability.history import RecordedCall
+from bft.sim.machine.hosts import Host
+from bft.sim.machine.network import FIRST_CLIENT, Address, SimulatedNetwork
 from bft.sim.machine.observed_state import UPGRADED
-from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import HOSTILE, Members
+from bft.sim.operator import Operator
 from bft.sim.options import SimOptions
-from bft.sim.queries import Readers
-from bft.sim.reconfiguration import draw_previous, following, inherited
+from bft.sim.reconfiguration import draw_previous, following
+from bft.sim.replay import replay_command
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.keyed import KeyedRegistry
 from bft.sim.signatures.symbolic import Registry, Sealed, symbolic_change
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
+from bft.sim.watchers import Watchers
 from bft.state.blocks import StateDamage
 
 _JOURNAL_TIMEOUT_NS = 200 * SECOND  # two passes of the scrub, and the longest pause of the fetch
 _SETTLED_EVERY_NS = 100 * MS
+_JOURNAL_EVERY = 8  # one dense run in so many also waits until every replica has the whole journal
+_OPERATOR = 999  # the number of a key that no client has
 _DECISION_ATTEMPTS = 5  # a client of a small table may lose the answer that holds the policy
 
 
@@ -83,112 +88,91 @@ class Run:
     coverage: dict[str, int]  # how often each bucket of `bft.sim.coverage` was seen
 
 
-class Simulation(Carrier):
-    """One world.  `run` once."""
+class Simulation:
+    """One world.  `run` once.  The attributes `options`, `hosts` and `checker` are those of the latest epoch."""
 
-    def __init__(
-        self, options: SimOptions, show: Callable[[str], None] | None = None, *, before: Simulation | None = None
-    ) -> None:
-        """`before`: the simulation of the previous epoch, whose clients go on here."""
-        self.options = options
-        self._before = before
-        if before is None:
-            self._scheduler = Scheduler(options.seed)
-            self._registry = (
-                KeyedRegistry(options.parameters)
-                if options.keyed
-                else Registry(options.n, counts_bytes=bool(options.link_mbit_per_s))
-            )
-            self._trace = Trace(show)
-            self.members = Members(
-                clients=options.clients, threshold=options.threshold, store_bytes_max=options.store_bytes_max
-            )
-        else:
-            self.members = before.members
-            self._scheduler, self._registry, self._trace = before.shared_parts
-            self._registry.n = options.n
-        self._network = SimulatedNetwork(self._scheduler, options)
-        checker_class = Checker if options.within_f else AccountabilityChecker
-        self.checker = checker_class(options, self._registry, self._scheduler, self._trace, self.members)
+    def __init__(self, options: SimOptions, show: Callable[[str], None] | None = None) -> None:
+        self._first_options = options
+        self.scheduler = scheduler = Scheduler(options.seed)
+        self.network = SimulatedNetwork(scheduler, options)
+        self.members = Members(
+            clients=options.clients, threshold=options.threshold, store_bytes_max=options.store_bytes_max
+        )
         self.conspiracy = Conspiracy()
-        instances = (*range(options.n), *options.twins)
+        self._trace = Trace(show)
+        self._pause_ns = options.parameters.status_interval_ns if options.beat_ns else _SETTLED_EVERY_NS
+        if options.keyed:
+            registry: Registry = KeyedRegistry(options.parameters)
+        else:
+            registry = Registry(options.n, counts_bytes=bool(options.link_mbit_per_s))
+        self._registry = registry
         clients = options.clients + len(options.byzantine_clients)
-        keys = [self._registry.client_key(index) for index in range(clients + len(options.tenants))]
-        self._tenant_addresses = {key: len(instances) + keys.index(key) for key in keys[clients:]}
+        keys = [registry.client_key(index) for index in range(clients + len(options.tenants))]
+        self._tenant_addresses = {key: FIRST_CLIENT + keys.index(key) for key in keys[clients:]}
         self._adversary = Adversary(
             options,
-            self._scheduler,
-            self._registry,
+            scheduler,
+            registry,
             members=self.members,
             keys=keys[clients:],
             primary=lambda: max(host.core.view for host in self.correct if host.core is not None) % options.n,
-            transmit=lambda key, replica, request: self._to_host(self._tenant_addresses[key], key, replica, request),
+            transmit=self._from_tenant,
         )
-        self.hosts = [
-            Host(
-                replica,
-                address=address,
-                options=options,
-                scheduler=self._scheduler,
-                registry=self._registry,
-                carrier=self,
-                observer=self.checker,
-                clock=self._new_clock,
-                behaviour=self._behaviour(replica),
-                conspiracy=self.conspiracy,
-                members=self.members,
-            )
-            for address, replica in enumerate(instances)
-        ]
-        self._instances = [[host for host in self.hosts if host.id == replica] for replica in range(options.n)]
-        self._dialling = Dialling(options, self._scheduler, self._network, self.hosts)
-        self._target_seq = 0
-        self._is_over = False
-        self.convicted: set[ReplicaId] = set()  # at the end of the epoch
-        self._client_address = len(instances)  # of the first
-        self.clients: list[SimulatedClient] = [
+        self.epochs: list[Epoch] = []
+        self._add_epoch(options, registry, range(options.n + len(options.twins)))
+        self.heard: deque[Authenticated[Request]] = deque(maxlen=100)  # correct clients' requests, overheard
+        self.clients = self._new_clients()
+        self._epoch_of = dict.fromkeys(self.clients, self.epochs[0])
+        operator_key = registry.client_key(_OPERATOR)
+        self.members.enrol(operator_key, self.members.of_clients[0])
+        self._operator = Operator(operator_key, registry)
+        watched = [host for host in self.hosts if host.correct][: options.watched]
+        self._watchers = Watchers(watched, operator_key, scheduler, registry, self._pause_ns)
+        self._faults = Faults(options, scheduler, self.network, self.epochs, self._operator, self._note)
+        self._tell_faults()
+        self._target: tuple[Seq, Seq] | None = None  # a batch and a checkpoint that all correct replicas have to reach
+        self._acknowledged: Seq = 0
+        self._done_ns = 0
+        self._restarted = 0
+
+    def _add_epoch(self, options: SimOptions, registry: Registry, addresses: Sequence[Address]) -> Epoch:
+        checker_class = Checker if options.within_f else AccountabilityChecker
+        self.options = options
+        self.checker = checker_class(options, registry, self.scheduler, self._trace, self.members)
+        self.epochs.append(Epoch(self, options, registry, self.checker, addresses))
+        self.hosts = self.epochs[-1].hosts
+        return self.epochs[-1]
+
+    def _tell_faults(self) -> None:
+        self.checker.active_faults = self._faults.active_faults
+        self.checker.on_occasion = self._faults.on_occasion
+
+    def _new_clients(self) -> list[SimulatedClient]:
+        options = self.options
+        world: dict[str, Any] = {
+            "options": options,
+            "scheduler": self.scheduler,
+            "registry": self._registry,
+            "members": self.members,
+            "transmit": self._from_client,
+        }
+        on_lease = self.checker.time.on_lease
+        correct = [
             SimulatedClient(
-                index,
-                options=options,
-                scheduler=self._scheduler,
-                registry=self._registry,
-                members=self.members,
-                transmit=self._from_client,
-                on_accepted=self._on_accepted,
-                on_proposed=self._on_proposed,
+                index, on_accepted=self._on_accepted, on_proposed=self._on_proposed, on_lease=on_lease, **world
             )
             for index in range(options.clients)
         ]
-        self.heard: deque[Authenticated[Request]] = deque(maxlen=100)  # correct clients' requests, overheard
-        self.clients += [
-            ByzantineClient(
-                options.clients + index,
-                behaviour=parse_client(text),
-                heard=self.heard,
-                conspiracy=self.conspiracy,
-                options=options,
-                scheduler=self._scheduler,
-                registry=self._registry,
-                members=self.members,
-                transmit=self._from_client,
-            )
-            for index, text in enumerate(options.byzantine_clients)
+        byzantine = [
+            ByzantineClient(index, behaviour=parse_client(text), heard=self.heard, conspiracy=self.conspiracy, **world)
+            for index, text in enumerate(options.byzantine_clients, options.clients)
         ]
-        self.readers = Readers(options, self._scheduler, self._registry, self.hosts)
-        if before is not None:
-            self.readers.history = before.readers.history
-            self.clients, self.heard = before.clients, before.heard
-            for client in self.clients:
-                client.enter_epoch(options, self._from_client, self._on_accepted)
-        self._done_ns = 0
-        self._restarted = 0
-        self._faults = Faults(options, self._scheduler, self._network, self.hosts, self.checker.amnesia, self._note)
-        self.checker.active_faults = self._faults.active_faults
+        return [*correct, *byzantine]
 
     @property
     def shared_parts(self) -> tuple[Scheduler, Registry, Trace]:
         """The parts that all epochs of a simulation share."""
-        return self._scheduler, self._registry, self._trace
+        return self.scheduler, self._registry, self._trace
 
     def run(self) -> Run:
         """Raises `Violation`."""
@@ -200,68 +184,88 @@ class Simulation(Carrier):
             raise self._labelled(self._violation(f"{type(error).__name__}: {error}")) from error
 
     def _violation(self, what: str) -> Violation:
-        return Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
+        return Violation(what, event=self._events, now_ns=self.scheduler.now_ns)
+
+    @property
+    def _events(self) -> int:
+        return sum(epoch.checker.events for epoch in self.epochs)
 
     def _labelled(self, violation: Violation) -> Violation:
-        violation.options = self.options.describe()
-        violation.replay = self.options.replay
+        violation.event = self._events
+        violation.options = self._first_options.describe()
+        violation.replay = replay_command(self._first_options)
         return violation
 
     def _begin(self) -> None:
-        scheduler, chance = self._scheduler, self._scheduler.random
+        options, scheduler, chance = self.options, self.scheduler, self.scheduler.random
         for host in self.hosts:
-            scheduler.after(chance.randrange(100 * MS), host.start if self._before is None else host.restart)
-        for client in self.clients if self._before is None else ():
-            scheduler.at(chance.randrange(200 * MS), client.start)
+            scheduler.after(chance.randrange(options.beat_ns or 100 * MS), host.start)
+        for client in self.clients:
+            scheduler.at(chance.randrange(3 * options.beat_ns or 200 * MS), client.start)
         self._faults.schedule()
         self._adversary.start()
-        if self.options.old_code:
-            scheduler.at(chance.randrange(self.options.fault_phase_ns), self._upgrade_if_known)
-        for _ in range(self.options.new_settings):
-            scheduler.after(chance.randrange(self.options.fault_phase_ns), self._change_settings)
+        self._watchers.start()
+        if options.old_code:
+            scheduler.at(chance.randrange(options.fault_phase_ns), self._upgrade_if_known)
+        for _ in range(options.new_settings):
+            scheduler.after(chance.randrange(options.fault_phase_ns), self._change_settings)
+        self._plan_change()
+        if options.beat_ns:
+            self._look_around()
+
+    def _look_around(self) -> None:
+        """Once in a status interval: check the fast reads, and let the operator end a halt."""
+        self._check_readers()
+        if self.options.halts and self._operator.resume(self.hosts):
+            self._note("the operator resumes")
+            self.checker.coverage.note("halt ended")
+        self.scheduler.after(self._pause_ns, self._look_around)
 
     def _change_settings(self) -> None:
         """Every proposal has the same keys, so the record of the state is the latest command."""
-        chance = self._scheduler.random
+        chance = self.scheduler.random
         values = {key: chance.randint(bounds.floor, 2 * bounds.floor) for key, bounds in TIMEOUTS.items()}
         self.clients[0].propose(CommandKind.SETTINGS, encode_settings(values | {"leases_per_tenant": 50_000}))
 
     def _run(self) -> Run:
-        scheduler = self._scheduler
+        options, scheduler = self.options, self.scheduler
         self._begin()
-        if self.options.changes:
-            return self._change_replica()
-        scheduler.run_until(scheduler.now_ns + self.options.fault_phase_ns)
+        scheduler.run_until(options.fault_phase_ns)
         self._faults.heal()
+        if options.beat_ns:
+            for client in self.clients:
+                client.hurry()
         self._settle()
-        if self.options.old_code:
+        if options.old_code:
             self._upgrade()
-        if self.members.are_several and self.options.byzantine_clients:
+        if self.members.are_several and options.byzantine_clients:
             self._change_policy()
-        self._check_convictions()
+        self._check_convictions(self.epochs[-1], max(self._cores, key=lambda core: core.last_executed))
         self._check_history()
         run = self._report()
-        self._check_journal()
+        if not options.beat_ns or options.seed % _JOURNAL_EVERY == 0:
+            self._check_journal()
+        self.checker.journal.check_results()
         return run
 
     def _check_journal(self) -> None:
         """All correct replicas come to have the whole journal, with every acknowledged result."""
         journal, files = self.checker.journal, [host.disk.journal for host in self.correct]
-        journal.may_have_gaps |= any(each.has_lost for each in files) or bool(self.options.crash_stop)
+        journal.may_have_gaps |= any(each.has_lost for each in files)
+        journal.may_have_gaps |= bool(self._first_options.crash_stop or self._faults.outsiders)
         interval, size = self.options.parameters.checkpoint_interval, self._certified_size
         if self.options.parameters.journal_interval_ns < _JOURNAL_TIMEOUT_NS // 4 and self._is_calm:
             size = -(-journal.acknowledged_until // interval) * interval
-        self._await(lambda: f"an idle cluster reaches no checkpoint at {size}" * (self._certified_size < size))
+        self._await(lambda: f"an idle cluster reaches no checkpoint at {size}" if self._certified_size < size else "")
         self._await(lambda: journal.lacking(files, size))
-        journal.check_results()
 
     def _await(self, trouble: Callable[[], str]) -> None:
         """Each trouble has a deadline of its own, because a longer journal takes longer to fetch."""
         deadlines_ns: dict[str, int] = {}
         while self.options.within_f and (found := trouble()):
-            if self._scheduler.now_ns >= deadlines_ns.setdefault(found, self._scheduler.now_ns + _JOURNAL_TIMEOUT_NS):
+            if self.scheduler.now_ns >= deadlines_ns.setdefault(found, self.scheduler.now_ns + _JOURNAL_TIMEOUT_NS):
                 raise self._violation(found)
-            self._scheduler.run_until(self._scheduler.now_ns + _SETTLED_EVERY_NS)
+            self.scheduler.run_until(self.scheduler.now_ns + self._pause_ns)
 
     @property
     def _certified_size(self) -> int:
@@ -270,15 +274,17 @@ class Simulation(Carrier):
     @property
     def _is_calm(self) -> bool:
         """Whether an idle cluster has to reach a checkpoint: a faulty primary need not order the empty batches."""
-        return all(host.correct for host in self.hosts) and not (self.options.byzantine_clients or self.options.tenants)
+        is_whole = all(host.correct for host in self.hosts) and not self._faults.outsiders
+        return is_whole and not (self.options.byzantine_clients or self.options.tenants)
 
     def _settle(self) -> None:
-        scheduler, self._target_seq = self._scheduler, 0
-        deadline_ns = scheduler.now_ns + self.options.liveness_timeout_ns
-        while not self._settled():
+        """Run until the correct replicas have done all that is due; each epoch has the whole time for that."""
+        scheduler, self._target = self.scheduler, None
+        deadline_ns = scheduler.now_ns + self.options.liveness_timeout_ns * (1 + self.options.changes)
+        while lacking := self._lacking():
             if scheduler.now_ns >= deadline_ns:
-                raise self._violation(self._why_stuck())
-            scheduler.run_until(scheduler.now_ns + _SETTLED_EVERY_NS)
+                raise self._violation(self._why_stuck(lacking))
+            scheduler.run_until(scheduler.now_ns + self._pause_ns)
 
     def _upgrade_if_known(self) -> None:
         """Upgrade once a quorum reports the next version, as `bft cluster upgrade` does.  Liars always report it."""
@@ -286,7 +292,7 @@ class Simulation(Carrier):
         if knowing >= Quorums.of(self.options.n).quorum:
             self.clients[0].propose(CommandKind.UPGRADE, str(UPGRADED).encode())
         else:
-            self._scheduler.after(_SETTLED_EVERY_NS, self._upgrade_if_known)
+            self.scheduler.after(_SETTLED_EVERY_NS, self._upgrade_if_known)
 
     def _upgrade(self) -> None:
         """All have the new code now, and nobody is left behind."""
@@ -312,116 +318,191 @@ class Simulation(Carrier):
             if client is not proposer:
                 client.approve(digest)
 
-    def _check_convictions(self) -> None:
+    def _check_convictions(self, epoch: Epoch, core: Replica) -> None:
         """A conviction follows its replica to a new number, and no other replica is convicted without evidence."""
-        before = set() if self._before is None else self._before.convicted
-        kept = {new for new, old in enumerate(self.options.parameters.begins.previous) if old in before}
-        cores = [host.core for host in self.correct if host.core is not None]
-        self.convicted = set(max(cores, key=lambda core: core.last_executed).convictions)
-        if not kept <= self.convicted <= kept | self.checker.accused:
-            raise self._violation(f"replicas {sorted(self.convicted)} are convicted; {sorted(kept)} were before")
+        before = self.epochs[epoch.number - 1].convicted if epoch.number else set()
+        kept = {new for new, old in enumerate(epoch.options.parameters.begins.previous) if old in before}
+        epoch.convicted = set(core.convictions)
+        if not kept <= epoch.convicted <= kept | epoch.checker.accused:
+            raise self._violation(f"replicas {sorted(epoch.convicted)} are convicted; {sorted(kept)} were before")
 
-    def _change_replica(self) -> Run:
-        """Change a replica in the midst of faults and requests.  Go on in the next epoch, and report the end."""
-        scheduler, chance = self._scheduler, self._scheduler.random
-        previous = draw_previous(self.options, chance)
-        healed_ns = scheduler.now_ns + self.options.fault_phase_ns
-        deadline_ns = healed_ns + self.options.liveness_timeout_ns
-        scheduler.run_until(scheduler.now_ns + chance.randrange(self.options.fault_phase_ns // 2))
-        while not all(host.up and host.rounds.epoch_end.is_reached for host in self.correct):
-            if scheduler.now_ns >= deadline_ns:
-                raise Violation(f"the epoch does not end; {self._why_stuck()}", event=self.checker.events, now_ns=0)
+    # --- epochs
+
+    def _plan_change(self) -> None:
+        if self.options.changes:
+            delay_ns = self.scheduler.random.randrange(self.options.fault_phase_ns // (1 + self.options.changes))
+            self.scheduler.after(delay_ns, self._propose_change, self.epochs[-1])
+
+    def _propose_change(self, epoch: Epoch) -> None:
+        """Propose a change of members in the midst of faults and requests, again and again until the epoch ends."""
+        if epoch.end is not None:
+            return
+        is_approved = any(host.up and host.executor.epoch_end for host in epoch.hosts if host.correct)
+        if not is_approved and not any(host.has_wrong_code for host in self._faults.machines):
+            self._faults.changing_until = epoch.number + 1
             self.clients[0].propose(CommandKind.MEMBERS, symbolic_change(self.members.begun))
-            scheduler.run_until(scheduler.now_ns + 2 * _SETTLED_EVERY_NS)
-            if scheduler.now_ns >= healed_ns and not self._faults.is_healed:
-                self._faults.heal()
-        last_seq, root = self._last_state()
-        self._check_convictions()
-        view = chance.choice([new for new, old in enumerate(previous) if old is not None])
-        begins = Beginning(last_seq, root, view, previous, self.options.parameters.begins.epoch + 1)
-        states = inherited(self.hosts, begins, chance)
-        self._is_over = True
-        for host in self.hosts:
-            host.stop()
-        self.members.begun = last_seq
-        if self.options.changes == 1:  # the last change also removes the hostile member, whose clients go on trying
+        self.scheduler.after(epoch.options.scaled_ns(4 * SECOND), self._propose_change, epoch)
+
+    def leave(self, epoch: Epoch, host: Host, succession: Succession, until: int) -> None:
+        """The replica leaves its epoch for the epoch with the number `until`, or ceases to be a member on the way."""
+        if epoch.end is None and host.core is not None:
+            self._begin_next_epoch(epoch, host.core)
+        if succession.keeps_state and host.core is not None and host.correct:
+            self._check_last_state(epoch, host.core)
+            for client in self.clients:
+                self._show_epoch(host, client, until)
+        self._note(f"{host.id} leaves epoch {epoch.number}")
+        later: Host | None = host
+        while later is not None and later.parameters.begins.epoch < until:
+            later.leave(succession)
+            later = later.successor
+        if later is None:
+            self.checker.journal.may_have_gaps |= host.correct
+            return
+        if succession.is_amnesiac and later.correct:
+            self.epochs[until].checker.amnesia.strike(later, told=True)
+        self.scheduler.after(0, partial(later.arrive, is_first=succession.is_first))
+
+    def _check_last_state(self, epoch: Epoch, core: Replica) -> None:
+        if epoch.end is not None and (core.last_executed, core.state_root) != (epoch.end.seq, epoch.end.root):
+            raise self._violation(f"the epoch ended at {epoch.end.seq}, and at {core.last_executed} in another state")
+
+    def _begin_next_epoch(self, epoch: Epoch, core: Replica) -> None:
+        """The first replica has reached the end.  The others stay in their epoch until they reach it or learn of it."""
+        chance, addresses = self.scheduler.random, self._faults.faulty()
+        epoch.end = core.stable
+        self._check_convictions(epoch, core)
+        previous = draw_previous(
+            epoch.options.n, {host.id for host in epoch.hosts if host.address in addresses}, chance
+        )
+        staying = {new: epoch.hosts[old] for new, old in enumerate(previous) if old is not None}
+        liars = [new for new, host in staying.items() if not host.correct]
+        view = chance.choice(liars if liars and chance.random() < 0.5 else list(staying))
+        begins = Beginning(epoch.end.seq, epoch.end.root, view, previous, epoch.number + 1)
+        self.members.begun = begins.seq
+        if epoch.options.changes == 1:  # the last change also removes the hostile member, whose clients go on trying
             self.members.present.discard(HOSTILE)
-        return Simulation(following(self.options, begins, chance), before=self).advance_epoch(states)
+        later = self._add_epoch(
+            following(epoch.options, begins, chance),
+            epoch.registry.for_epoch(len(previous)),
+            [epoch.next_address if old is None else epoch.hosts[old].address for old in previous],
+        )
+        later.checker.begin_epoch(epoch.checker, begins)
+        self._tell_faults()
+        self._faults.on_occasion(Occasion.EPOCH)
+        later.readers.history = epoch.readers.history
+        later.checker.coverage.note("epoch began")
+        for host, old in zip(later.hosts, previous, strict=True):
+            if old is None:
+                self._join(host, epoch)
+            else:
+                epoch.hosts[old].successor = host
+        self._plan_change()
 
-    def _last_state(self) -> tuple[Seq, Digest]:
-        """Where the epoch ended: the same place and state at every correct replica."""
-        found = {(core.last_executed, core.state_root) for host in self.correct if (core := host.core) is not None}
-        if len(found) != 1:
-            raise self._violation(f"the epoch ended at {sorted(seq for seq, _ in found)}, or in different states")
-        return found.pop()
+    def _join(self, newcomer: Host, before: Epoch) -> None:
+        """A new replica dials the members until one shows it the proof of its epoch."""
+        reached = [host for host in before.hosts if self.network.connects(newcomer.address, host.address)]
+        if any(host.shown_epoch is not None for host in reached):
+            newcomer.arrive(is_first=False)
+        else:
+            self.scheduler.after(self._pause_ns, self._join, newcomer, before)
 
-    def advance_epoch(self, states: Sequence[Saved | None]) -> Run:
-        """Run an epoch that follows another epoch, whose replicas left `states`."""
-        begins = self.options.parameters.begins
-        if self._before is not None:
-            self.checker.begin_epoch(self._before.checker, begins)
-        earlier = [] if self._before is None else self._before.hosts
-        journals = [
-            earlier[old].disk.journal if saved and old is not None else None
-            for old, saved in zip(begins.previous, states, strict=True)
-        ]
-        for host in earlier:
-            self.checker.journal.may_have_gaps |= host.correct and host.disk.journal not in journals
-        for host, saved, journal in zip(self.hosts, states, journals, strict=True):
-            host.begin_epoch(SimulatedDisk(saved, journal))
-        return self._run()
+    def _show_epoch(self, host: Host, client: SimulatedClient, number: int) -> None:
+        self.network.transmit(host.address, FIRST_CLIENT + client.index, self._move_client, client, self.epochs[number])
+
+    def _move_client(self, client: SimulatedClient, epoch: Epoch) -> None:
+        if epoch.number > self._epoch_of[client].number:
+            self._epoch_of[client] = epoch
+            client.enter_epoch(epoch.options)
 
     def watch(self, after_ns: int) -> None:
         """Run the fault phase and `after_ns` more in a network that delivers; demand nothing."""
         self._begin()
-        self._scheduler.run_until(self.options.fault_phase_ns)
+        self.scheduler.run_until(self.options.fault_phase_ns)
         self._faults.heal()
-        self._scheduler.run_until(self._scheduler.now_ns + after_ns)
+        self.scheduler.run_until(self.scheduler.now_ns + after_ns)
 
     # --- progress
 
     @property
     def correct(self) -> list[Host]:
-        """The replicas of which progress is demanded."""
-        return [host for host in self.hosts if host.correct and host.id not in self.options.crash_stop]
+        """The replicas of the latest epoch of which progress is demanded."""
+        excused = {*self._first_options.crash_stop, *self._faults.outsiders}
+        return [host for host in self.hosts if host.correct and host.address not in excused]
 
-    def _settled(self) -> bool:
+    @property
+    def _cores(self) -> list[Replica]:
+        return [host.core for host in self.correct if host.core is not None]
+
+    def _lacking(self) -> str:  # noqa: PLR0911 (one demand after the other)
+        """The first demand for progress that is not met yet; empty if all are."""
+        options, hosts, cores = self.options, self.correct, self._cores
         if not all(client.done for client in self.clients):
-            return False
-        if any(host.core.recovery_state or host.core.repairing for host in self.correct if host.core is not None):
-            return False
-        executed = [host.core.last_executed for host in self.correct if host.core is not None]
-        if min(executed) < self.checker.early.highest_seq:
-            return False
-        if not (self.options.byzantine_clients or self.options.tenants or self.options.sabotage):
-            return len(set(executed)) == 1
-        self._target_seq = self._target_seq or max(executed)  # attackers never stop, so fix a target
-        return min(executed) >= self._target_seq
+            return "a client has no result"
+        if options.changes:
+            return "the epoch does not end"
+        if len(cores) < len(hosts):
+            return "a replica does not reach the epoch"
+        if any(core.recovery_state or core.repairing for core in cores):
+            return "a replica does not recover"
+        executed = [core.last_executed for core in cores]
+        if self._target is None:  # attackers never stop, so fix a target
+            self._target = max(*executed, self.checker.early.highest_seq), max(core.stable.seq for core in cores)
+        is_attacked = options.byzantine_clients or options.tenants or options.sabotage or options.liars
+        if min(executed) < self._target[0] or (len(set(executed)) > 1 and not is_attacked):
+            return "a replica does not catch up"
+        if not all(self.checker.has_freed_disk(host, self._target[1]) for host in hosts):
+            return "a replica does not save its state, or does not cut its WAL"
+        if options.watched and self._watchers.lagging(hosts, self._history):
+            return "a watch does not show a write"
+        if self._has_leases():
+            return "a lease does not end"
+        return ""
 
-    def _why_stuck(self) -> str:
-        replicas = [
-            f"{host.id}: view {core.view}{'' if core.active else ' (changing)'} executed {core.last_executed} "
-            f"stable {core.stable.seq} {core.sizes} {core.recovery_state}"
-            for host in self.hosts
-            if (core := host.core) is not None
-        ]
-        clients = [f"client {c.index}: {c.accepted}/{self.options.requests}, waiting {c.waiting}" for c in self.clients]
-        return f"no progress within {self.options.liveness_timeout_ns / SECOND:.0f} s of healing; " + "; ".join(
-            replicas + clients
-        )
+    def _has_leases(self) -> bool:
+        """Whether a key has yet to expire that nobody can keep: a faulty primary need not order the empty batch."""
+        time, hosts = self.checker.time, self.correct
+        if not time.has_leases:
+            return False
+        time.check_leases(max(hosts, key=lambda host: host.executor.last_executed), is_news=False)
+        cores = self._cores
+        is_led = all(core.active and core.view == cores[0].view for core in cores)
+        return time.has_leases and is_led and self.hosts[cores[0].primary] in hosts
+
+    def _why_stuck(self, lacking: str) -> str:
+        replicas = [_position(host, host.core) for host in self._faults.machines if host.core is not None]
+        clients = [f"client {c.index}: {c.accepted}/{c.wanted}, waiting {c.waiting}" for c in self.clients]
+        within_s = self.options.liveness_timeout_ns / SECOND
+        return "; ".join([f"no progress within {within_s:.0f} s of healing: {lacking}", *replicas, *clients])
+
+    def _check_readers(self) -> None:
+        """No quorum could answer a fast read from a state that lacks an acknowledged write, in any epoch."""
+        for epoch in self.epochs:
+            stale = epoch.stale_readers(self._acknowledged)
+            if len(stale) >= epoch.quorums.quorum and self.options.within_f:
+                raise self._violation(f"replicas {stale} could answer a fast read without batch {self._acknowledged}")
+
+    @property
+    def _history(self) -> list[RecordedCall]:
+        return [operation for client in self.clients[: self.options.clients] for operation in client.history]
 
     def _check_history(self) -> None:
         """The correct clients' history is linearizable: in the order that the replies claim, and by search.
 
         Reads without ordering have no place in the order of the replies, so only the search covers those reads.
         """
-        history = [operation for client in self.clients[: self.options.clients] for operation in client.history]
-        for verdict in (check_by_witness(history), check(history + self.readers.history)):
+        history = self._history
+        for verdict in (check_by_witness(history), check(history + self.epochs[0].readers.history)):
             if not verdict:  # no verdict is not enough
                 raise self._violation(str(verdict))
+        if trouble := self._watchers.trouble(history):
+            raise self._violation(trouble)
 
     def _report(self) -> Run:
-        cores = [host.core for host in self.correct if host.core is not None]
+        cores, checkers = self._cores, [epoch.checker for epoch in self.epochs]
+        coverage = Counter(self._first_options.behaviours)
+        for checker in checkers:
+            coverage.update(checker.coverage.buckets)
         last_executed = max(core.last_executed for core in cores)
         roots = {core.state_root for core in cores if core.last_executed == last_executed}
         if len(roots) != 1:
@@ -429,114 +510,110 @@ class Simulation(Carrier):
         return Run(
             options=self.options,
             trace_hash=self._trace.digest,
-            events=self.checker.events,
-            messages=self._network.sent,
-            virtual_ns=self._scheduler.now_ns,
+            events=self._events,
+            messages=self.network.sent,
+            virtual_ns=self.scheduler.now_ns,
             done_ns=self._done_ns,
             last_executed=last_executed,
             state_root=roots.pop().hex(),
             accepted=sum(client.accepted for client in self.clients[: self.options.clients]),
-            reads=len(self.readers.history),
+            reads=len(self.epochs[0].readers.history),
             latencies_ns=tuple(
                 latency for client in self.clients[: self.options.clients] for latency in client.latencies_ns
             ),
-            view_changes=self.checker.view_changes,
-            transfers=self.checker.transfers,
+            view_changes=sum(checker.view_changes for checker in checkers),
+            transfers=sum(checker.transfers for checker in checkers),
             view=max(core.view for core in cores),
             convicted=tuple(cores[0].convictions),
             accused=tuple(sorted({evidence.accused for core in cores for evidence in core.evidence})),
-            rejections=self.checker.rejections,
-            coverage=self.checker.coverage.buckets | dict.fromkeys(self.options.behaviours, 1),
+            rejections=sum([checker.rejections for checker in checkers], Counter()),
+            coverage=dict(coverage),
         )
 
-    # --- the carrier
+    # --- the clients' connections
 
-    def on_started(self, host: Host) -> None:
-        self._dialling.on_started(host)
+    def connect_clients(self, host: Host) -> None:
         for client in self.clients:
             host.connect_client(client.key)
 
-    def on_crashed(self, host: Host) -> None:
-        self._dialling.on_crashed(host)
-
-    def to_replica(self, host: Host, transport: SimulatedTransport, frame: Sealed) -> None:
-        """A position on a connection is the time at which the link has sent everything before."""
-        targets, size, now_ns = self._instances[transport.dialled or 0], len(frame), self._scheduler.now_ns
-        if size >= LARGE_BYTES:
-            sent_ns = self._network.sent_ns(host.address, targets[0].address, size)
-            if not transport.in_transit.takes(frame, sent_ns, now_ns):
-                return
-            self._scheduler.at(sent_ns, transport.in_transit.arrived, sent_ns, sent_ns)
-        for target in targets:
-            self._network.transmit(host.address, target.address, target.receive, host, frame, size=size)
-
-    def to_client(self, host: Host, client: ClientKey, frame: Sealed) -> None:
-        if isinstance(frame.message, QueryAnswer):
-            self.readers.on_sent(host.id, frame.message)
+    def to_client(self, epoch: Epoch, host: Host, client: ClientKey, frame: Sealed) -> None:
+        if isinstance(frame.message, WatchAnswer | WatchProgress):
+            self._watchers.on_answer(host, frame.message)
         elif client in self._tenant_addresses:
             for reply in self._registry.open_replies(host.id, frame) if host.correct else ():
                 self._adversary.receive(client, reply)
         elif known := next((known for known in self.clients if client in known.keys), None):
-            address = self._client_address + known.index
-            self._network.transmit(host.address, address, self._deliver, known, host.id, client, frame)
+            address = FIRST_CLIENT + known.index
+            self.network.transmit(host.address, address, self._deliver, epoch, known, host.id, client, frame)
 
-    def _deliver(self, client: SimulatedClient, sender: ReplicaId, key: ClientKey, frame: Sealed) -> None:
-        if not self._is_over:  # the connections ended with the epoch
+    def _deliver(self, epoch: Epoch, client: SimulatedClient, sender: ReplicaId, key: ClientKey, frame: Sealed) -> None:
+        if self._epoch_of[client] is epoch:  # the connections to an earlier epoch are closed
             client.receive(sender, key, frame)
 
     def _from_client(self, index: int, replica: ReplicaId, request: Authenticated[Request]) -> None:
         sender = self.clients[index]
+        epoch = self._epoch_of[sender]
         client = request.message.client if request.message.client in sender.keys else sender.key
         if index >= self.options.clients:
-            self.checker.governance.on_attack(request)
+            epoch.checker.governance.on_attack(request)
         else:
             self.heard.append(request)
-            if self.checker.delays is not None:
-                self.checker.delays.on_sent(request.message)
-        self._to_host(self._client_address + index, client, replica, request)
+            epoch.checker.time.on_request(request.digest)
+            if epoch.options.liars:
+                epoch.liar.see(None, request)
+            if epoch.checker.delays is not None:
+                epoch.checker.delays.on_sent(request.message)
+        if (later := epoch.hosts[replica].shown_epoch) is not None:
+            self._show_epoch(epoch.hosts[replica], sender, later)
+        self._to_host(epoch, FIRST_CLIENT + index, client, replica, request)
 
-    def _to_host(self, source: Address, client: ClientKey, replica: ReplicaId, request: Authenticated[Request]) -> None:
+    def _from_tenant(self, key: ClientKey, replica: ReplicaId, request: Authenticated[Request]) -> None:
+        self._to_host(self.epochs[-1], self._tenant_addresses[key], key, replica, request)
+
+    def _to_host(
+        self, epoch: Epoch, source: Address, client: ClientKey, replica: ReplicaId, request: Authenticated[Request]
+    ) -> None:
         """A client keeps a connection to every replica."""
         frame = self._registry.seal(request)
-        for host in self.hosts:
+        for host in epoch.hosts:
             host.connect_client(client)
-        for host in self._instances[replica]:
-            self._network.transmit(source, host.address, host.receive_from_client, client, frame, size=len(frame))
+        for host in epoch.instances[replica]:
+            self.network.transmit(source, host.address, host.receive_from_client, client, frame, size=len(frame))
 
     # --- helpers
 
-    def _behaviour(self, replica: ReplicaId) -> Behaviour | None:
-        """The replica's behaviour; None for a correct replica.  Each twin gets a behaviour that changes nothing."""
-        texts = dict(self.options.byzantine)
-        if replica in texts and self.options.sabotage is not None:
-            return Together(Saboteur(self.options.sabotage, self._adversary, self._scheduler), parse(texts[replica]))
-        if replica in texts:
-            return parse(texts[replica])
-        return Behaviour() if replica in self.options.twins else None
+    def behaviour_of(self, text: str) -> Behaviour:
+        """The named behaviour, after the run's sabotage if there is any."""
+        if (sabotage := self.options.sabotage) is not None:
+            return Together(Saboteur(sabotage, self._adversary, self.scheduler), parse(text))
+        return parse(text)
 
-    def _on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
+    def _on_accepted(self, client: SimulatedClient, request: Request, accepted: AcceptedOutcome) -> None:
         self._note(f"client {request.client[:4].hex()} has the outcome of {request.session}/{request.number}")
-        self.checker.on_accepted(request, accepted)
-        self._done_ns = self._scheduler.now_ns
-        options = self.options
+        epoch, options = self._epoch_of[client], self._first_options
+        epoch.checker.on_accepted(request, accepted)
+        self._done_ns = self.scheduler.now_ns
+        if accepted.outcome.seq > self._acknowledged:
+            self._acknowledged = accepted.outcome.seq
+            self._check_readers()
         if options.queries:
-            self.readers.after_result(request.client)
-        done = sum(client.accepted for client in self.clients) + 1
-        if done * (options.restarts + 1) > (self._restarted + 1) * options.clients * options.requests:
+            epoch.readers.after_result(request.client)
+        done = sum(each.accepted for each in self.clients) + 1
+        if (
+            options.restarts
+            and done * (options.restarts + 1) > (self._restarted + 1) * options.clients * options.requests
+        ):
             self._restarted += 1
-            self._scheduler.after(0, self._faults.restart, self._restarted % options.n)
+            self.scheduler.after(0, self._faults.restart, epoch.hosts[self._restarted % epoch.options.n])
 
     def _note(self, what: str) -> None:
-        self._trace.note(self._scheduler.now_ns, what)
+        self._trace.note(self.scheduler.now_ns, what)
 
-    def _new_clock(self) -> SimulatedClock:
-        chance, options = self._scheduler.random, self.options
-        bound, drift = options.clock_offset_ns, options.clock_drift_ppm
-        return SimulatedClock(
-            chance,
-            wall_offset_ns=chance.randint(-bound, bound),
-            drift_ppm=chance.randint(-drift, drift),
-        )
+
+def _position(host: Host, core: Replica) -> str:
+    view = f"view {core.view}" if core.active else f"view {core.view} (changing)"
+    progress = f"executed {core.last_executed} stable {core.stable.seq} {core.recovery_state}"
+    return f"{host.id} in epoch {host.parameters.begins.epoch}: {view} {progress}".rstrip()
 
 
 def simulate(options: SimOptions, show: Callable[[str], None] | None = None) -> Run:

@@ -79,8 +79,6 @@ def test_statements_that_a_second_rollback_restores_are_durable_again():
 def test_amnesiac_and_faulty_replicas_together_are_at_most_f():
     with pytest.raises(ValueError, match="no promise holds"):
         SimOptions(seed=1, crash_stop=(1,), byzantine=((0, "silent"),))
-    assert SimOptions(seed=1, crash_stop=(1,)).spare == 0
-    assert SimOptions(seed=1, n=7, crash_stop=(1,)).spare == 1
 
 
 def test_a_replica_was_shown_nothing_if_the_telling_answer_was_lost_and_its_sender_restarted():

@@ -8,6 +8,7 @@ from bft.core.effects import ViewChangeCause
 from bft.sim.attacks import RequestStream, Sabotage
 from bft.sim.campaign import Draw
 from bft.sim.options import RunKind, SimOptions
+from bft.sim.replay import replay_command
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
@@ -117,9 +118,9 @@ def test_every_third_seed_of_a_campaign_is_timely_unless_a_kind_is_chosen():
 
 
 def test_the_replay_command_names_the_kind_if_the_seed_alone_would_draw_the_other_kind():
-    assert SimOptions.draw_timely(2, 4).replay == "bft sim --seed 2 -n 4"
-    assert SimOptions.draw_timely(3, 4).replay == "bft sim --seed 3 -n 4 --kind timely"
-    assert SimOptions.draw(2, 4).replay == "bft sim --seed 2 -n 4 --kind faults"
+    assert replay_command(SimOptions.draw_timely(2, 4)) == "bft sim --seed 2 -n 4"
+    assert replay_command(SimOptions.draw_timely(3, 4)) == "bft sim --seed 3 -n 4 --kind timely"
+    assert replay_command(SimOptions.draw(2, 4)) == "bft sim --seed 2 -n 4 --kind faults"
 
 
 def test_plans_of_attacks_are_written_as_source():

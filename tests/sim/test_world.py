@@ -14,6 +14,7 @@ from bft.sim.machine.clock import SimulatedClock
 from bft.sim.machine.disk import SimulatedDisk
 from bft.sim.machine.network import SimulatedNetwork
 from bft.sim.options import Family, SimOptions
+from bft.sim.replay import replay_command
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.signatures.symbolic import Registry, SymbolicSigner
 from bft.sim.simulation import simulate
@@ -125,14 +126,14 @@ def test_every_family_is_drawn_in_some_seed_and_left_out_in_another():
 
 
 def test_the_replay_command_names_the_seed_and_the_families_when_they_were_chosen():
-    assert SimOptions.draw(3, 4).replay == "bft sim --seed 3 -n 4"
+    assert replay_command(SimOptions.draw(3, 4)) == "bft sim --seed 3 -n 4"
     some = SimOptions.draw(3, 4, (Family.LOSS, Family.CRASH, Family.PAUSE))
-    assert some.replay.startswith("bft sim --seed 3 -n 4 --family ")
+    assert replay_command(some).startswith("bft sim --seed 3 -n 4 --family ")
 
 
 def test_chosen_options_replay_as_written():
     options = SimOptions(seed=5, n=4, byzantine=((0, "silent"),), delay_ns=2 * MS)
-    expression = options.replay.split("simulate(")[1].removesuffix(", print)'")
+    expression = replay_command(options).split("simulate(")[1].removesuffix(", print)'")
     assert eval(expression, {"SimOptions": SimOptions}) == options  # noqa: S307 - our own text
     assert simulate(options).trace_hash == simulate(options).trace_hash
 

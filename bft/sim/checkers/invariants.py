@@ -39,6 +39,7 @@ from bft.core.effects import (
     Stable,
     ViewChangeCause,
     ViewChangeStarted,
+    ViewEntered,
 )
 from bft.core.events import Event
 from bft.core.memory import sizes_max
@@ -62,9 +63,9 @@ from bft.sim.checkers.certificates import Certificates
 from bft.sim.checkers.delay import DelayChecker
 from bft.sim.checkers.early_outcomes import EarlyOutcomes
 from bft.sim.checkers.governance import GovernanceChecker
+from bft.sim.checkers.true_time import TimeChecker
 from bft.sim.contradictions import Contradictions, contradict
-from bft.sim.coverage import Coverage
-from bft.sim.faults import ActiveFaults
+from bft.sim.coverage import ActiveFaults, Coverage, Occasion
 from bft.sim.lost_statements import AmnesiaTracker
 from bft.sim.machine.hosts import Host, HostObserver
 from bft.sim.machine.journal import JournalChecker
@@ -91,7 +92,7 @@ class Checker(HostObserver):
         self._registry = registry
         self._trace = trace
         n = options.n
-        self._byzantine = {replica for replica, _ in options.byzantine} | set(options.twins)
+        self._byzantine = options.faulty
         self.events = 0
         self.view_changes = 0
         self.causes: Counter[ViewChangeCause] = Counter()  # of the view changes
@@ -99,10 +100,14 @@ class Checker(HostObserver):
         self.rejections: Counter[str] = Counter()
         self.coverage = Coverage()
         self.active_faults = ActiveFaults()  # of the run, if anybody makes some
+        self.on_occasion: Callable[[Occasion], None] = lambda _: None
         self.governance = GovernanceChecker(members, options.versions, self._fail)
         self.early = EarlyOutcomes(self._fail)
         self.journal = JournalChecker(options.parameters.checkpoint_interval, self._fail)
+        self.time = TimeChecker(options, scheduler, self._fail)
         self._members = members
+        self._became_stable = [0] * n  # the latest checkpoint that became stable in each replica's present life
+        self._truncated = [0] * n
         self.accused: set[ReplicaId] = set()  # by evidence in an executed batch
         self._executed: dict[Seq, Digest] = {}  # the one history
         self._answered: Seq = 0  # a correct replica sent a result of this batch: the history is final up to here
@@ -121,7 +126,7 @@ class Checker(HostObserver):
         self._said = Contradictions(n)
         self.amnesia = AmnesiaTracker(self._said, n)
         self._doubtful: list[str] = []  # right only if the replica turns out to be excused
-        parameters = options.parameters
+        self._parameters = parameters = options.parameters
         self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None
         self._bounds = sizes_max(parameters)
         self._effects: dict[type, Callable[[Host, Any], None]] = {
@@ -130,13 +135,14 @@ class Checker(HostObserver):
             Executed: self._on_executed,
             SaveSnapshot: self._on_save_snapshot,
             SendReply: self._on_reply,
-            BecameStable: lambda _, effect: proven.same_root(effect.seq, effect.root),
+            BecameStable: self._on_stable,
             EvidenceFound: self._on_evidence,
             Diverged: self._on_diverged,
             Repaired: self._on_repaired,
-            CannotRepair: lambda host, effect: self._fail(f"replica {host.id} cannot repair its state at {effect.seq}"),
+            CannotRepair: self._on_cannot_repair,
             Rejected: self._on_rejected,
             ViewChangeStarted: self._on_view_change_started,
+            ViewEntered: lambda *_: self.on_occasion(Occasion.VIEW_ENTERED),
             AmnesiaDetected: self._on_amnesia_detected,
             Rejoined: self._on_rejoined,
             CatchingUp: lambda _, effect: self.coverage.on_effect(effect),
@@ -147,9 +153,7 @@ class Checker(HostObserver):
             Fetched: lambda host, record: self._on_committed(
                 host, record.certified.commits, record.certified.batch.digest
             ),
-            CheckpointTaken: lambda _, record: proven.same_root(
-                record.checkpoint.message.seq, record.checkpoint.message.root
-            ),
+            CheckpointTaken: self._on_checkpoint_taken,
             Stable: lambda _, record: proven.check_stable(record.certificate),
             EnteredView: lambda _, record: proven.check_new_view(record.new_view.message),
         }
@@ -158,7 +162,8 @@ class Checker(HostObserver):
     def begin_epoch(self, before: Checker, begins: Beginning) -> None:
         """The epoch goes on where the one before ended: nothing that was executed there may be executed again."""
         self._operations, self._outcomes = before._operations, before._outcomes
-        self.journal, before.journal.fail = before.journal, self._fail
+        self.journal = before.journal
+        self.time = before.time
         self._clock = before._clock[-1:]
         self._before_crash = [(-1, b"")] * self._options.n
         self._proven.stable.add(begins.seq)
@@ -173,6 +178,7 @@ class Checker(HostObserver):
         if not host.correct or core is None:
             host.state.operations.applied.clear()
             return
+        self.time.on_step(self._scheduler.now_ns)
         self.coverage.add(core, event, self.active_faults.now)
         if self._options.rollbacks:
             self.amnesia.on_step(host, event, effects)
@@ -187,6 +193,7 @@ class Checker(HostObserver):
         if host.state.operations.applied:
             self._fail(f"replica {host.id} executed operations outside any batch")
         self.governance.on_step(host.executor)
+        self.time.check_leases(host)
         replica, view, last_executed = host.id, core.view, core.last_executed
         if last_executed != self._position[replica] and not self._is_at(host, last_executed):
             self._fail(f"replica {replica} is at {last_executed}, its effects lead to {self._position[replica]}")
@@ -224,7 +231,7 @@ class Checker(HostObserver):
         core = host.core
         if core is None or not host.correct:
             return
-        is_whole = not (core.repairing or host.is_outdated)
+        is_whole = not (core.repairing or host.is_outdated or host.state.stray_value)
         self._before_crash[host.id] = (core.last_executed, core.state_root) if is_whole else (-1, b"")
         for seq in range(self._durable[host.id] + 1, self._position[host.id] + 1):
             executors = self._executors.get(seq)
@@ -237,7 +244,8 @@ class Checker(HostObserver):
         del self._executors[seq], self._executed[seq]
         for operation in self._applied.pop(seq, ()):
             self._operations.pop(operation, None)
-        self._outcomes = {request: known for request, known in self._outcomes.items() if known[0] != seq}
+        for request in [request for request, known in self._outcomes.items() if known[0] == seq]:
+            del self._outcomes[request]
         self._clock = [entry for entry in self._clock if entry[0] < seq]
         self._proven.forget_root(seq)
 
@@ -260,6 +268,11 @@ class Checker(HostObserver):
         if host.correct and seq > host.disk.saved_seq:
             self._fail(f"replica {host.id} cuts its WAL at {seq}, but its saved state is of {host.disk.saved_seq}")
         self._recoverable[host.id] = max(seq, self._recoverable[host.id])
+        self._truncated[host.id] = seq
+
+    def has_freed_disk(self, host: Host, seq: Seq) -> bool:
+        """Whether the replica has saved a state from `seq` on, and has cut its WAL if it knows the certificate anew."""
+        return host.disk.saved_seq >= seq and (self._became_stable[host.id] < seq or self._truncated[host.id] >= seq)
 
     def on_sealed(self, host: Host, first: Seq) -> None:
         if host.correct:
@@ -267,7 +280,7 @@ class Checker(HostObserver):
 
     def on_journal_signed(self, host: Host, text: bytes) -> None:
         if host.correct and host.core is not None:
-            stable, begins = max(host.core.stable.seq, host.disk.saved_seq), self._options.parameters.begins.seq
+            stable, begins = max(host.core.stable.seq, host.disk.saved_seq), self._parameters.begins.seq
             self.journal.on_signed(host.id, text, stable=stable, begins=begins)
 
     def on_restart(self, host: Host) -> None:
@@ -280,6 +293,8 @@ class Checker(HostObserver):
             self._check_applied(host, seq)
         applied.clear()
         self.amnesia.on_restart(host)
+        self._became_stable[host.id] = 0
+        self.on_occasion(Occasion.RESTART)
         if self.amnesia.starts_over(host.id):
             self._recoverable[host.id] = self._durable[host.id] = 0
         if host.state.damaged and not core.last_executed:  # the snapshot lacks a block, so the WAL reaches nowhere
@@ -290,7 +305,8 @@ class Checker(HostObserver):
             self._fail(f"replica {host.id} recovered {core.last_executed}, its WAL and snapshot reach {wanted}")
         seq, root = self._before_crash[host.id]
         # An earlier epoch's state counts as batch 0: it only spares a transfer some blocks.
-        if core.last_executed == seq >= self._options.parameters.begins.seq and core.state_root != root:
+        is_same = core.last_executed == seq >= self._parameters.begins.seq and not host.state.stray_value
+        if is_same and core.state_root != root:
             self._fail(f"replica {host.id} recovered another state at {seq} than it had before the crash")
         self._recoverable[host.id] = core.last_executed
         self._position[host.id] = core.last_executed
@@ -354,6 +370,8 @@ class Checker(HostObserver):
             self._fail(f"replica {host.id} executed {seq} after {self._position[host.id]}")
         self._position[host.id] = seq
         self.early.on_executed(seq, effect.batch)
+        self.time.on_executed(seq, effect.batch)
+        self._check_watermark(host, seq)
         known = self._executed.setdefault(seq, digest)
         self._executors.setdefault(seq, set()).add(host.id)
         if known != digest:
@@ -405,8 +423,21 @@ class Checker(HostObserver):
             self._clock.append((seq, max(times)))
 
     def _on_diverged(self, host: Host, effect: Diverged) -> None:
-        if not host.state.damaged:
+        if not (host.state.damaged or host.had_wrong_code):
             self._fail(f"replica {host.id} diverged at {effect.seq}")
+
+    def _on_cannot_repair(self, host: Host, effect: CannotRepair) -> None:
+        if not host.had_wrong_code:
+            self._fail(f"replica {host.id} cannot repair its state at {effect.seq}")
+
+    def _on_stable(self, host: Host, effect: BecameStable) -> None:
+        self._proven.same_root(effect.seq, effect.root)
+        self._became_stable[host.id] = effect.seq
+        self.on_occasion(Occasion.STABLE)
+
+    def _on_checkpoint_taken(self, host: Host, record: CheckpointTaken) -> None:
+        if not host.state.stray_value:
+            self._proven.same_root(record.checkpoint.message.seq, record.checkpoint.message.root)
 
     def _on_repaired(self, host: Host, effect: Repaired) -> None:
         """A repaired replica begins anew, and `_is_at` takes the replica to the certified state."""
@@ -414,7 +445,8 @@ class Checker(HostObserver):
         self._position[host.id] = 0
 
     def _on_save_snapshot(self, host: Host, effect: SaveSnapshot) -> None:
-        self._proven.same_root(effect.seq, effect.root)
+        if not host.state.stray_value:
+            self._proven.same_root(effect.seq, effect.root)
         if effect.seq > self._position[host.id] and not self._is_at(host, effect.seq):
             self._fail(f"replica {host.id} is at {self._position[host.id]} and saves a state at {effect.seq}")
 
@@ -448,8 +480,11 @@ class Checker(HostObserver):
     def _on_view_change_started(self, host: Host, effect: ViewChangeStarted) -> None:
         """Check that no correct replica joins a view change that only faulty replicas want."""
         self.coverage.on_effect(effect)
+        self.on_occasion(Occasion.VIEW_LEFT)
         self.view_changes += 1
         self.causes[effect.cause] += 1
+        if effect.cause is ViewChangeCause.SLOW_PRIMARY and self._options.beat_ns:
+            self._fail(f"replica {host.id} leaves view {self._view[host.id]} alone for slowness")
         left = [self._said.left_view[r] for r in range(self._options.n) if r not in self._byzantine | {host.id}]
         # proven equivocators' views are skipped: at most n in a row
         joined = effect.cause is ViewChangeCause.JOINED
@@ -487,6 +522,16 @@ class Checker(HostObserver):
         for name, bound in self._bounds.items():
             if sizes[name] > bound:
                 self._fail(f"replica {host.id} holds {sizes[name]} {name}, more than {bound}")
+        # The stable checkpoint and those above it, one for each reader, a milestone, and one that is being replaced.
+        limits = self._parameters
+        states_max = 1 + limits.window // limits.checkpoint_interval + limits.n + 2
+        if host.state.checkpoint_count > states_max:
+            self._fail(f"replica {host.id} holds {host.state.checkpoint_count} states, more than {states_max}")
+
+    def _check_watermark(self, host: Host, seq: Seq) -> None:
+        """The WAL and the states above the stable checkpoint are bounded only by the high watermark."""
+        if host.core is not None and seq > (high := host.core.stable.seq + self._parameters.window):
+            self._fail(f"replica {host.id} executes {seq}, above its high watermark {high}")
 
     def _fail(self, what: str) -> NoReturn:
         raise Violation(what, event=self.events, now_ns=self._scheduler.now_ns)

@@ -6,19 +6,19 @@ Messages are lost, repeated and reordered *within* connections too (`network`), 
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from bft.codec import FrameMessage, Hello
 from bft.protocol.messages import ReplicaId
 from bft.rounds.greeting import ConnectionRefused, Greeting, Stage, peer_refusal
+from bft.rounds.ports import Remote
 from bft.sim.machine.hosts import Host
 from bft.sim.machine.network import SimulatedNetwork
 from bft.sim.options import SimOptions
-from bft.sim.scheduler import MS, Scheduler
+from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import symbolic_replica
 
-_AGAIN_NS = 200 * MS
 _FORWARDED = 0.3  # of the calls to a faulty replica
 
 
@@ -26,8 +26,16 @@ class Dialling:
     """Every replica keeps dialling each peer to which it has no connection."""
 
     def __init__(
-        self, options: SimOptions, scheduler: Scheduler, network: SimulatedNetwork, hosts: Sequence[Host]
+        self,
+        options: SimOptions,
+        scheduler: Scheduler,
+        network: SimulatedNetwork,
+        hosts: Sequence[Host],
+        follow: Callable[[Host, int], None],
     ) -> None:
+        """`hosts` are of one epoch.  `follow` is called when a host is shown the proofs that lead to a later epoch."""
+        self._follow = follow
+        self._again_ns = options.parameters.status_interval_ns
         self._options = options
         self._scheduler = scheduler
         self._network = network
@@ -47,12 +55,21 @@ class Dialling:
         for other in self._hosts if host.id not in self._options.twins else ():
             other.hang_up(host.id)
 
+    def on_left(self, host: Host) -> None:
+        """The peers that are still in the epoch dial the replica again."""
+        for other in self._hosts:
+            self._dial_after(self._options.delay_ns, other, host.id)
+
     def _dial_after(self, delay_ns: int, host: Host, peer: ReplicaId) -> None:
         attempt = self._attempts[host, peer] = self._attempts.get((host, peer), 0) + 1
         self._scheduler.after(delay_ns, self._dial, host, peer, attempt)
 
     def _dial(self, host: Host, peer: ReplicaId, attempt: int) -> None:
         if attempt != self._attempts[host, peer] or not host.is_serving or peer in host.rounds.connections.outbound:
+            return
+        if self._hosts[peer].has_left:
+            self._dial_later_epoch(host, self._hosts[peer])
+            self._dial_after(self._again_ns, host, peer)
             return
         targets = [each for each in self._hosts if each.id == peer and each.is_serving]
         reached = [each for each in targets if self._network.connects(host.address, each.address)]
@@ -61,21 +78,40 @@ class Dialling:
         for listener in reached:
             self._connect(host, peer, listener)
         if targets and not reached:
-            self._dial_after(_AGAIN_NS, host, peer)
+            self._dial_after(self._again_ns, host, peer)
+
+    def _dial_later_epoch(self, dialler: Host, peer: Host) -> None:
+        later = peer.shown_epoch
+        if later is None or not self._network.connects(dialler.address, peer.address):
+            return
+        calling, called = symbolic_replica(dialler.id), symbolic_replica(peer.id)
+        out = Greeting(_hello(calling, dialler.parameters.begins.epoch), peer.id, lambda _: b"")
+        back = Greeting(_hello(called, later), None, lambda _: b"proofs")
+        stranger = self._random.choice(("", "no member of this epoch vouches for the certificate"))
+        to_listener = out.on_certificate(called, stranger)
+        to_listener += _answers(out, back.on_certificate(calling, stranger))
+        if _answers(back, to_listener) and out.stage is Stage.BEHIND:
+            self._follow(dialler, later)
 
     def _connect(self, dialler: Host, dialled: ReplicaId, listener: Host) -> None:
         """A connection on which `listener` answers, whichever replica was dialled."""
         if not listener.is_serving:
             return
         calling, called = symbolic_replica(dialler.id), symbolic_replica(listener.id)
-        out = Greeting(Hello("simulated", 1, calling.subject.role, calling.subject.name), dialled, lambda _: b"")
-        back = Greeting(Hello("simulated", 1, called.subject.role, called.subject.name), None, lambda _: b"")
+        epoch = dialler.parameters.begins.epoch
+        out = Greeting(_hello(calling, epoch), dialled, lambda _: b"")
+        back = Greeting(_hello(called, epoch), None, lambda _: b"")
         to_listener = out.on_certificate(called, peer_refusal(dialler.id, called))
-        to_listener += _answers(out, back.on_certificate(calling, peer_refusal(listener.id, calling)))
+        with suppress(ConnectionRefused):
+            to_listener += _answers(out, back.on_certificate(calling, peer_refusal(listener.id, calling)))
         _answers(back, to_listener)
         end = dialler.connect(called, dialled) if out.stage is Stage.OPEN else None
         if back.stage is Stage.OPEN:
             listener.connect(calling, None).other = end
+
+
+def _hello(sender: Remote, epoch: int) -> Hello:
+    return Hello("simulated", epoch, sender.subject.role, sender.subject.name)
 
 
 def _answers(greeting: Greeting, heard: list[FrameMessage]) -> list[FrameMessage]:

@@ -8,16 +8,18 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from bft.codec import Examine
+from bft.codec import Examine, Limits
 from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record
 from bft.core.events import Event, Start, StateDamaged, TransferLeadership
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.governance.pending_commands import PendingCommand
+from bft.governance.ports import MemberKeys
 from bft.governance.roll_call import ready_statement
 from bft.governance.versions import UnknownVersion
-from bft.invariants import InvariantViolated
+from bft.invariants import InvariantViolated, invariant
 from bft.protocol.messages import Authenticated, CheckpointCertificate, ClientKey, ReplicaId, Request, Seq
+from bft.rounds.epoch_end import Succession
 from bft.rounds.ports import Ports, Remote
 from bft.rounds.rounds import Rounds
 from bft.scheduling.disk_guard import DiskUse
@@ -29,7 +31,6 @@ from bft.sim.machine.disk import Saved, SimulatedDisk
 from bft.sim.machine.journal import journal_ports
 from bft.sim.machine.network import Address
 from bft.sim.machine.observed_state import ObservedState
-from bft.sim.machine.recorded_batches import RecordedBatches
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
@@ -85,6 +86,9 @@ class Carrier(ABC):
     def on_crashed(self, host: Host) -> None: ...
 
     @abstractmethod
+    def on_epoch_ended(self, host: Host) -> None: ...
+
+    @abstractmethod
     def to_replica(self, host: Host, transport: SimulatedTransport, frame: Sealed) -> None: ...
 
     @abstractmethod
@@ -92,11 +96,14 @@ class Carrier(ABC):
 
 
 class _CannotRepair(Exception):
-    """The process ends; at a correct replica only with more than f faulty."""
+    """The process ends; at a correct replica only with wrong code, or with more than f faulty replicas."""
 
 
 class Host:
-    """The rounds' `Process`, `Clock` and `Disk`.  Where work takes time, nothing leaves before the work is done."""
+    """A machine in one epoch: the rounds' `Process`, `Clock` and `Disk`.
+
+    Where work takes time, nothing leaves before the work is done.  The host of a later epoch waits until `arrive`.
+    """
 
     def __init__(
         self,
@@ -112,20 +119,27 @@ class Host:
         address: Address,
         conspiracy: Conspiracy,
         members: Members,
+        member_keys: MemberKeys,
     ) -> None:
         self.id = replica
-        self.address = address  # differs only for the second twin
+        self.address = address
+        self.member = members.of_clients[0]
         self.behaviour = behaviour
         self.correct = behaviour is None
         self.disk = SimulatedDisk()
         self.disk_use = AMPLE_DISK  # as the faults say, whatever is written
         self.incarnation = 0
-        self._continues = False
+        self.parameters = options.parameters
+        self.successor: Host | None = None  # the same machine in the next epoch
+        self.has_arrived = not self.parameters.begins.epoch
+        self.has_left = False  # the epoch; without a successor the machine only shows the proofs of the next epoch
+        self.has_wrong_code = False  # which is not deterministic
+        self.had_wrong_code = False  # at any time, so that its WAL may have votes for wrong states
         self.stopped = False  # for good
         self.old_code = replica in options.old_code  # knows version 1 alone; changes with the next start
         self.after_late_vote: list[Callable[[], None]] = []  # each is called once, when such a vote has left
         self._options = options
-        self._parameters = options.parameters
+        self._member_keys = member_keys
         self._work_ns = options.execution_ns_per_byte if self.correct else 0
         self._members = members
         self._scheduler = scheduler
@@ -141,13 +155,30 @@ class Host:
         self._scrub_random = random.Random(f"scrub {options.seed} {address}")
         self._journal_random = random.Random(f"journal {options.seed} {address}")
         self.core: Replica | None = None
-        self._boot()
+        self.is_serving = self.paused = False
+        if self.has_arrived:
+            self._boot()
 
     # --- life -----------------------------------------------------------------------------------------------------
 
     @property
     def up(self) -> bool:
         return self.core is not None
+
+    @property
+    def current(self) -> Host:
+        """The host that stands for this machine now."""
+        return self.successor.current if self.has_left and self.successor is not None else self
+
+    @property
+    def shown_epoch(self) -> int | None:
+        """The later epoch whose proofs this machine shows to a caller from this epoch; None: it shows none now."""
+        current = self.current
+        if not self.has_left or current.stopped or current.paused:
+            return None
+        if current.has_left:
+            return current.parameters.begins.epoch + 1
+        return current.parameters.begins.epoch if current.is_serving else None
 
     def _boot(self) -> None:
         self.clock = self._new_clock()
@@ -157,6 +188,8 @@ class Host:
             old_code=self.old_code,
             has_ballast=self._options.ballast,
         )
+        if self.has_wrong_code:
+            self.install_wrong_code()
         self.is_serving = self.paused = self.is_outdated = False
         self._transports: dict[tuple[bytes, ReplicaId | None], SimulatedTransport] = {}  # by key, and who was dialled
         self._busy_until_ns = self._cpu_ns = 0  # the first in virtual time
@@ -171,14 +204,14 @@ class Host:
             make = partial(
                 ByzantineReplica, behaviour=self.behaviour, chance=self._behaviour_random, conspiracy=self._conspiracy
             )
-        self.executor = BatchExecutor(self._parameters, self._members.member_keys(self._parameters.n), self.state)
+        self.executor = BatchExecutor(self.parameters, self._member_keys, self.state)
         core = self.core = make(
             id=self.id,
-            parameters=self._parameters,
+            parameters=self.parameters,
             signer=self._signer,
             executor=self.executor,
             state=self.state,
-            wal=RecordedBatches(self.disk.records),
+            wal=self.disk,
         )
         opener, seal = self._registry.opener(self.id), self._registry.seal
         files = self.disk.journal
@@ -186,36 +219,42 @@ class Host:
             partial(self._observer.on_sealed, self),
             None if self.correct else self._journal_random,
         )
-        journal = journal_ports(files, self.id, self._parameters.n, partial(self._observer.on_journal_signed, self))
+        journal = journal_ports(files, self.id, self.parameters.n, partial(self._observer.on_journal_signed, self))
         ports = Ports(process=self, clock=self, disk=self, journal=journal, opener=opener, encode=seal)
-        self.rounds = Rounds(core, self.executor, self._parameters, ports)
+        self.rounds = Rounds(core, self.executor, self.parameters, ports)
 
-    def begin_epoch(self, disk: SimulatedDisk) -> None:
-        """Wait for the start of an epoch, with the replica's disk from the previous epoch.
+    def leave(self, succession: Succession) -> None:
+        """The process closes its connections and files in this epoch."""
+        self.shut_down()
+        self.has_left = True
+        self.disk.is_marked_lost = succession.is_amnesiac
+        if self.successor is not None:
+            self.successor.disk = self.disk
+            self.successor.disk_use = self.disk_use
 
-        If the disk has the final state, the process goes on, and has certainly signed nothing in the new epoch.
-        """
-        self.core, self.disk = None, disk
-        self._continues = self.correct and disk.saved_seq == self._parameters.begins.seq
+    def arrive(self, *, is_first: bool) -> None:
+        """The process begins this epoch.  `is_first`: it has certainly signed nothing here."""
+        self.has_arrived = True
+        self.restart(is_first=is_first)
 
     def start(self) -> None:
         """The first of all starts."""
         if self.core is not None and not self.is_serving:
             self._serve(Start(nonce=self.incarnation + 1))
 
-    def restart(self) -> None:
+    def restart(self, *, is_first: bool = False) -> None:
         """A new process recovers from the disk."""
-        if self.core is not None or self.stopped:
+        if self.core is not None or self.stopped or self.has_left or not self.has_arrived:
             return
         self._boot()
         self._guarded(self._recover)
         if self.up:
             self._observer.on_restart(self)
-            continues, self._continues = self._continues, False
-            self._serve(Start() if continues else Start(nonce=self.incarnation + 1, amnesiac=self.disk.amnesiac))
+            self._serve(Start() if is_first else Start(nonce=self.incarnation + 1, amnesiac=self.disk.is_marked_lost))
 
     def _recover(self) -> None:
-        records, certificate, saved = self.disk.recover()
+        limits = Limits.of(self.parameters) if self._options.keyed else None
+        records, certificate, saved = self.disk.recover(self.parameters.begins.seq, limits)
         is_lost = saved is not None and not self.state.open_saved(certificate.seq, saved)
         self.rounds.recover(records, certificate, is_salvaged=self.state.damaged, is_lost=is_lost)
 
@@ -233,7 +272,8 @@ class Host:
         self._observer.on_durable(self, self.disk.crash(self._scheduler.random))
         self.disk.journal.crash(self._journal_random)
         self._observer.on_crash(self)
-        self.core, self.is_serving = None, False
+        self.core = None
+        self.is_serving = self.paused = False
         for transport in self._transports.values():
             transport.is_open = False
         self._carrier.on_crashed(self)
@@ -264,10 +304,18 @@ class Host:
         except UnknownVersion:
             self.is_outdated = True
             self.crash()
-        except (InvariantViolated, _CannotRepair):
-            if self.correct and self._options.within_f:
+        except (InvariantViolated, _CannotRepair) as error:
+            if isinstance(error, _CannotRepair) and self.had_wrong_code:
+                self.crash()
+            elif self.correct and self._options.within_f:
                 raise
-            self.stop()
+            else:
+                self.stop()
+
+    def install_wrong_code(self) -> None:
+        """From now on each batch leads to another state here than at any other replica."""
+        self.has_wrong_code = self.had_wrong_code = True
+        self.state.stray_value = b"%d" % self.address
 
     def pause(self) -> None:
         self.paused = self.is_serving
@@ -278,9 +326,20 @@ class Host:
             self.wake()
 
     @property
+    def has_initial_state(self) -> bool:
+        """Whether the disk has the epoch's initial state, or a later one."""
+        return self.has_arrived and self.disk.saved_seq >= self.parameters.begins.seq
+
+    @property
+    def lacks_sound_state(self) -> bool:
+        """Whether damage or wrong code may keep the replica from restoring a state that it has voted for."""
+        is_salvaged = self.disk.saved is not None and self.disk.saved[1].is_salvaged
+        return is_salvaged or self.has_wrong_code or (self.core is not None and self.core.repairing)
+
+    @property
     def can_repair(self) -> bool:
         """Whether damage can be repaired: the first in this life, and after a stable checkpoint."""
-        if self.core is None or self.paused or self.state.damaged:
+        if self.core is None or self.paused or self.state.damaged or self.had_wrong_code:
             return False
         return 0 < self.core.stable.seq <= self.core.last_executed
 
@@ -334,6 +393,9 @@ class Host:
         )
 
     def _run_at(self, at_ns: int) -> None:
+        """With beats, a replica runs just after the frames of a beat have arrived, and reads them in one round."""
+        if beat_ns := self._options.beat_ns:
+            at_ns += (1 - at_ns) % beat_ns
         if self._round_ns is None or at_ns < self._round_ns:
             self._round_ns = at_ns
             self._later(at_ns - self._now_ns, self._run_round, at_ns)
@@ -346,6 +408,9 @@ class Host:
             self._run_at(self._busy_until_ns)
             return
         due_ns = self.rounds.run()
+        if self._options.changes and self.rounds.epoch_end.is_reached:
+            self._carrier.on_epoch_ended(self)
+            return
         if due_ns is not None:
             self._run_at(max(self._now_ns + 1, due_ns and self.clock.when(due_ns)))
         if self._scrub_random.random() < _SCRUB_CHANCE:
@@ -365,15 +430,13 @@ class Host:
     def on_replied(self, seq: Seq) -> None:
         pass
 
-    member = ""
-
     def status(self) -> None:
-        """No simulated client asks for the status, a defragmentation or a proof."""
+        """The status and the defragmentation belong to the node."""
 
     defragment = status
 
     def examine(self, question: Examine, name: str, member: str) -> None:
-        """No simulated client is a doctor."""
+        """The traces of recent results belong to the node."""
 
     def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
         key = symbolic_replica(self.id).key
@@ -386,6 +449,7 @@ class Host:
         """A simulated newcomer exists only from its epoch on."""
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
+        invariant(state.root == stable.root, "a stale read is answered from a state that is not certified")
         return b""
 
     # --- connections ----------------------------------------------------------------------------------------------
@@ -416,10 +480,12 @@ class Host:
 
     def receive(self, sender: Host, frame: Sealed) -> None:
         """A frame of a replica.  Between faulty and other replicas a closed connection is open again at once."""
+        if not self.is_serving:
+            return
         remote = symbolic_replica(sender.id)
-        if self.is_serving and (transport := self._transports.get((remote.key, None))):
+        if transport := self._transports.get((remote.key, None)):
             self._arrive(transport, frame)
-        elif self.is_serving and not (sender.correct and self.correct):
+        elif not (sender.correct and self.correct):
             self._arrive(self.connect(remote, None), frame)
 
     def _arrive(self, transport: SimulatedTransport, frame: Sealed) -> None:

@@ -1,21 +1,36 @@
-"""The links between replicas and clients: bandwidth, seeded delay, loss, duplication, reordering, and directed cuts."""
+"""The links between replicas and clients: bandwidth, seeded delay, loss, duplication, reordering, cuts and holds."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Any, Final
 
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 
-Address = int  # replicas are 0..n-1, clients have higher addresses
+Address = int  # of a machine, in all epochs; the first replicas are 0..n-1
 Link = tuple[Address, Address]  # directed: source, target
 Call = Callable[..., None]
 
+FIRST_NEWCOMER: Final[Address] = 50
+FIRST_CLIENT: Final[Address] = 100
+
+
+@dataclass(slots=True, eq=False)
+class Hold:
+    """Keeps back the frames of some kinds on some links.  When the hold ends, they all arrive at the same moment."""
+
+    links: frozenset[Link]
+    kinds: frozenset[int]  # of `MessageType`
+    drops: bool  # the frames never arrive
+    delay_ns: int = 0  # above 0, the frames are not kept: each arrives this much later than usual
+    frames: list[tuple[Link, Call, tuple[Any, ...]]] = field(default_factory=list)
+
 
 class SimulatedNetwork:
-    """Delivers by calling.  Each link keeps messages in order, as TCP does, unless reordering is on."""
+    """Delivers by calling.  Each link keeps messages in order, as TCP does, unless they are reordered or held."""
 
     def __init__(self, scheduler: Scheduler, options: SimOptions) -> None:
         self._scheduler = scheduler
@@ -25,6 +40,7 @@ class SimulatedNetwork:
         self._reorder = options.reorder
         self._delay_ns = options.delay_ns
         self._cut: Counter[Link] = Counter()  # how many partitions cut each link
+        self._holds: list[Hold] = []
         self._last_arrival: dict[Link, int] = {}  # on each directed link
         self._options = options
         self._busy_until_ns: dict[Link, int] = {}  # each directed link sends one message after the other
@@ -36,30 +52,46 @@ class SimulatedNetwork:
 
     def sent_ns(self, source: Address, target: Address, size: int) -> int:
         """When the link would have sent a further message of this size."""
-        return max(self._scheduler.now_ns, self._busy_until_ns.get((source, target), 0)) + self._options.sending_ns(
-            size
-        )
+        free_ns = max(self._scheduler.now_ns, self._busy_until_ns.get((source, target), 0))
+        return free_ns + self._options.sending_ns(size)
 
-    def transmit(self, source: Address, target: Address, deliver: Call, *args: Any, size: int = 0) -> None:
-        """Call `deliver(*args)` when the message arrives: once, later, twice or never."""
+    def transmit(
+        self, source: Address, target: Address, deliver: Call, *args: Any, size: int = 0, kind: int = 0
+    ) -> None:
+        """Call `deliver(*args)` when the message arrives: once, later, twice or never.  `kind`: the frame's type."""
         self.sent += 1
         link = source, target
-        chance, scheduler = self._chance, self._scheduler
+        chance = self._chance
         if link in self._cut or (self._loss and chance() < self._loss):
             return
-        sent_ns = scheduler.now_ns
+        sent_ns = self._scheduler.now_ns
+        for hold in self._holds:
+            if kind not in hold.kinds or link not in hold.links:
+                continue
+            if hold.drops:
+                return
+            if not hold.delay_ns:
+                hold.frames.append((link, deliver, args))
+                return
+            sent_ns += hold.delay_ns
         if self._options.link_mbit_per_s and size:
             sent_ns = self._busy_until_ns[link] = self.sent_ns(source, target, size)
-        copies = 2 if self._duplicate and chance() < self._duplicate else 1
-        for _ in range(copies):
-            # between a third of the mean and three times as much, seldom that much
-            luck = chance()
-            arrival = sent_ns + int(self._delay_ns * (0.33 + 0.5 * luck + 0.15 * luck / (1.06 - luck)))
-            if self._reorder and chance() < self._reorder:
-                arrival += int(chance() * 10 * self._delay_ns)
-            else:
-                arrival = self._last_arrival[link] = max(arrival, self._last_arrival.get(link, 0))
-            scheduler.at(arrival, deliver, *args)
+        if self._duplicate and chance() < self._duplicate:
+            self._scheduler.at(self._arrival_ns(link, sent_ns), deliver, *args)
+        self._scheduler.at(self._arrival_ns(link, sent_ns), deliver, *args)
+
+    def _arrival_ns(self, link: Link, sent_ns: int) -> int:
+        """With the next beat; without beats, after a third of the mean delay or, seldom, up to three times the mean."""
+        if beat_ns := self._options.beat_ns:
+            arrival_ns = sent_ns - sent_ns % beat_ns + beat_ns
+        else:
+            luck = self._chance()
+            arrival_ns = sent_ns + int(self._delay_ns * (0.33 + 0.5 * luck + 0.15 * luck / (1.06 - luck)))
+        if self._reorder and self._chance() < self._reorder:
+            return arrival_ns + int(self._chance() * 10 * self._delay_ns)
+        if not beat_ns:
+            arrival_ns = self._last_arrival[link] = max(arrival_ns, self._last_arrival.get(link, 0))
+        return arrival_ns
 
     def cut(self, links: Iterable[Link]) -> None:
         self._cut.update(links)
@@ -67,7 +99,32 @@ class SimulatedNetwork:
     def mend(self, links: Iterable[Link]) -> None:
         self._cut -= Counter(links)
 
-    def heal(self) -> None:
-        """From now on every message arrives, in order and within a bound that no replica knows."""
+    def hold(self, hold: Hold) -> None:
+        self._holds.append(hold)
+
+    def release(self, hold: Hold) -> None:
+        self._holds.remove(hold)
+        self._deliver(hold.frames)
+
+    def _deliver(self, frames: Iterable[tuple[Link, Call, tuple[Any, ...]]]) -> None:
+        for link, deliver, args in frames:
+            self._scheduler.at(self._arrival_ns(link, self._scheduler.now_ns), deliver, *args)
+
+    def heal(self, outsiders: Collection[Address] = ()) -> None:
+        """From now on every message arrives, in order and within a bound that no replica knows.
+
+        The cuts and holds on the links of the `outsiders` stay for ever.
+        """
+
+        def stays(link: Link) -> bool:
+            return link[0] in outsiders or link[1] in outsiders
+
         self._loss = self._duplicate = self._reorder = 0.0
-        self._cut.clear()
+        self._cut = Counter(filter(stays, self._cut))
+        for hold in self._holds:
+            self._deliver([frame for frame in hold.frames if not stays(frame[0])])
+        holds = [
+            Hold(frozenset(filter(stays, hold.links)), hold.kinds, drops=not hold.delay_ns, delay_ns=hold.delay_ns)
+            for hold in self._holds
+        ]
+        self._holds = [hold for hold in holds if hold.links]

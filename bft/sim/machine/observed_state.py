@@ -135,11 +135,22 @@ class ObservedState(ReplicatedState):
             self.in_force.known_versions = FIRST
         self.set_initial_versions(versions)
         self.damaged = False  # in this life of the replica
+        self.stray_value = b""  # code that is not deterministic writes this with each batch; empty: the code is right
 
     def pass_time(self, *, seq: int, time_ns: int) -> None:
         super().pass_time(seq=seq, time_ns=time_ns)
         if self._has_ballast:
             ballast.change(self._store.application, seq)
+        if self.stray_value:
+            store = self._store.application
+            store.begin()
+            store.put(ballast.PREFIX + b"stray", self.stray_value)
+            store.commit()
+
+    @property
+    def checkpoint_count(self) -> int:
+        """How many checkpoints are held."""
+        return len(self._store.pinned)
 
     def scrub_slice(self, bytes_max: int) -> None:
         """Continue the scrub and collect garbage, as `bft.node.scrub` does.  Raises StateDamage."""

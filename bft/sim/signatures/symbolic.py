@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from copy import copy
 from functools import cache
 from typing import Any, Self, TypeVar, cast
 
@@ -77,6 +78,7 @@ class Sealed(bytes):
     message: Any
     kind: int
     size: int
+    is_seen = False  # by the liar
 
     def __new__(cls, message: FrameMessage, size: int, content: bytes = b"") -> Self:
         sealed = super().__new__(cls, content)
@@ -104,6 +106,13 @@ class Registry:
         self._minted: dict[SignedMessage, Authenticated[Any]] = {}
         self._genuine: set[int] = set()  # identities of the values of `_minted`
         self._verified: set[int] = set()  # genuine statements whose nested statements are genuine too
+
+    def for_epoch(self, n: int) -> Self:
+        """The registry of a later epoch with `n` replicas, in which the clients' requests stay genuine."""
+        later = copy(self)
+        later.n = n
+        later._verified = set()  # noqa: SLF001 (of this class)
+        return later
 
     def mint(self, message: S) -> Authenticated[S]:
         """Sign, for the handles below only.  The same message again gives the same statement, as Ed25519 would."""

@@ -1,0 +1,150 @@
+"""The options of a dense run: short, with every threshold in reach, and with faults of all kinds crossing each other.
+
+Time passes in *beats*.  A message takes one beat, and a replica reads all that has arrived in one round.  Every span of
+the protocol is a few status intervals, and every table holds a few entries.  The status interval itself varies from a
+tenth of a second to seconds, so that some runs also outlast the spans that are constants, such as the clock's error.
+
+Each run leaves out about half of the kinds of faults (swarm testing; Groce et al., ISSTA 2012).
+"""
+
+from __future__ import annotations
+
+import random
+from typing import Any, Final
+
+from bft.protocol.parameters import Thresholds
+from bft.sim.options import SimOptions, draw_limits
+from bft.sim.scheduler import MS
+
+#: How often each size of a cluster is drawn.  A run's cost grows with n², and most bugs show in a small cluster.
+SIZES: Final = {4: 52, 5: 14, 6: 7, 7: 20, 8: 3, 9: 1, 10: 3}
+_KEYED_EVERY: Final = 100  # one seed in so many has real signatures, real frames and real records
+
+
+def dense_size(seed: int) -> int:
+    """The number of replicas of a seed, in a campaign that chooses none."""
+    return random.Random(f"size {seed}").choices(list(SIZES), list(SIZES.values()))[0]
+
+
+def draw_dense(seed: int, n: int) -> SimOptions:
+    """The options of a seed."""
+    chance = random.Random(f"dense {seed} {n}")
+
+    def sometimes(odds: float, most: int = 1) -> int:
+        return chance.randint(1, most) if chance.random() < odds else 0
+
+    f = (n - 1) // 3
+    interval_ns = chance.choice((120, 240, 240, 240, 600, 600, 2400)) * MS  # between two STATUS messages
+    beat_ns = interval_ns // chance.choice((6, 12))
+    intervals = chance.choice((6, 10, 10, 16, 24))
+    timeout_ns = interval_ns * chance.choice((2, 2, 3))
+    checkpoint_interval = chance.choice((1, 2, 2, 3, 4))
+    window = checkpoint_interval * chance.choice((2, 2, 3))
+    clients = chance.choice((1, 1, 2))
+    requests = chance.randint(2, 8) // clients
+    liars = tuple(sorted(chance.sample(range(n), max(0, chance.choice((f, f, f - 1, f - 1, 0))))))
+    if liars and chance.random() < 0.6:  # the first views are all that a short run has
+        liars = tuple(sorted((replica - liars[0] + chance.randrange(2)) % n for replica in liars))
+        liars = tuple(dict.fromkeys(liars))
+    correct = chance.sample([replica for replica in range(n) if replica not in liars], n - len(liars))
+    stopped = correct[: f - len(liars)] if chance.random() < 0.35 else []
+    latecomers = correct[len(stopped) :][: sometimes(0.3, max(1, f))] if len(stopped) < f else []
+    is_keyed = seed % _KEYED_EVERY == 0
+    has_ballast = chance.random() < 0.03
+    limits = _scaled_limits(chance, interval_ns, window)
+    if chance.random() < 0.2:
+        limits |= draw_limits(chance, clients)
+    return SimOptions(
+        seed=seed,
+        n=n,
+        clients=clients,
+        requests=requests,
+        operations=1,
+        in_flight=chance.randint(1, 4),
+        think_ns=intervals * interval_ns // (requests * chance.choice((1, 1, 3))),
+        queries=chance.random() < 0.2,
+        leases=chance.choice((0, 0, 0.3)),
+        watched=sometimes(0.15, 2) if interval_ns < 1000 * MS else 0,
+        session_requests=sometimes(0.05, 3),
+        checkpoint_interval=checkpoint_interval,
+        window=window,
+        pipeline_depth=chance.randint(1, window),
+        batch_requests_max=chance.choice((1, 1, 4)),
+        request_timeout_ns=timeout_ns,
+        view_change_timeout_ns=timeout_ns,
+        limits=tuple(limits.items()),
+        ballast=has_ballast,
+        changes=sometimes(0.55, 1 + (intervals > 16)) if n >= 4 and not is_keyed else 0,
+        access_control=chance.random() < 0.03,
+        fault_phase_ns=intervals * interval_ns,
+        liveness_bound_ns=100 * n * interval_ns,
+        events_max=100_000,
+        delay_ns=beat_ns,
+        beat_ns=beat_ns,
+        loss=chance.choice((0, 0, 0, 0, 0.05, 0.2)),
+        duplicate=chance.choice((0, 0, 0, 0, 0.05)),
+        reorder=chance.choice((0, 0, 0, 0.05, 0.3)),
+        sync_ns=beat_ns // chance.choice((1, 4, 4)),
+        snapshot_ns=chance.choice((beat_ns // 4, beat_ns, 2 * interval_ns)),
+        holds=chance.randint(1, intervals),
+        lies=chance.randint(2, intervals) if liars else 0,
+        halts=sometimes(0.3),
+        questions=sometimes(0.1, 4),
+        partitions=sometimes(0.2),
+        crashes=sometimes(0.6, 3),
+        power_losses=sometimes(0.4, 2),
+        pauses=sometimes(0.3, 2),
+        planned_stops=sometimes(0.15, n),
+        clock_offset_ns=chance.choice((0, 0, interval_ns)),
+        clock_drift_ppm=chance.choice((0, 0, 500)),
+        clock_steps=sometimes(0.1, 2),
+        lost_disks=sometimes(0.6, 2),
+        rollbacks=sometimes(0.5, 2),
+        damages=sometimes(0.3, 2),
+        low_disks=sometimes(0.05),
+        crash_stop=tuple(sorted(stopped)),
+        latecomers=tuple(sorted(latecomers)),
+        transfer_delay_ns=chance.choice((0, 0, interval_ns // 2, 2 * interval_ns)),
+        liars=liars,
+        outsiders=chance.choice((f, f, f, 0)),
+        keyed=is_keyed,
+    )
+
+
+def _scaled_limits(chance: random.Random, interval_ns: int, window: int) -> dict[str, Any]:
+    """The fields of `Parameters` that the other options leave open."""
+    thresholds = Thresholds(
+        clock_lag_max_ns=chance.choice((1, 3)) * interval_ns,
+        transfer_lease_ns=6 * interval_ns,
+        transfer_age_max_ns=12 * interval_ns,
+        transfer_cheap_bytes=chance.choice((1, 32 << 10)),
+        milestone_intervals=2,
+        repair_intervals=2,
+        handover_ns=2 * interval_ns,
+        in_flight_bytes_min=chance.choice((100, 256 << 10)),
+        resent_slots=chance.choice((2, 16)),
+        resent_proposals=chance.choice((1, 4)),
+        fetched_bodies=chance.choice((1, 16)),
+        large_batch_bytes=chance.choice((100, 64 << 10)),
+        commits_measured=2,
+        late_proposals=chance.choice((1, 2)),
+        prompt_proposals=2,
+    )
+    return {
+        "status_interval_ns": interval_ns,
+        "idle_status_interval_ns": 2 * interval_ns,
+        "transfer_timeout_ns": interval_ns,
+        "timeout_doublings_max": 2,
+        "rejoin_interval_ns": 10 * interval_ns,
+        "straggler_wait_ns": 4 * interval_ns,
+        "straggler_doublings_max": 1,
+        "journal_interval_ns": chance.choice((4, 1000, 1000)) * interval_ns,
+        "clock_bound_ns": 100 * interval_ns if chance.random() < 0.5 else 12 * interval_ns,
+        "archive_batches_max": chance.choice((1, window, 64)),
+        "archive_settled_bytes_max": chance.choice((0, 4 << 20)),
+        "held_messages_max": chance.choice((4, 128)),
+        "held_proposals_max": chance.choice((1, 32)),
+        "transfer_nodes_max": chance.choice((1, 16)),
+        "transfer_bytes_max": chance.choice((100, 1 << 20, 1 << 20)),
+        "thresholds": thresholds,
+    }

@@ -1,0 +1,170 @@
+"""One epoch of a simulated cluster: its replicas, their connections, its checker and its liar.
+
+Epochs overlap.  Each replica and each client moves to the next epoch by itself, when it has reached the end of its own
+or is shown the proof.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Protocol
+
+from bft.codec import QueryAnswer
+from bft.core.quorum import Quorums
+from bft.protocol.messages import CheckpointCertificate, ClientKey, ReplicaId, Seq
+from bft.rounds.epoch_end import Succession
+from bft.rounds.in_transit import LARGE_BYTES
+from bft.sim.behaviours.base import Behaviour
+from bft.sim.behaviours.clients import LyingReplies
+from bft.sim.behaviours.combinators import Together
+from bft.sim.behaviours.conspiracy import Conspiracy
+from bft.sim.checkers.invariants import Checker
+from bft.sim.liar import Liar, LiarsReplica
+from bft.sim.machine.clock import SimulatedClock
+from bft.sim.machine.dialling import Dialling
+from bft.sim.machine.hosts import Carrier, Host
+from bft.sim.machine.network import FIRST_NEWCOMER, Address, SimulatedNetwork
+from bft.sim.machine.transport import SimulatedTransport
+from bft.sim.members import Members
+from bft.sim.options import SimOptions
+from bft.sim.queries import Readers
+from bft.sim.scheduler import Scheduler
+from bft.sim.signatures.symbolic import Registry, Sealed
+
+
+class World(Protocol):
+    """The parts of a simulation that outlast an epoch."""
+
+    scheduler: Scheduler
+    network: SimulatedNetwork
+    members: Members
+    conspiracy: Conspiracy
+
+    def behaviour_of(self, text: str) -> Behaviour: ...
+
+    def connect_clients(self, host: Host) -> None: ...
+
+    def to_client(self, epoch: Epoch, host: Host, client: ClientKey, frame: Sealed) -> None: ...
+
+    def leave(self, epoch: Epoch, host: Host, succession: Succession, until: int) -> None:
+        """The replica leaves its epoch for the epoch with the number `until`."""
+        ...
+
+
+class Epoch(Carrier):
+    """`hosts` has each replica under its number, and then the second twins."""
+
+    def __init__(
+        self, world: World, options: SimOptions, registry: Registry, checker: Checker, addresses: Sequence[Address]
+    ) -> None:
+        self.options = options
+        self.number = options.parameters.begins.epoch
+        self.quorums = Quorums.of(options.n)
+        self.registry = registry
+        self.checker = checker
+        self.end: CheckpointCertificate | None = None  # of the last checkpoint, once a replica has left
+        self.convicted: set[ReplicaId] = set()  # at the end
+        self.next_address = FIRST_NEWCOMER + self.number  # of the replica that may join the next epoch
+        self.liar = Liar(options, world.scheduler, registry)
+        self._world = world
+        self._network = world.network
+        member_keys = world.members.member_keys(options.n)
+        self.hosts = [
+            Host(
+                replica,
+                address=address,
+                options=options,
+                scheduler=world.scheduler,
+                registry=registry,
+                carrier=self,
+                observer=checker,
+                clock=self._new_clock,
+                behaviour=self._behaviour(replica),
+                conspiracy=world.conspiracy,
+                members=world.members,
+                member_keys=member_keys,
+            )
+            for address, replica in zip(addresses, (*range(options.n), *options.twins), strict=True)
+        ]
+        self.liar.hosts = self.hosts
+        self.instances = [[host for host in self.hosts if host.id == replica] for replica in range(options.n)]
+        self.readers = Readers(options, world.scheduler, registry, self.hosts)
+        self._dialling = Dialling(options, world.scheduler, world.network, self.hosts, self._follow)
+
+    def _behaviour(self, replica: ReplicaId) -> Behaviour | None:
+        """The replica's behaviour; None for a correct replica.  Each twin gets a behaviour that changes nothing."""
+        options = self.options
+        if replica in options.liars:
+            chance = random.Random(f"liar's replica {options.seed} {replica}")
+            behaviour = LiarsReplica(self.liar, chance)
+            return Together(behaviour, LyingReplies(split=True)) if chance.random() < 0.2 else behaviour
+        if (text := dict(options.byzantine).get(replica)) is not None:
+            return self._world.behaviour_of(text)
+        return Behaviour() if replica in options.twins else None
+
+    def _new_clock(self) -> SimulatedClock:
+        chance, options = self._world.scheduler.random, self.options
+        bound, drift = options.clock_offset_ns, options.clock_drift_ppm
+        return SimulatedClock(
+            chance,
+            wall_offset_ns=chance.randint(-bound, bound),
+            drift_ppm=chance.randint(-drift, drift),
+        )
+
+    def stale_readers(self, acknowledged: Seq) -> list[ReplicaId]:
+        """The replicas that could answer a fast read now from a state without the batch `acknowledged`."""
+        last = acknowledged if self.end is None else self.end.seq
+        stale = set(self.options.faulty)
+        for host in self.hosts:
+            core = host.core
+            if core is None or not host.is_serving or not core.readable:
+                continue
+            waits_for_end = core.last_executed < last <= core.last_prepared  # and then answers no read in this epoch
+            if core.last_prepared < acknowledged and not waits_for_end:
+                stale.add(host.id)
+        return sorted(stale)
+
+    # --- the carrier
+
+    def on_started(self, host: Host) -> None:
+        self._dialling.on_started(host)
+        self._world.connect_clients(host)
+
+    def on_crashed(self, host: Host) -> None:
+        self._dialling.on_crashed(host)
+
+    def on_epoch_ended(self, host: Host) -> None:
+        self._leave(host, host.rounds.epoch_end.advance(), self.number + 1)
+
+    def _follow(self, host: Host, until: int) -> None:
+        """A peer has shown the replica the proofs that lead to epoch `until`."""
+        if self.end is not None and (succession := host.rounds.epoch_end.follow(self.end)) is not None:
+            self._leave(host, succession, until)
+
+    def _leave(self, host: Host, succession: Succession, until: int) -> None:
+        self._world.leave(self, host, succession, until)
+        self._dialling.on_left(host)
+
+    def to_replica(self, host: Host, transport: SimulatedTransport, frame: Sealed) -> None:
+        """A position on a connection is the time at which the link has sent everything before."""
+        targets, size = self.instances[transport.dialled or 0], frame.size
+        if self.options.liars and not frame.is_seen:
+            frame.is_seen = True
+            self.liar.see(host.id, frame.message)
+        if size >= LARGE_BYTES:
+            scheduler = self._world.scheduler
+            sent_ns = self._network.sent_ns(host.address, targets[0].address, size)
+            if not transport.in_transit.takes(frame, sent_ns, scheduler.now_ns):
+                return
+            scheduler.at(sent_ns, transport.in_transit.arrived, sent_ns, sent_ns)
+        for target in targets:
+            self._network.transmit(
+                host.address, target.address, target.receive, host, frame, size=size, kind=frame.kind
+            )
+
+    def to_client(self, host: Host, client: ClientKey, frame: Sealed) -> None:
+        if isinstance(frame.message, QueryAnswer):
+            self.readers.on_sent(host.id, frame.message)
+        else:
+            self._world.to_client(self, host, client, frame)

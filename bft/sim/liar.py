@@ -1,0 +1,436 @@
+"""The generic liar: one attacker who controls all faulty replicas of an epoch, and knows no particular attack.
+
+The liar sees every frame, and knows each replica's position.  It replays what it has seen, changes any field of it,
+assembles certificates from the votes that it has seen and its own, and signs whatever its keys can sign.  Its replicas
+also run the correct core, so that the cluster comes to depend on them; the liar withholds or changes their messages.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from enum import Enum
+from typing import Any, Final, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from bft.core.effects import Broadcast, Effect, Send
+from bft.core.new_view import headers
+from bft.core.quorum import Quorums
+from bft.core.replica import Replica
+from bft.errors import InvalidMessage
+from bft.protocol.messages import (
+    NULL_BATCH,
+    NULL_DIGEST,
+    Authenticated,
+    Batch,
+    Batches,
+    Bodies,
+    CertifiedBatch,
+    Checkpoint,
+    CheckpointCertificate,
+    Commit,
+    Digest,
+    Evidence,
+    NewView,
+    Prepare,
+    PreparedCertificate,
+    PrePrepare,
+    Proposal,
+    QueryStable,
+    ReplicaId,
+    ReplyStable,
+    Request,
+    Seq,
+    StableCheckpoint,
+    Status,
+    View,
+    ViewChange,
+)
+from bft.rules.limits import CLOCK_ERROR_NS
+from bft.sim.behaviours.base import Behaviour, receivers
+from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.machine.hosts import Host
+from bft.sim.options import SimOptions
+from bft.sim.scheduler import WALL_EPOCH_NS, Scheduler
+from bft.sim.signatures.symbolic import Registry, SymbolicSigner
+
+T = TypeVar("T")
+Header = Authenticated[PrePrepare]
+Move = Callable[[Replica], Sequence[Any]]  # the messages for a replica with this core
+
+_SLOPPY: Final = 0.1  # the fraction of the certificates that lack votes and are sent all the same
+_ALTERED: Final = 0.1  # of the messages of any move
+_REPLICA_STATEMENTS: Final = (PrePrepare, Prepare, Commit, Checkpoint, ViewChange)
+
+
+class _Impossible(Exception):
+    """The move requires a message that the liar has not seen, or a key that it does not have."""
+
+
+class Liar:
+    """Call `see` with every message between replicas, and `strike` now and then."""
+
+    def __init__(self, options: SimOptions, scheduler: Scheduler, registry: Registry) -> None:
+        self.hosts: Sequence[Host] = ()  # all replicas of the epoch
+        self._scheduler = scheduler
+        self._registry = registry
+        self._parameters = options.parameters
+        self._quorums = Quorums.of(options.n)
+        self._own = options.liars
+        self._signers = {replica: SymbolicSigner(registry, replica) for replica in options.liars}
+        self._random = random.Random(f"liar {options.seed}")
+        self._seen: defaultdict[type, list[Any]] = defaultdict(list)  # by the type of the message or statement
+        self._headers: dict[PrePrepare, Header] = {}
+        self._bodies: dict[Digest, Batch] = {NULL_DIGEST: NULL_BATCH}
+        self._votes: defaultdict[tuple[Any, ...], dict[ReplicaId, Any]] = defaultdict(dict)  # of correct replicas
+        self._certificates = [CheckpointCertificate((), self._parameters.begins)]
+        self._nonces: dict[ReplicaId, int] = {}  # of each replica's latest QUERY-STABLE
+        self._clock_offset_ns = WALL_EPOCH_NS  # of the agreed clock from virtual time, as a replica reported last
+        self.moves: Final[dict[str, Move]] = {
+            "replay": self._replay,
+            "alter": self._alter,
+            "vote": self._vote,
+            "propose": self._propose,
+            "leave": self._leave_view,
+            "begin": self._begin_view,
+            "serve": self._serve,
+            "certify": self._certify,
+            "accuse": self._accuse,
+            "claim": self._claim,
+            "ask": self._ask,
+            "answer": self._answer,
+        }
+
+    # --- what the liar knows
+
+    def see(self, sender: ReplicaId | None, message: Any) -> None:
+        """Note a message of a replica, or a client's request."""
+        inner = message.message if isinstance(message, Authenticated) else message
+        self._seen[type(inner)].append(message)
+        match inner:
+            case Prepare(header=header):
+                self._note_vote((Prepare, header.message), message)
+            case Commit():
+                self._note_vote((Commit, inner.view, inner.seq, inner.digest), message)
+            case Checkpoint():
+                self._note_vote((Checkpoint, inner.seq, inner.root), message)
+            case ViewChange():
+                self._note_vote((ViewChange, inner.view), message)
+                self._certificates.append(inner.stable)
+            case Proposal(header, batch):
+                self._headers[header.message] = header
+                self._bodies[batch.digest] = batch
+            case NewView():
+                self._headers.update((header.message, header) for header in inner.pre_prepares)
+            case Status(clock_ns=clock_ns) if clock_ns and sender not in self._own:
+                self._clock_offset_ns = clock_ns - self._scheduler.now_ns
+            case QueryStable(nonce) if nonce and sender is not None:
+                self._nonces[sender] = nonce
+
+    def _note_vote(self, subject: tuple[Any, ...], vote: Authenticated[Any]) -> None:
+        if vote.message.replica not in self._own:
+            self._votes[subject][vote.message.replica] = vote
+
+    # --- a strike
+
+    def strike(self, chance: random.Random, moves: Sequence[str], audience: Sequence[Host]) -> str:
+        """Make one of the moves against a replica of the audience, and send the result to all of it.
+
+        Returns the move's name, or an empty string if the move was impossible.
+        """
+        self._random = chance
+        cores = [host.core for host in audience if host.core is not None]
+        if not (cores and self._own):
+            return ""
+        name = chance.choice(moves)
+        try:
+            messages = self.moves[name](chance.choice(cores))
+        except _Impossible:
+            return ""
+        for message in messages:
+            self._send(self.altered(message) if chance.random() < _ALTERED else message, audience)
+        return name
+
+    def _send(self, message: Any, audience: Sequence[Host]) -> None:
+        """Send from the signer if the liar controls it.  A message without a signer comes from each faulty replica."""
+        statement = message.header if isinstance(message, Proposal) else message
+        signer = getattr(statement.message, "replica", None) if isinstance(statement, Authenticated) else None
+        senders = (signer,) if signer in self._own else self._own
+        if not self.is_encodable(message):
+            return
+        self.see(senders[0], message)
+        frame = self._registry.seal(message)
+        for host in audience:
+            for sender in senders:
+                host.receive(self.hosts[sender], frame)
+
+    def is_encodable(self, message: Any) -> bool:
+        try:
+            self._registry.seal(message)
+        except (InvalidMessage, ValueError, OverflowError):
+            return False
+        return True
+
+    def _any(self, items: Sequence[T]) -> T:
+        """A random item, more often one of the latest."""
+        if not items:
+            raise _Impossible
+        return self._random.choice(items[-self._random.choice((2, 8, len(items))) :])
+
+    # --- any message, unchanged or with one field changed
+
+    def _replay(self, _: Replica) -> list[Any]:
+        kinds = [kind for kind, messages in self._seen.items() if messages]
+        if not kinds:
+            raise _Impossible
+        return [self._any(self._seen[self._random.choice(kinds)])]
+
+    def _alter(self, target: Replica) -> list[Any]:
+        return [self.altered(message) for message in self._replay(target)]
+
+    def altered(self, message: T) -> T:
+        """The message with one field changed, at any depth; unchanged if the liar cannot sign the result."""
+        with suppress(_Impossible):
+            changed: T = self._vary(message)
+            return changed
+        return message
+
+    def _vary(self, value: Any) -> Any:  # noqa: PLR0911 (one case a type)
+        chance = self._random
+        match value:
+            case Authenticated(message=Request()):
+                return self._any(self._seen[Request])
+            case Authenticated():
+                return self._sign(self._vary(value.message))
+            case Struct():
+                name = chance.choice([name for name in value.__struct_fields__ if name not in ("replica", "begins")])
+                return replace(value, **{name: self._vary(getattr(value, name))})
+            case bool():
+                return not value
+            case Enum():
+                return chance.choice(list(type(value)))
+            case int():
+                step = chance.choice((1, 1, 2, self._parameters.window, value))
+                return max(0, min(value + chance.choice((step, -step)), (1 << 64) - 1))
+            case bytes() if len(value) == len(NULL_DIGEST):
+                return chance.choice(list(self._bodies))
+            case bytes():
+                return value[:-1] + bytes([byte ^ 1 for byte in value[-1:]])
+            case (_, *_):
+                return self._vary_items(value)
+            case _:
+                raise _Impossible
+
+    def _vary_items(self, items: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Change one item, or else leave one out, repeat one, or put another in its place."""
+        at = self._random.randrange(len(items))
+        is_pair = isinstance(items[at], bytes) and len(items) == 2  # may be a node's name and block
+        if is_pair or self._random.random() < 0.4:
+            return (*items[:at], self._vary(items[at]), *items[at + 1 :])
+        instead = self._random.choice(((), (), (items[at], items[at]), (self._random.choice(items),)))
+        return (*items[:at], *instead, *items[at + 1 :])
+
+    def _sign(self, statement: Any) -> Any:
+        """The statement in the name of a faulty replica that may make it."""
+        signer = statement.replica
+        if isinstance(statement, PrePrepare | NewView):
+            signer = self._quorums.primary(statement.view)
+        elif signer not in self._own:
+            signer = self._random.choice(self._own)
+        if signer not in self._own:
+            raise _Impossible
+        return self._signers[signer].sign(replace(statement, replica=signer))
+
+    # --- certificates
+
+    def _quorum(
+        self, subject: tuple[Any, ...], make: Callable[[ReplicaId], Any], *, without: ReplicaId | None = None
+    ) -> tuple[Any, ...]:
+        """A quorum of votes on the subject, counting `without`: those of correct replicas, and the liar's own."""
+        known = self._votes.get(subject, {})
+        voters = sorted({*known, *self._own} - {without})
+        size = self._quorums.quorum - (without is not None)
+        if len(voters) >= size:
+            voters = self._random.sample(voters, size)
+        elif not voters or self._random.random() > _SLOPPY:
+            raise _Impossible
+        elif self._random.random() < 0.5:
+            voters += self._random.choices(voters, k=size - len(voters))
+        return tuple([known.get(voter) or self._sign(make(voter)) for voter in sorted(voters)])
+
+    def _prepared(self, header: Header) -> PreparedCertificate:
+        votes = self._quorum(
+            (Prepare, header.message), lambda voter: Prepare(header, voter), without=header.message.replica
+        )
+        return PreparedCertificate(header, votes)
+
+    def _committed(self, seq: Seq) -> CertifiedBatch:
+        candidates = [header for header in self._headers if header.seq == seq and header.digest in self._bodies]
+        self._random.shuffle(candidates)
+        for header in candidates:
+            place = header.view, header.seq, header.digest
+            with suppress(_Impossible):
+                commits = self._quorum((Commit, *place), lambda voter: Commit(*place, voter))  # noqa: B023 (used at once)
+                return CertifiedBatch(self._bodies[header.digest], commits)
+        raise _Impossible
+
+    def _stable(self) -> CheckpointCertificate:
+        """Any stable checkpoint, perhaps one that no correct replica knows to be stable."""
+        with suppress(_Impossible):
+            if self._random.random() < 0.5:
+                vote = self._any(self._seen[Checkpoint]).message
+                subject = Checkpoint, vote.seq, vote.root
+                return CheckpointCertificate(self._quorum(subject, lambda voter: replace(vote, replica=voter)))
+        return self._random.choice(self._certificates)
+
+    def _view_change(self, view: View, replica: ReplicaId) -> ViewChange:
+        """Shows any of the prepared certificates that can be assembled, and hides the others."""
+        stable = self._stable()
+        shown = self._random.choice((0, 0.5, 1))
+        prepared: dict[Seq, PreparedCertificate] = {}
+        candidates = [
+            header
+            for said, header in self._headers.items()
+            if said.view < view and stable.seq < said.seq <= stable.seq + self._parameters.window
+        ]
+        self._random.shuffle(candidates)
+        for header in candidates:
+            if header.message.seq not in prepared and self._random.random() < shown:
+                with suppress(_Impossible):
+                    prepared[header.message.seq] = self._prepared(header)
+        return ViewChange(view, stable, tuple([prepared[seq] for seq in sorted(prepared)]), replica)
+
+    # --- moves that the liar signs
+
+    def _votes_for(self, header: Header) -> list[Any]:
+        said = header.message
+        prepares = [Prepare(header, replica) for replica in self._own if replica != said.replica]
+        commits = [Commit(said.view, said.seq, said.digest, replica) for replica in self._own]
+        return [
+            self._sign(vote)
+            for vote in self._random.choice((prepares, commits, [*prepares, *commits], [*prepares, *commits]))
+        ]
+
+    def _vote(self, _: Replica) -> list[Any]:
+        if self._random.random() < 0.25:
+            vote = self._any(self._seen[Checkpoint]).message
+            return [self._sign(replace(vote, replica=replica)) for replica in self._own]
+        return self._votes_for(self._any(list(self._headers.values())))
+
+    def _propose(self, target: Replica) -> list[Any]:
+        seq = max(target.last_executed, target.stable.seq) + self._random.choice((1, 1, 1, 2, 2, 3, 5))
+        requests = tuple([self._any(self._seen[Request]) for _ in range(self._random.choice((0, 1, 1, 1, 2)))])
+        batch = Batch(WALL_EPOCH_NS + self._scheduler.now_ns, requests, (), self.reading_ns())
+        header = self._sign(PrePrepare(target.view, seq, batch.digest, target.primary))
+        return [Proposal(header, batch), *self._votes_for(header)]
+
+    def reading_ns(self) -> int:
+        """A reading of the agreed clock: the correct replicas' own, or a little or a lot before or after it."""
+        limits = self._parameters
+        span_ns = self._random.choice((0, CLOCK_ERROR_NS // 6, CLOCK_ERROR_NS, limits.clock_bound_ns))
+        error_ns = self._random.choice((span_ns, self._random.randint(-span_ns, span_ns)))
+        return self._scheduler.now_ns + self._clock_offset_ns + error_ns
+
+    def _leave_view(self, target: Replica) -> list[Any]:
+        view = target.view + self._random.choice((0, 1, 1, 1, 2, 3, self._quorums.n))
+        return [self._sign(self._view_change(view, replica)) for replica in self._own]
+
+    def _begin_view(self, target: Replica) -> list[Any]:
+        """A NEW-VIEW for any of the liar's views that the target could still enter, from any VIEW-CHANGEs."""
+        views = [
+            subject[1]
+            for subject in self._votes
+            if subject[0] is ViewChange
+            and subject[1] >= target.view + target.active
+            and self._quorums.primary(subject[1]) in self._own
+        ]
+        view = self._any(views)
+        changes = self._quorum((ViewChange, view), lambda voter: self._view_change(view, voter))
+        proposed = tuple(map(self._sign, headers(view, [change.message for change in changes], self._quorums)))
+        votes = [vote for header in proposed for vote in self._votes_for(header)]
+        return [self._sign(NewView(view, changes, proposed, self._quorums.primary(view))), *votes]
+
+    # --- proofs
+
+    def _serve(self, target: Replica) -> list[Any]:
+        """The batches that the target lacks, and a claim to have more, so that it asks again."""
+        batches: list[CertifiedBatch] = []
+        with suppress(_Impossible):
+            while len(batches) < self._parameters.window:
+                batches.append(self._committed(target.last_executed + len(batches) + 1))
+        bodies = Bodies((self._any(list(self._bodies.values())),))
+        status = Status(target.view, True, target.last_executed + len(batches) + 1, 0, 1)
+        return [Batches(tuple(batches)), bodies, status]
+
+    def _certify(self, _: Replica) -> list[Any]:
+        return [StableCheckpoint(self._stable())]
+
+    def _statements_of(self, replica: ReplicaId) -> list[Any]:
+        seen = [*self._headers.values(), *[vote for kind in _REPLICA_STATEMENTS for vote in self._seen[kind]]]
+        return [statement for statement in seen if statement.message.replica == replica]
+
+    def _accuse(self, _: Replica) -> list[Any]:
+        """Any two statements of a replica that have the form of evidence."""
+        statements = self._statements_of(self._random.randrange(self._quorums.n))
+        first = self._any(statements)
+        kinds = {type(first.message), ViewChange} if isinstance(first.message, Commit) else {type(first.message)}
+        return [Evidence(first, self._any([each for each in statements if type(each.message) in kinds]))]
+
+    # --- claims that nothing proves
+
+    def _claim(self, target: Replica) -> list[Any]:
+        chance = self._random
+        view = max(0, target.view + chance.choice((-1, 0, 0, 1)))
+        executed = chance.choice((0, target.last_executed, target.last_executed + 1, target.last_executed + 100))
+        stable = chance.choice((0, target.stable.seq, executed + 1))
+        clock_ns = chance.choice((0, 1, self.reading_ns(), self.reading_ns()))
+        return [Status(view, chance.random() < 0.7, executed, stable, chance.choice((1, executed + 1)), (), clock_ns)]
+
+    def _ask(self, target: Replica) -> list[Any]:
+        """Pose as a replica that has restarted, or has lost its disk."""
+        chance = self._random
+        until = chance.choice((0, 1, 1, target.stable.seq + 2 * self._parameters.window))
+        return [QueryStable(chance.randrange(2), until, target.view + chance.randrange(self._quorums.f + 4))]
+
+    def _answer(self, target: Replica) -> list[Any]:
+        """Return none, some or all of a restarted replica's statements."""
+        chance = self._random
+        shown = chance.choice((0, 0.2, 1))
+        statements = [each for each in dict.fromkeys(self._statements_of(target.id)) if chance.random() < shown]
+        votes = [each for each in statements if not isinstance(each.message, ViewChange)]
+        changes = [each for each in statements if isinstance(each.message, ViewChange)]
+        view = chance.choice((0, target.view, target.view + 100))
+        nonce = self._nonces.get(target.id, 0)
+        latest = votes[-4 * self._parameters.window :]
+        return [ReplyStable(nonce, view, self._stable(), tuple(latest), tuple(changes[-1:]))]
+
+
+class LiarsReplica(Behaviour):
+    """The correct core of a faulty replica, whose proposals and messages pass through the liar."""
+
+    def __init__(self, liar: Liar, chance: random.Random) -> None:
+        self._liar = liar
+        self._wrong_readings = chance.choice((0, 0.3, 1))  # fractions
+        self._altered = chance.choice((0, 0, 0.02, 0.2))
+        self._withheld = chance.choice((0, 0, 0.1, 0.4))
+
+    def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
+        if context.random.random() < self._wrong_readings:
+            return Batch(batch.time_ns, batch.requests, batch.evidence, self._liar.reading_ns())
+        return batch
+
+    def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
+        if not (self._altered or self._withheld):
+            return (effect,)
+        sends = []
+        for receiver in receivers(effect, context):
+            luck = context.random.random()
+            if luck >= self._withheld + self._altered:
+                sends.append(Send(receiver, effect.message))
+            elif luck >= self._withheld and self._liar.is_encodable(changed := self._liar.altered(effect.message)):
+                sends.append(Send(receiver, changed))
+        return sends

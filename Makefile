@@ -32,7 +32,7 @@ PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loads
 # A path in ARGS asks for all its tests but the slow ones.  An -m in ARGS comes later, and wins.
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and not e2e and not campaign)
 
-.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim crash soak kubernetes attacks prices mutants mutants-sim track-record twins spec sumdb bench lock clean
+.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes attacks prices mutants mutants-sim track-record twins spec sumdb bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -98,8 +98,11 @@ format: $(READY) ## Format the code and apply the safe lint fixes
 golden: $(READY) ## Record the golden files that this version lacks; ARGS=--overwrite records all again, before the version's release only
 	@$(PY) -m tests.golden.record $(ARGS)
 
-sim: $(READY) ## Run SEEDS=200 seeds of the simulator; SIM_ARGS='-n 4 --budget 600' as for bft sim
+sim: $(READY) ## Run SEEDS=200 seeds of the simulator; SIM_ARGS='--kind dense --budget 600' as for bft sim
 	@$(BIN)/bft sim --seeds $(SEEDS) $(SIM_ARGS)
+
+coverage-sim: $(OTHER)-tests/.deps ## Run 20,000 dense seeds (45 minutes), and list the branches of the protocol that they never take; ARGS=--help (needs micromamba)
+	@COVERAGE_CORE=sysmon PYTHONPATH=.:crypto $(OTHER)-tests/bin/python -m tests.branches.run $(ARGS)
 
 crash: $(READY) ## Kill replica processes at random under load, ROUNDS=50 times: nothing acknowledged may be lost
 	@CRASH_ROUNDS=$(ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_crash.py -m slow
@@ -125,8 +128,8 @@ twins: $(READY) ## Run one replica twice, with the twins partitioned for DEPTH=2
 spec: $(READY) ## Check the TLA+ specification, and the simulator's runs against it; needs Java and TLA2TOOLS=/path/to/tla2tools.jar
 	@$(PY) -m tests.spec.run $(ARGS)
 
-mutants-sim: $(READY) ## Count how many of BUDGET=300 seeds the simulator needs to find each weakness
-	@$(PY) -m tests.mutants.seeds --seeds $(BUDGET)
+mutants-sim: $(READY) ## Measure how soon the dense search finds the bugs that we had; ARGS='--only quorum --tries 1' for other mutants
+	@$(PY) -m tests.mutants.seeds $(ARGS)
 
 track-record: $(READY) ## Put known bugs of other systems into the code; each bug's scenario must fail
 	@$(PY) -m tests.mutants.track_record

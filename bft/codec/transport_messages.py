@@ -26,6 +26,7 @@ from bft.journal.segments import CHUNK_BYTES, head_bytes_max
 from bft.protocol.messages import (
     FIRST_VALUE_CHARACTERS_MAX,
     FIRST_VALUES_MAX,
+    Complaint,
     FetchBatches,
     QueryStable,
     Refusal,
@@ -39,7 +40,8 @@ from bft_crypto.names import is_name
 
 _Word: TypeAlias = Annotated[str, at_most(FIRST_VALUE_CHARACTERS_MAX)]
 
-# The core uses these three, so their classes are in a package below the codec.
+# The core uses these four, so their classes are in a package below the codec.
+flat(MessageType.COMPLAINT, Channel.PEER)(Complaint)
 flat(MessageType.FETCH_BATCHES, Channel.PEER)(FetchBatches)
 flat(MessageType.QUERY_STABLE, Channel.PEER)(QueryStable)
 flat(MessageType.REFUSAL, Channel.SDK)(Refusal)

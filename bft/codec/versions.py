@@ -17,7 +17,8 @@ FIRST_WIRE_VERSION: Final = 10  # of release 0.1
 WIRE_VERSIONS: Final = (11, 10)  # that this code speaks, the newest first; 11 is open until 0.2.0
 UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor release at a time"
 
-_LATER_TYPES: Final[dict[int, int]] = {}  # each type that release 0.1 does not have, with its wire version
+# Each type that release 0.1 does not have, with its wire version.
+_LATER_TYPES: Final[dict[int, int]] = {MessageType.COMPLAINT: 11}
 INTRODUCED_IN: Final[dict[int, int]] = dict.fromkeys(MessageType, FIRST_WIRE_VERSION) | _LATER_TYPES
 
 

@@ -36,6 +36,7 @@ class MessageType(IntEnum):
     STATE_CHUNK = 25
     QUERY_STABLE = 26
     REPLY_STABLE = 27
+    COMPLAINT = 28
     REPLIES = 32
     REFUSAL = 33
     EARLY_REPLY = 34

@@ -30,7 +30,6 @@ class Checkpoints:
         self._truncated: Seq = 0
         self._withdrawn: set[Seq] = set()  # own votes that may be for a wrong state: not repeated
         self._fetched: Seq = 0  # the local state there came from peers and is not on disk yet; 0: no such state
-        self._forgotten: Seq = 0  # an own vote up to here may have been dropped, so the replica votes no more there
         self._released: tuple[Seq, Digest] | None = None  # see `release`
         self.stable = CheckpointCertificate((), context.parameters.begins)  # the highest proven
 
@@ -67,7 +66,7 @@ class Checkpoints:
 
     def _may_vote(self, seq: Seq) -> bool:
         is_reserved = seq == self._high_watermark and (seq, self._roots[seq]) != self._released
-        return not (self._fetched or is_reserved) and seq > max(self.stable.seq, self._forgotten)
+        return not (self._fetched or is_reserved) and seq > self.stable.seq
 
     @property
     def _high_watermark(self) -> Seq:
@@ -202,9 +201,6 @@ class Checkpoints:
     def _keep(self, vote: Authenticated[Checkpoint]) -> None:
         votes = self._votes.setdefault(vote.message.replica, {})
         votes[vote.message.seq] = vote
-        while len(votes) > self._slots_max:
+        while len(votes) > self._slots_max and vote.message.replica != self._context.id:
             # A correct sender's votes lie in one window, so only old votes are evicted; a liar evicts only its own.
-            oldest = min(votes)
-            del votes[oldest]
-            if vote.message.replica == self._context.id:  # caught up far beyond the known stable checkpoint
-                self._forgotten = max(self._forgotten, oldest)
+            del votes[min(votes)]

@@ -304,7 +304,7 @@ class ViewChangeCause(StrEnum):
     REQUEST_TIMEOUT = "a request was not executed in time"
     NEW_VIEW_TIMEOUT = "no new-view in time"
     EQUIVOCATION = "the primary is a proven equivocator"
-    SLOW_PRIMARY = "the primary proposes later than it could"
+    SLOW_PRIMARY = "a quorum complained that the primary is slow, or holds the clock back"
     LEADERSHIP_TRANSFER = "this replica was primary and is about to stop"
     PRIMARY_LEFT = "the primary left the view"
     ALONE = "a replica was alone in a view change for long"

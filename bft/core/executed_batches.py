@@ -61,9 +61,6 @@ class ExecutedBatches:
         The WAL drops the batches up to the checkpoint, so those stay only while they are in memory.
         """
         limits = self._parameters
-        last = next(reversed(self._batches), 0)
-        # A quorum voted for the last batch, so a checkpoint within a window below it is stable, known here or not.
-        stable = max(stable, last - limits.window)
         lost = max([batch.seq for batch in self if batch.seq <= stable and not batch.is_in_memory], default=0)
         while (seq := self.oldest) is not None and seq <= stable:
             is_spare = seq <= settled and self._bytes > limits.archive_settled_bytes_max

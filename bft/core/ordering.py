@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from bft.core import effects
-from bft.core.clock import AgreedClock
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of, proves
@@ -39,9 +38,8 @@ from bft.protocol.messages import (
 class Ordering:
     """Assigns batches to sequence numbers in the current view, and collects the votes on the batches."""
 
-    def __init__(self, context: ReplicaContext, current: CurrentView, clock: AgreedClock, held: HeldBatches) -> None:
+    def __init__(self, context: ReplicaContext, current: CurrentView, held: HeldBatches) -> None:
         self._context = context
-        self._clock = clock
         self._current = current
         self._held = held
         self.log = MessageLog(context.parameters.window, low=context.parameters.begins.seq)
@@ -115,10 +113,12 @@ class Ordering:
         *,
         convictions: Mapping[ReplicaId, Seq],
         may_be_empty: bool,
+        is_ahead: bool,
         may_vote: bool,
     ) -> bool:
         """Handle a proposal of the current primary; True if the proposal is accepted.
 
+        ``is_ahead``: the batch's reading of the agreed clock claims more time than has passed here.
         Deviation (§4.2): without ``may_vote`` the PREPARE for a fresh proposal waits for `release_votes`.
         """
         header = proposal.header
@@ -128,7 +128,7 @@ class Ordering:
         elif slot.header is not None and slot.batch is not None:
             self._context.reject(sender, proposal, Rejection.DUPLICATE)
         elif reason := self._reject_batch(
-            proposal, fresh=slot.header is None, convictions=convictions, may_be_empty=may_be_empty
+            proposal, fresh=slot.header is None, convictions=convictions, may_be_empty=may_be_empty, is_ahead=is_ahead
         ):
             self._context.reject(sender, proposal, reason)
         else:
@@ -139,6 +139,20 @@ class Ordering:
             self._accept_body(slot, proposal.batch)
             return True
         return False
+
+    def is_open(self, seq: Seq) -> bool:
+        """Whether the current view has bound no batch to ``seq`` here, so that a proposal there is fresh."""
+        slot = self.log.get(seq)
+        return slot is None or slot.header is None
+
+    def count_votes(self, seq: Seq, digest: Digest) -> int:
+        """How many replicas have voted for the primary's proposal in the first phase, the primary included."""
+        slot = self.log.get(seq)
+        return 1 if slot is None else 1 + len(slot.matching_prepares(digest))
+
+    @property
+    def withholds_votes(self) -> bool:
+        return bool(self._withheld)
 
     def release_votes(self, may_vote: Callable[[Seq, HeldBatch], bool]) -> bool:
         """Send the PREPAREs that were withheld, unless the batch has committed without; False: none was due."""
@@ -217,19 +231,6 @@ class Ordering:
             body = NULL_BATCH if digest == NULL_DIGEST else slot.body(digest) or elsewhere.get((seq, digest))
             if body is not None:
                 self._accept_body(slot, body)
-
-    def follows_missing_body(self, seq: Seq, *, last_executed: Seq) -> bool:
-        """Whether a fresh proposal comes after a re-proposed batch with a missing body.
-
-        The replica cannot tell then how much time the primary claims between the two batches (``AgreedClock.accepts``).
-        """
-        slot = self.log.get(seq)
-        if slot is not None and slot.header is not None:
-            return False
-        for other in self.log.beyond(last_executed):
-            if other.seq < seq and other.header is not None and other.batch is None:
-                return True
-        return False
 
     def missing_bodies(self) -> list[Digest]:
         """Digests that the current view re-proposes and for which the replica holds no batch."""
@@ -330,7 +331,13 @@ class Ordering:
     # --- inner workings
 
     def _reject_batch(
-        self, proposal: Proposal, *, fresh: bool, convictions: Mapping[ReplicaId, Seq], may_be_empty: bool
+        self,
+        proposal: Proposal,
+        *,
+        fresh: bool,
+        convictions: Mapping[ReplicaId, Seq],
+        may_be_empty: bool,
+        is_ahead: bool,
     ) -> Rejection | None:
         """Why the batch does not match the header or, for a fresh proposal, why no correct primary makes the batch."""
         batch = proposal.batch
@@ -344,7 +351,7 @@ class Ordering:
         if batch.evidence and not self._is_new_evidence(batch, proposal.header.message.seq, convictions):
             return Rejection.BAD_BATCH
         is_near = abs(batch.time_ns - self._context.wall_ns) <= self._context.parameters.clock_bound_ns
-        if not is_near or not self._clock.accepts(batch, proposal.header.message.seq, self.log):
+        if is_ahead or not is_near:
             return Rejection.CLOCK
         return None
 

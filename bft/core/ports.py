@@ -84,6 +84,7 @@ class Executor(Protocol):
 
     last_executed: Seq
     time_ns: int  # the agreed clock: strictly increasing from batch to batch
+    wall_ns: int  # the wall clock of the latest batch's primary; 0 before the first batch with a time
 
     def execute(self, batch: Batch, *, with_disk_costs: bool = False) -> BatchOutcomes:
         """Execute the batch that committed at ``last_executed + 1``."""

@@ -38,6 +38,7 @@ from bft.core.events import (
 from bft.core.evidence import proves
 from bft.core.execution import Execution
 from bft.core.held_batches import CommittedBatch, HeldBatch, HeldBatches, Unwritten
+from bft.core.liveness.complaints import Complaints
 from bft.core.liveness.leadership_transfer import LeadershipTransfer
 from bft.core.liveness.pending_requests import PendingRequests
 from bft.core.liveness.slow_primary import SlowPrimaryDetector
@@ -65,6 +66,7 @@ from bft.protocol.messages import (
     Checkpoint,
     CheckpointCertificate,
     Commit,
+    Complaint,
     Digest,
     DiskRoom,
     Evidence,
@@ -90,7 +92,7 @@ from bft.protocol.parameters import MS, Parameters
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import TRANSIENT_BYTES, DiskGuard, DiskUse
 
-_AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits for an earlier batch is not looked at more often
+_AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits while the clock stands still is not looked at more often
 _DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
 
 
@@ -122,12 +124,13 @@ class Replica:
         self._repair = Repair(parameters)
         self._pending = PendingRequests(context, current, executor, self._repair)
         self._clock = AgreedClock(context, self._execution)
-        self._ordering = Ordering(context, current, self._clock, self._held)
+        self._ordering = Ordering(context, current, self._held)
         self._early_replies = EarlyReplies(context, current, self._ordering.log, self._execution)
         self._checkpoints = Checkpoints(context)
         self._view_changes = ViewChanges(context, current, self._held)
         self._suspicion = Suspicion(context, current, self._pending)
         self._slow_primary = SlowPrimaryDetector(context, self._pending)
+        self._complaints = Complaints(context, current, self._view_changes)
         self._equivocation = EquivocationDetector(context)
         self._catch_up = CatchUp(context, state.fetch)
         self._state_server = StateServer(context, state.checkpoints)
@@ -165,7 +168,6 @@ class Replica:
         self._step_bytes_max = step_bytes_max(parameters)
         self._step_room_bytes = 0  # below 0, the current step executes no further batch
         self._fetched_until: Seq = 0  # the last batch of the last answer to FETCH-BATCHES
-        self._executed_before_repair: Seq = 0  # executed again, a batch up to here tells nothing about the time
         self._status_due_ns = 0  # monotonic
         self._returning_until_ns = 0  # likewise, after a restart
         self._executed_at_last_status: Seq = -1
@@ -182,6 +184,7 @@ class Replica:
             NewView: self._on_new_view,
             Evidence: self._on_evidence,
             Status: self._on_status,
+            Complaint: self._complaints.on_complaint,
             FetchBatches: self._retransmission.on_fetch_batches,
             Batches: self._on_batches,
             FetchBodies: self._retransmission.on_fetch_bodies,
@@ -215,8 +218,8 @@ class Replica:
             has_effect = len(out) > 1 or (out and out[0] is not effects.USEFUL)
             while has_effect and self._execute_next():  # without an effect, nothing committed
                 pass
-            # A vote without an effect makes nothing possible, except to prove that a replica is faulty.
-            if has_effect or self._context.guilty.replicas or not _is_vote(event):
+            # A vote without an effect can only prove that a replica is faulty, or release a withheld vote.
+            if has_effect or self._context.guilty.replicas or self._ordering.withholds_votes or not _is_vote(event):
                 self._is_settled = False
         return out
 
@@ -267,7 +270,8 @@ class Replica:
             case ReleaseCheckpoint(root):
                 self._checkpoints.release(root)
                 self._vote_for_checkpoints()
-            case Connected(peer):
+            case Connected(peer, can_complain):
+                self._complaints.on_connected(peer, can_complain=can_complain)
                 self._amnesia.on_connected(peer)
             case Start(nonce, amnesiac):
                 self._amnesia.begin(nonce, amnesiac=amnesiac)
@@ -319,7 +323,8 @@ class Replica:
                 or self._needs_empty_batch()
             )
             and self._ordering.has_capacity(last_executed=self.last_executed)
-            and not self._clock.is_learning
+            and not (self._clock.is_learning or self._lacks_state)
+            and self._clock.is_safe(self._clock.propose_ns(), self._ordering.next_seq)  # a PRE-PREPARE is a vote too
         )
         if not can_propose:
             return False
@@ -337,7 +342,7 @@ class Replica:
         return count > 0 and self._ordering.is_worth_a_batch(count, last_executed=self.last_executed)
 
     def _next_batch(self, proofs: tuple[Evidence, ...]) -> Batch:
-        reading_ns = self._clock.propose_ns(self._ordering.log)
+        reading_ns = self._clock.propose_ns()
         bytes_max = self._ordering.bytes_allowed(last_executed=self.last_executed)
         requests = self._pending.take(bytes_max, written_max=self._written_max())
         return Batch(self._context.wall_ns, requests, proofs, reading_ns)
@@ -366,7 +371,7 @@ class Replica:
             return False
         if self._is_idle and self._execution.completes_journal(following, self._clock.read_ns()):
             return True
-        return self._amnesiac_helper.wants_batch(following) or self._clock.due_in_ns(self._ordering.log) == 0
+        return self._amnesiac_helper.wants_batch(following) or self._clock.due_in_ns() == 0
 
     def _disk_wants(self, seq: Seq) -> bool:
         """Whether an empty batch helps a low disk.  A single replica's claim counts only while the cluster is idle."""
@@ -382,15 +387,15 @@ class Replica:
         if not self._is_current(sender, proposal, view=header.view, seq=header.seq):
             return
         batch = proposal.batch
-        if wait_ns := self._clock.wait_ns(batch, header.seq, self._ordering.log):
+        is_fresh = self._ordering.is_open(header.seq)
+        judges_time = is_fresh and not self._lacks_state
+        if judges_time and (wait_ns := self._clock.wait_ns(batch.clock_ns)):
             self._ahead.keep(sender, proposal)
             due_ns = self._context.now_ns + max(wait_ns, _AHEAD_WAIT_MIN_NS)
             self._ahead_due_ns = min(due_ns, self._ahead_due_ns or due_ns)
             return
-        lacks_earlier = self._ordering.follows_missing_body(header.seq, last_executed=self.last_executed)
         # Sessions and permissions are for execution to judge: the primary judged by an earlier state.
-        is_too_new = Upgrade.UNKNOWN_VERSION in [self._executor.upgrade_in(each.message) for each in batch.requests]
-        if lacks_earlier or is_too_new:
+        if Upgrade.UNKNOWN_VERSION in [self._executor.upgrade_in(each.message) for each in batch.requests]:
             self._ahead.keep(sender, proposal)
             return
         wanted = (
@@ -409,23 +414,32 @@ class Replica:
             proposal,
             convictions=self._executor.convictions,
             may_be_empty=may_be_empty,
+            is_ahead=judges_time and not self._clock.accepts(batch.clock_ns),
             may_vote=self._may_vote(header.seq, batch),
         ):
             return
         if not (wanted or batch.evidence):
             self._amnesiac_helper.note_unasked(sender)
+        if judges_time:
+            self._clock.on_proposal(batch.clock_ns)
         self._slow_primary.on_proposal(header.seq, batch)
 
     def _may_vote(self, seq: Seq, batch: Batch | HeldBatch) -> bool:
         """Whether the backup votes for a fresh batch now: inside the pipeline, and if the reading is safe.
 
         Otherwise a faulty primary could leave a whole window of prepared, expensive batches behind, which the next view
-        would have to execute first.  A replica that is fetching a state cannot count, and votes for all.  A quorum
-        executed that state, so every quorum of votes still has a correct replica that does count.
+        would have to execute first.  A replica that lacks the state can judge neither, but its vote may be needed.  It
+        votes after f + 1 others have, because one of those is correct.
         """
-        if self._repair.under_way or self.last_executed < self.stable.seq:
-            return True
-        return seq <= self.last_executed + self._context.parameters.pipeline_depth and self._clock.is_safe(batch, seq)
+        if self._lacks_state:
+            return self._ordering.count_votes(seq, batch.digest) >= self.quorums.weak
+        is_in_pipeline = seq <= self.last_executed + self._context.parameters.pipeline_depth
+        return is_in_pipeline and self._clock.is_safe(batch.clock_ns, seq)
+
+    @property
+    def _lacks_state(self) -> bool:
+        """Whether the replica has to fetch a state, or batches that lie below its watermarks."""
+        return self._repair.under_way or self.last_executed < self.stable.seq
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         if self._is_current_vote(sender, vote):
@@ -499,8 +513,7 @@ class Replica:
             self._context.note(effects.Convicted(accused, seq))
         if seq % self._context.parameters.checkpoint_interval == 0:
             self._take_checkpoint(seq)
-        if seq > self._executed_before_repair:
-            self._clock.on_executed(batch)
+        self._clock.on_executed(batch)
         if seq == self._fetched_until and self._catch_up.behind(seq):
             self._catch_up.ask_batches(seq, state_at=self.stable.seq)
 
@@ -584,7 +597,7 @@ class Replica:
             self._leave_view(ViewChangeCause.EQUIVOCATION, after=view)
         elif self._ordering.late_votes.in_doubt and self._ordering.is_primary and not self._context.recovering:
             self._leave_view(ViewChangeCause.PRIMARY_CRASHED, after=view)
-        elif self._slow_primary.is_slow:
+        elif self._complaints.are_enough:
             self._leave_view(ViewChangeCause.SLOW_PRIMARY, after=view)
         elif (cause := self._suspicion.timed_out) is not None:  # for a request, a NEW-VIEW or an empty batch
             self._leave_view(cause, after=view)
@@ -613,14 +626,15 @@ class Replica:
             self._checkpoints.resume_signing()
         self._amnesia.leave_view()
         self._suspicion.leave_view()
+        self._slow_primary.leave_view(as_slow=self._slow_primary.is_slow)
         self._view_changes.leave(view, cause, self.stable, self._ordering.prepared_certificates())
-        self._slow_primary.leave_view(as_slow=cause is ViewChangeCause.SLOW_PRIMARY)
         self._ordering.leave_view()
 
     def _change_view(self) -> None:
         """Leave the view if there is a reason; as the next primary, begin the view once the VIEW-CHANGEs are there."""
         if self._context.recovering and self._amnesia.may_sign(view=self.view, active=self.active):
             self._resume_signing()
+        self._complaints.complain_if_due(has_reason=self._slow_primary.is_slow or self._clock.is_held_back)
         self._leave_view_if_due()
         if self.active:
             return
@@ -649,9 +663,9 @@ class Replica:
         self._amnesia.leave_view()
         self._requested_view_change = None  # granted earlier in this round, for a view that is over now
         self._suspicion.enter_view()
-        self._clock.enter_view()
+        self._clock.enter_view(max([header.message.seq for header in message.pre_prepares], default=0))
+        self._slow_primary.leave_view(as_slow=self._slow_primary.is_slow)
         self._view_changes.enter(new_view)
-        self._slow_primary.leave_view(as_slow=False)
         self._equivocation.keep(message)
         self._ordering.leave_view()
         bodies = self._view_changes.take_bodies()
@@ -757,6 +771,7 @@ class Replica:
         self._add_unfinished()
         for seq, root in self._passed_in_replay:  # the vote may have been lost with the WAL's torn tail
             self._checkpoints.take(seq, root)
+            self._state_server.release(min(seq, self.stable.seq))
             self._check_stable(seq)
         self._repair_if_diverged()
         self._on_status_timeout()
@@ -807,7 +822,9 @@ class Replica:
         if self._catch_up.transferring:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
             return
-        proven = self._catch_up.on_batches(sender, message, self.last_executed)
+        # Otherwise a peer that withholds the certificates could make the WAL and the checkpoints grow for ever.
+        high = self._ordering.log.high
+        proven = [each for each in self._catch_up.on_batches(sender, message, self.last_executed) if each.seq <= high]
         if not proven or self._repair.under_way or self._execution.is_over:
             return
         for certified in proven:
@@ -870,7 +887,6 @@ class Replica:
     def _replace_state(self, seq: Seq) -> None:
         """The repaired state replaces the local state; the later batches are then executed again."""
         self._readable_from = max(self._readable_from, self.last_executed)
-        self._executed_before_repair = max(self._executed_before_repair, self.last_executed)
         self._execution.replace(seq)
         found = self._state.fetch.differences(_DIFFERENCES_REPORTED)
         # At another checkpoint, the writes of the batches in between would differ as well.
@@ -921,7 +937,7 @@ class Replica:
         """As primary with no batch in flight, when the service's work will be due; None if the work is due already."""
         if not (self.active and self._ordering.is_primary) or self._ordering.next_seq != self.last_executed + 1:
             return None
-        due_in_ns = self._clock.due_in_ns(self._ordering.log)
+        due_in_ns = self._clock.due_in_ns()
         return self._context.now_ns + due_in_ns if due_in_ns else None
 
     def _arm_timers(self) -> None:
@@ -967,6 +983,7 @@ class Replica:
         executed = self.last_executed
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
         self._context.broadcast(self._status())
+        self._complaints.repeat()
         self._release_ahead()
         self._vote_for_checkpoints()
         self._state_server.release_expired()

@@ -93,9 +93,13 @@ class ViewChanges:
         """Whether the replica is beyond the change to ``view``."""
         return view < self._current.view or (view == self._current.view and self._current.active)
 
+    def in_higher_views(self) -> list[ReplicaId]:
+        """The replicas that have sent a VIEW-CHANGE for a view above the current one."""
+        return [replica for replica, vote in self._votes.items() if vote.message.view > self._current.view]
+
     def view_to_join(self) -> View | None:
         """The smallest higher view once f + 1 replicas are in higher views, because f + 1 include a correct replica."""
-        higher = [v.message.view for v in self._votes.values() if v.message.view > self._current.view]
+        higher = [self._votes[replica].message.view for replica in self.in_higher_views()]
         return min(higher) if len(higher) >= self._context.quorums.weak else None
 
     def vote_of(self, replica: ReplicaId) -> Authenticated[ViewChange] | None:

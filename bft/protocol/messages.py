@@ -335,6 +335,15 @@ class Status(Struct, frozen=True, gc=False):
     disk: DiskRoom = DiskRoom.AMPLE  # the sender's own
 
 
+class Complaint(Struct, frozen=True, gc=False):
+    """COMPLAINT: the sender wants to replace the primary of ``view``, but goes on voting until a quorum does.
+
+    Not signed, because nobody shows it to a third party.
+    """
+
+    view: View
+
+
 class FetchBatches(Struct, frozen=True, gc=False):
     """Asks a peer for the certified batches after ``after``, in order."""
 
@@ -497,4 +506,5 @@ PeerMessage: TypeAlias = (
     | StateChunk
     | QueryStable
     | ReplyStable
+    | Complaint
 )

@@ -34,6 +34,8 @@ class Thresholds:
     milestone_intervals: int = 16  # checkpoints between two milestones, which peers keep for a lagging replica
     repair_intervals: int = 16  # a state that goes wrong again within this many checkpoints will always do so
     handover_ns: int = 5 * SECOND  # a primary that is about to stop waits this long for a checkpoint
+    roll_call_repeat_ns: int = 2 * SECOND  # until a replica checks again whether it is ready, and asks a newcomer again
+    journal_repeat_ns: int = 2 * SECOND  # until it sends its latest signature of the journal again
     in_flight_bytes_min: int = 256 << 10  # a primary may always have this much in flight
     resent_slots: int = 16  # the unfinished slots for which a stalled replica repeats its votes
     resent_proposals: int = 4  # and its proposals

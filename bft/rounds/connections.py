@@ -8,7 +8,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
-from bft.codec import Limits
+from bft.codec import Limits, MessageType
+from bft.codec.versions import INTRODUCED_IN
 from bft.core.effects import Rejection
 from bft.core.events import ClientGone, Connected, Event
 from bft.governance.ports import RevokedCertificates
@@ -81,7 +82,8 @@ class Connections:
         if connection := self.accounts.open(transport):
             side[peer] = self._open[transport] = connection
         if self.is_connected(peer):
-            self._post(Connected(peer))
+            can_complain = self.inbound[peer].transport.wire_version >= INTRODUCED_IN[MessageType.COMPLAINT]
+            self._post(Connected(peer, can_complain))
 
     def on_readable(self, transport: Transport) -> None:
         if connection := self._open.get(transport):

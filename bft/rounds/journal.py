@@ -18,7 +18,6 @@ from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Ports
 from bft.state.snapshot import Snapshot
 
-REPEAT_NS: Final = 2 * SECOND  # until the latest signature is sent again, for a peer that was away
 FIRST_SCRUB_NS: Final = 10 * SECOND  # after the first round
 _SCRUB_INTERVAL_NS: Final = 60 * SECOND  # between two passes
 _SCRUB_PAUSE_NS: Final = 50 * MS  # after a step, at least
@@ -47,6 +46,7 @@ class JournalKeeper:
             lambda: [peer for peer in peers if connections.is_connected(peer)],
             lambda peer, question: outgoing.send((peer,), question),
         )
+        self._repeat_every_ns = parameters.thresholds.journal_repeat_ns  # for a peer that was away
         self._repeat_ns = 0
         self._scrub: Iterator[None] | None = None
         self._scrub_ns = 0  # when the next step is due; 0: no round has run yet
@@ -68,7 +68,7 @@ class JournalKeeper:
     def run_if_due(self, now_ns: int) -> int:
         """Do a little of the work in the background; returns when to call again."""
         if now_ns >= self._repeat_ns:
-            self._repeat_ns = now_ns + REPEAT_NS
+            self._repeat_ns = now_ns + self._repeat_every_ns
             if self.signatures.latest is not None:
                 self._outgoing.send(self._peers, self.signatures.latest)
         if now_ns >= self._scrub_ns:

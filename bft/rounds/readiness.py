@@ -5,19 +5,14 @@ leave out one replica's statement, lose only that replica's trust, and so preven
 """
 
 from collections.abc import Callable
-from typing import Final
 
 from bft.core.events import ClientRequest, Event, Instant
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.governance.roll_call import Spans
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request
-from bft.protocol.parameters import SECOND
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Process
-
-REPEAT_NS: Final = 2 * SECOND  # until the replica looks again whether it is ready, and asks a newcomer again
-_PEER_PAUSE_NS: Final = REPEAT_NS // 2  # between two statements that are taken from one peer, for one change
 
 
 class Readiness:
@@ -37,8 +32,9 @@ class Readiness:
         self._outgoing = outgoing
         self._process = process
         self._post = post
+        self._repeat_ns = executor.parameters.thresholds.roll_call_repeat_ns
         self._due_ns: dict[tuple[Digest, int], int] = {}  # by proposal, and the beginning of its call
-        self._paused_until_ns: dict[tuple[ReplicaId, Digest], int] = {}
+        self._paused_until_ns: dict[tuple[ReplicaId, Digest], int] = {}  # for each peer and change, after a READY
 
     def answer_if_due(self, now_ns: int) -> int | None:
         """Returns when to call again; times are monotonic."""
@@ -50,7 +46,7 @@ class Readiness:
             self._due_ns[name] = earlier.get(name, now_ns)
             if self._due_ns[name] > now_ns:
                 continue
-            self._due_ns[name] = now_ns + REPEAT_NS
+            self._due_ns[name] = now_ns + self._repeat_ns
             if not core.readable:  # the state may be of an earlier epoch, whose changes do not fit the present members
                 continue
             self._process.ask_newcomers(proposal)
@@ -69,7 +65,7 @@ class Readiness:
         call = proposal.roll_call if proposal and proposal.is_open(self._executor.time_ns) else None
         is_wanted = call is not None and call.counts(message, now.wall_ns, Spans.of(self._executor.parameters))
         if is_wanted and name not in self._paused_until_ns:
-            self._paused_until_ns[name] = now_ns + _PEER_PAUSE_NS
+            self._paused_until_ns[name] = now_ns + self._repeat_ns // 2
             self.submit(sender, statement)
 
     def submit(self, source: ReplicaId, statement: Authenticated[Request]) -> None:

@@ -169,28 +169,41 @@ class SimulatedClient:
         return Request(key, 0, nonce, 0, RequestKind.REGISTER, (self._members.certificate_of(key),))
 
     def _next(self) -> None:
-        """Submit another request, if the session's window and `in_flight` allow, and come back later."""
-        window = self._window
-        if window is None or self._issued == self.wanted:
+        """Submit another request if possible, and come back later."""
+        if self._window is None or self._issued == self.wanted:
             return
         if self._issued - self._issued_before == self._options.session_requests > 0:
             if not self._collecting:
                 self._move()
                 return
-        elif window.is_open and len(self._collecting) < self._options.in_flight:
+        elif self._has_room:
             if self._options.access_control and self._policy_random.random() < _POLICY_CHANGED:
                 self.change_policy()
                 self._scheduler.after(MS, self._next)
                 return
-            self._issued += 1
-            count = self._random.randint(1, self._options.operations)
-            actions = tuple(self._action(f"{self.index}/{self._issued}/{i}".encode()) for i in range(count))
-            only_reads = all(isinstance(action, RangeAction) for action in actions)
-            kind = RequestKind.QUERY if only_reads else RequestKind.APPLICATION
-            self._submit_in_session(window, kind, tuple(map(encoded, actions)), actions)
-            if self._options.leases and window.is_open and self._random.random() < self._options.leases:
-                self._submit_in_session(window, RequestKind.APPLICATION, self._lease_operations())
+            self._issue(self._window)
         self._scheduler.after(int(self._think_ns * self._scheduler.exponential()), self._next)
+
+    @property
+    def _has_room(self) -> bool:
+        """Whether the session's window and `in_flight` allow another request."""
+        return self._window is not None and self._window.is_open and len(self._collecting) < self._options.in_flight
+
+    def _issue(self, window: SessionWindow) -> None:
+        self._issued += 1
+        count = self._random.randint(1, self._options.operations)
+        actions = tuple(self._action(f"{self.index}/{self._issued}/{i}".encode()) for i in range(count))
+        only_reads = all(isinstance(action, RangeAction) for action in actions)
+        kind = RequestKind.QUERY if only_reads else RequestKind.APPLICATION
+        self._submit_in_session(window, kind, tuple(map(encoded, actions)), actions)
+        if self._options.leases and window.is_open and self._random.random() < self._options.leases:
+            self._submit_in_session(window, RequestKind.APPLICATION, self._lease_operations())
+
+    def request_once_more(self) -> None:
+        """Make an additional request now, if possible."""
+        if self._window is not None and self._has_room and not self._options.session_requests:
+            self.wanted += 1
+            self._issue(self._window)
 
     def hurry(self) -> None:
         """Make one last request instead of those that are left, and make it now."""

@@ -94,6 +94,10 @@ class Contradictions:
         gone = self.lost[replica] | self.excused[replica]
         self.bound_view[replica] = max((v for said, v in self._left[replica].items() if said not in gone), default=0)
 
+    def telling(self, replica: ReplicaId) -> set[bytes]:
+        """The lost statements that prove a loss.  A late vote does not, because a crash may lose it too."""
+        return self.lost[replica] - self._late
+
     def may_contradict(self, statement: Authenticated[Any]) -> bool:
         """Whether the signer lost this statement, and no peer that answered could tell."""
         return statement.signature in self.excused[statement.message.replica]

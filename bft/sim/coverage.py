@@ -19,6 +19,7 @@ class Occasion(Enum):
     VIEW_LEFT = auto()
     VIEW_ENTERED = auto()
     STABLE = auto()
+    CATCH_UP = auto()  # it has fetched a batch, or a part of a state
     RESTART = auto()
     EPOCH = auto()
 

@@ -17,7 +17,8 @@ from bft.sim.options import SimOptions, draw_limits
 from bft.sim.scheduler import MS
 
 #: How often each size of a cluster is drawn.  A run's cost grows with n², and most bugs show in a small cluster.
-SIZES: Final = {4: 52, 5: 14, 6: 7, 7: 20, 8: 3, 9: 1, 10: 3}
+SIZES: Final = {4: 62, 5: 11, 6: 5, 7: 17, 8: 2, 9: 1, 10: 2}
+_BARE: Final = 0.4  # the fraction of the runs that leave the machines alone, and are the cheapest
 _KEYED_EVERY: Final = 100  # one seed in so many has real signatures, real frames and real records
 
 
@@ -30,25 +31,28 @@ def draw_dense(seed: int, n: int) -> SimOptions:
     """The options of a seed."""
     chance = random.Random(f"dense {seed} {n}")
 
+    is_bare = chance.random() < _BARE  # only the network and the liar are at work
+
     def sometimes(odds: float, most: int = 1) -> int:
-        return chance.randint(1, most) if chance.random() < odds else 0
+        return chance.randint(1, most) if chance.random() < odds and not is_bare else 0
 
     f = (n - 1) // 3
     interval_ns = chance.choice((120, 240, 240, 240, 600, 600, 2400)) * MS  # between two STATUS messages
-    beat_ns = interval_ns // chance.choice((6, 12))
-    intervals = chance.choice((6, 10, 10, 16, 24))
+    beat_ns = interval_ns // chance.choice((10, 12, 20))
+    intervals = chance.choice((8, 8, 12, 12, 20))
     timeout_ns = interval_ns * chance.choice((2, 2, 3))
-    checkpoint_interval = chance.choice((1, 2, 2, 3, 4))
+    checkpoint_interval = chance.choice((2, 4, 4) if is_bare else (1, 2, 2, 3, 4))
     window = checkpoint_interval * chance.choice((2, 2, 3))
     clients = chance.choice((1, 1, 2))
-    requests = chance.randint(2, 8) // clients
-    liars = tuple(sorted(chance.sample(range(n), max(0, chance.choice((f, f, f - 1, f - 1, 0))))))
-    if liars and chance.random() < 0.6:  # the first views are all that a short run has
-        liars = tuple(sorted((replica - liars[0] + chance.randrange(2)) % n for replica in liars))
-        liars = tuple(dict.fromkeys(liars))
+    requests = chance.randint(2, 6) // clients
+    count = f if is_bare else max(0, chance.choice((f, f - 1, f - 1, 0, 0) if f > 1 else (f, 0)))
+    first = chance.choice((0, 1, 1, 1, chance.randrange(n)))  # the first views are all that a short run has
+    liars = (
+        tuple(sorted([(first + place) % n for place in chance.sample(range(count + f - 1), count)])) if count else ()
+    )
     correct = chance.sample([replica for replica in range(n) if replica not in liars], n - len(liars))
-    stopped = correct[: f - len(liars)] if chance.random() < 0.35 else []
-    latecomers = correct[len(stopped) :][: sometimes(0.3, max(1, f))] if len(stopped) < f else []
+    stopped = correct[: f - len(liars)] if chance.random() < (0.5 if f > 1 else 0.3) else []
+    latecomers = correct[len(stopped) :][: sometimes(0.45, max(1, f))] if len(stopped) < f else []
     is_keyed = seed % _KEYED_EVERY == 0
     has_ballast = chance.random() < 0.03
     limits = _scaled_limits(chance, interval_ns, window)
@@ -62,7 +66,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         operations=1,
         in_flight=chance.randint(1, 4),
         think_ns=intervals * interval_ns // (requests * chance.choice((1, 1, 3))),
-        queries=chance.random() < 0.2,
+        queries=chance.random() < 0.1,
         leases=chance.choice((0, 0, 0.3)),
         watched=sometimes(0.15, 2) if interval_ns < 1000 * MS else 0,
         session_requests=sometimes(0.05, 3),
@@ -74,8 +78,9 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         view_change_timeout_ns=timeout_ns,
         limits=tuple(limits.items()),
         ballast=has_ballast,
-        changes=sometimes(0.55, 1 + (intervals > 16)) if n >= 4 and not is_keyed else 0,
+        changes=sometimes(0.7, 1 + (intervals > 12)) if n >= 4 and not is_keyed else 0,
         access_control=chance.random() < 0.03,
+        prologue=chance.random() < 0.8,
         fault_phase_ns=intervals * interval_ns,
         liveness_bound_ns=100 * n * interval_ns,
         events_max=100_000,
@@ -84,16 +89,20 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         loss=chance.choice((0, 0, 0, 0, 0.05, 0.2)),
         duplicate=chance.choice((0, 0, 0, 0, 0.05)),
         reorder=chance.choice((0, 0, 0, 0.05, 0.3)),
-        sync_ns=beat_ns // chance.choice((1, 4, 4)),
+        sync_ns=beat_ns // chance.choice((2, 8, 8)),
         snapshot_ns=chance.choice((beat_ns // 4, beat_ns, 2 * interval_ns)),
-        holds=chance.randint(1, intervals),
-        lies=chance.randint(2, intervals) if liars else 0,
+        holds=chance.randint(0, intervals // 3),
+        stalls=chance.randint(1, 3) if is_bare else sometimes(0.4),
+        blind_spots=chance.choice((1, 2, 2) if is_bare else (0, 0, 1)),
+        extra_requests=chance.randint(0, 4),
+        lies=chance.choice((0, chance.randint(1, intervals // 2))) if liars else 0,
+        volleys=chance.choice((2, 8, 8)) if liars else 0,
         halts=sometimes(0.3),
         questions=sometimes(0.1, 4),
         partitions=sometimes(0.2),
         crashes=sometimes(0.6, 3),
-        power_losses=sometimes(0.4, 2),
-        pauses=sometimes(0.3, 2),
+        power_losses=sometimes(0.5, 3),
+        pauses=chance.choice((0, 0, 1, 2)),
         planned_stops=sometimes(0.15, n),
         clock_offset_ns=chance.choice((0, 0, interval_ns)),
         clock_drift_ppm=chance.choice((0, 0, 500)),
@@ -104,8 +113,10 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         low_disks=sometimes(0.05),
         crash_stop=tuple(sorted(stopped)),
         latecomers=tuple(sorted(latecomers)),
-        transfer_delay_ns=chance.choice((0, 0, interval_ns // 2, 2 * interval_ns)),
+        transfer_delay_ns=chance.choice((0, interval_ns, interval_ns * 3 // 2)),
         liars=liars,
+        wrong_readings=chance.choice((0, 0, 0, 0.3) if is_bare else (0, 0.5, 0.9)),
+        liars_stop=chance.random() < 0.3,
         outsiders=chance.choice((f, f, f, 0)),
         keyed=is_keyed,
     )
@@ -114,13 +125,15 @@ def draw_dense(seed: int, n: int) -> SimOptions:
 def _scaled_limits(chance: random.Random, interval_ns: int, window: int) -> dict[str, Any]:
     """The fields of `Parameters` that the other options leave open."""
     thresholds = Thresholds(
-        clock_lag_max_ns=chance.choice((1, 3)) * interval_ns,
+        clock_lag_max_ns=chance.choice((1, 1, 3)) * interval_ns,
         transfer_lease_ns=6 * interval_ns,
         transfer_age_max_ns=12 * interval_ns,
         transfer_cheap_bytes=chance.choice((1, 32 << 10)),
         milestone_intervals=2,
         repair_intervals=2,
         handover_ns=2 * interval_ns,
+        roll_call_repeat_ns=2 * interval_ns,
+        journal_repeat_ns=8 * interval_ns,
         in_flight_bytes_min=chance.choice((100, 256 << 10)),
         resent_slots=chance.choice((2, 16)),
         resent_proposals=chance.choice((1, 4)),
@@ -140,7 +153,7 @@ def _scaled_limits(chance: random.Random, interval_ns: int, window: int) -> dict
         "straggler_doublings_max": 1,
         "journal_interval_ns": chance.choice((4, 1000, 1000)) * interval_ns,
         "clock_bound_ns": 100 * interval_ns if chance.random() < 0.5 else 12 * interval_ns,
-        "archive_batches_max": chance.choice((1, window, 64)),
+        "archive_batches_max": chance.choice((2, window, 64)),
         "archive_settled_bytes_max": chance.choice((0, 4 << 20)),
         "held_messages_max": chance.choice((4, 128)),
         "held_proposals_max": chance.choice((1, 32)),

@@ -66,7 +66,7 @@ class Epoch(Carrier):
         self.end: CheckpointCertificate | None = None  # of the last checkpoint, once a replica has left
         self.convicted: set[ReplicaId] = set()  # at the end
         self.next_address = FIRST_NEWCOMER + self.number  # of the replica that may join the next epoch
-        self.liar = Liar(options, world.scheduler, registry)
+        self.liar = Liar(options, world.scheduler, registry, world.network)
         self._world = world
         self._network = world.network
         member_keys = world.members.member_keys(options.n)
@@ -97,7 +97,7 @@ class Epoch(Carrier):
         options = self.options
         if replica in options.liars:
             chance = random.Random(f"liar's replica {options.seed} {replica}")
-            behaviour = LiarsReplica(self.liar, chance)
+            behaviour = LiarsReplica(self.liar, chance, wrong_readings=options.wrong_readings)
             return Together(behaviour, LyingReplies(split=True)) if chance.random() < 0.2 else behaviour
         if (text := dict(options.byzantine).get(replica)) is not None:
             return self._world.behaviour_of(text)

@@ -10,11 +10,12 @@ from itertools import product
 
 from bft.codec import MessageType
 from bft.scheduling.disk_guard import RESERVE_BYTES, DiskUse
+from bft.sim.clients import SimulatedClient
 from bft.sim.coverage import ActiveFaults, Occasion
 from bft.sim.epoch import Epoch
 from bft.sim.machine.disk import DiskCopy
 from bft.sim.machine.hosts import AMPLE_DISK, Host
-from bft.sim.machine.network import FIRST_NEWCOMER, Address, Hold, SimulatedNetwork
+from bft.sim.machine.network import Address, Hold, SimulatedNetwork
 from bft.sim.operator import Operator
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
@@ -23,26 +24,25 @@ from bft.sim.twins import Groups
 _TRANSFER_POLL_NS = 10 * MS
 _AT_THE_START = 0.15  # the fraction of a dense run's faults that strike before the first batch
 _AT_AN_OCCASION = 0.35
+_RARE = (Occasion.CATCH_UP, Occasion.RESTART)  # in most runs these provoke a volley of the liar
 _UNTIL_AN_OCCASION = 0.25  # the fraction that end only then
-_KINDS = (  # of the messages that are held back together
-    (MessageType.REQUEST,),
-    (MessageType.PROPOSAL,),
-    (MessageType.PREPARE,),
-    (MessageType.COMMIT,),
-    (MessageType.PREPARE, MessageType.COMMIT),
-    (MessageType.COMMIT, MessageType.BATCHES),
-    (MessageType.CHECKPOINT,),
-    (MessageType.CHECKPOINT, MessageType.STABLE_CHECKPOINT),
-    (MessageType.VIEW_CHANGE,),
-    (MessageType.NEW_VIEW,),
-    (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW),
-    (MessageType.STATUS, MessageType.EVIDENCE),
-    (MessageType.STATE_CHUNK,),
-    (MessageType.BATCHES, MessageType.BODIES, MessageType.STATE_CHUNK),
-    (MessageType.FETCH_BATCHES, MessageType.FETCH_BODIES, MessageType.FETCH_STATE),
-    (MessageType.QUERY_STABLE, MessageType.REPLY_STABLE),
+_KINDS = (  # for each part of the protocol, the groups of messages that are held back together
+    ((MessageType.REQUEST,), (MessageType.PROPOSAL,), (MessageType.PROPOSAL, MessageType.PREPARE)),
+    ((MessageType.PREPARE,), (MessageType.PREPARE, MessageType.COMMIT)),
+    ((MessageType.COMMIT,), (MessageType.COMMIT, MessageType.BATCHES)),
+    ((MessageType.CHECKPOINT,), (MessageType.CHECKPOINT, MessageType.STABLE_CHECKPOINT)),
+    ((MessageType.VIEW_CHANGE,), (MessageType.NEW_VIEW,), (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW)),
+    ((MessageType.NEW_VIEW,), (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW, MessageType.EVIDENCE)),
+    (
+        (MessageType.BATCHES, MessageType.BODIES, MessageType.STATE_CHUNK),
+        (MessageType.FETCH_BATCHES, MessageType.FETCH_BODIES, MessageType.FETCH_STATE),
+        (MessageType.STATUS, MessageType.COMPLAINT),
+        (MessageType.QUERY_STABLE, MessageType.REPLY_STABLE),
+    ),
 )
 _SHORT_DISKS = (DiskUse(0, 1 << 30, 0, 0), DiskUse(0, 0, 0, 0), DiskUse(-RESERVE_BYTES, 0, 0, 0))  # tight, low, none
+_ALL_KINDS = frozenset([kind for groups in _KINDS for group in groups for kind in group])
+
 Note = Callable[[str], None]
 
 
@@ -55,6 +55,8 @@ class Faults:
         scheduler: Scheduler,
         network: SimulatedNetwork,
         epochs: Sequence[Epoch],
+        *,
+        clients: Sequence[SimulatedClient],
         operator: Operator,
         note: Note,
     ) -> None:
@@ -65,6 +67,7 @@ class Faults:
         self._kind = ""
         self._network = network
         self._epochs = epochs
+        self._clients = clients
         self._operator = operator
         self._note = note
         self.is_healed = False
@@ -73,9 +76,13 @@ class Faults:
         self.active_faults = ActiveFaults()
         swarm = random.Random(f"moves {options.seed}")
         moves = list(epochs[0].liar.moves)
-        self._moves = swarm.sample(moves, swarm.randint(2, len(moves)))  # of the liar
-        self._kinds = swarm.sample(_KINDS, swarm.choice((2, 4, len(_KINDS))))  # that are held back one by one
+        self._moves = swarm.sample(moves, swarm.choice((3, 5, 8, len(moves))))  # of the liar
+        self._kinds = [swarm.choice(groups) for groups in swarm.sample(_KINDS, swarm.choice((2, 2, 3, 5)))]
+        self._scapegoat = swarm.choice([host.address for host in epochs[0].hosts if host.correct] or [0])
         self._occasions = [each for each in Occasion if each is not Occasion.EPOCH or options.changes]
+        self._provoking = [each for each in Occasion if swarm.random() < (0.8 if each in _RARE else 0.1)]
+        self._volleys_left = options.volleys
+        self._volley_random = random.Random(f"volleys {options.seed}")
         self._waiting: defaultdict[Occasion, list[Callable[[], None]]] = defaultdict(list)
 
     @property
@@ -116,8 +123,17 @@ class Faults:
             for epoch in self._epochs[first:]
         )
 
+    def keep_back_latecomers(self) -> None:
+        """Before the replicas start."""
+        for replica in self._options.latecomers:
+            chance = random.Random(f"latecomer {replica} of {self._options.seed}")
+            self._strike("late", chance, partial(self._be_late, self._epochs[0].hosts[replica]))
+
     def schedule(self) -> None:
+        """Begin the fault phase."""
         options = self._options
+        self._network.begin_faults()
+        self._epochs[-1].liar.is_active = True
         kinds = (
             ("partition", options.partitions, self._partition),
             ("asymmetric", options.asymmetric_cuts, self._cut_one_way),
@@ -131,24 +147,23 @@ class Faults:
             ("damage", options.damages, self._damage_state),
             ("low-disk", options.low_disks, self._fill_disks),
             ("hold", options.holds, self._hold),
+            ("blind-spot", options.blind_spots, self._blind),
+            ("stall", options.stalls, self._stall),
             ("lie", options.lies, self._lie),
             ("halt", options.halts, self._install_wrong_code),
             ("question", options.questions, self._ask),
+            ("request", options.extra_requests, self._request),
         )
         for kind, count, strike in kinds:
             for index in range(count):
                 if (name := f"{kind} {index}") not in options.omitted:
                     chance = random.Random(f"{name} of {options.seed}")
-                    self._plan(chance, partial(self._strike, kind, chance, strike))
+                    is_standing = kind == "blind-spot" and chance.random() < 0.7
+                    if is_standing:
+                        self._strike(kind, chance, strike)
+                    else:
+                        self._plan(chance, partial(self._strike, kind, chance, strike))
         hosts = self._epochs[0].hosts
-        if options.transfer_delay_ns:
-            addresses = [*range(options.n), *range(FIRST_NEWCOMER, FIRST_NEWCOMER + options.changes)]
-            links, chunks = frozenset(product(addresses, addresses)), frozenset({MessageType.STATE_CHUNK})
-            self._network.hold(Hold(links, chunks, drops=False, delay_ns=options.transfer_delay_ns))
-        for replica in options.latecomers:
-            self._strike(
-                "late", random.Random(f"late {replica} of {options.seed}"), partial(self._be_late, hosts[replica])
-            )
         begins_ns = 0
         for length_ns, groups in options.rounds:
             self._scheduler.at(
@@ -170,18 +185,20 @@ class Faults:
         at_ns = chance.randrange(self._options.fault_phase_ns)
         luck = chance.random() if self._options.beat_ns else 1
         if luck < _AT_THE_START:
-            self._scheduler.at(2 * self._options.beat_ns, strike)
+            self._scheduler.after(2 * self._options.beat_ns, strike)
         elif luck < _AT_THE_START + _AT_AN_OCCASION:
             occasion = chance.choice(self._occasions)
-            self._scheduler.at(0 if occasion is Occasion.EPOCH else at_ns // 2, self._await, occasion, strike)
+            self._scheduler.after(0 if occasion is Occasion.EPOCH else at_ns // 2, self._await, occasion, strike)
         else:
-            self._scheduler.at(at_ns, strike)
+            self._scheduler.after(at_ns, strike)
 
     def _await(self, occasion: Occasion, call: Callable[[], None]) -> None:
         self._waiting[occasion].append(call)
 
-    def on_occasion(self, occasion: Occasion) -> None:
+    def on_occasion(self, occasion: Occasion, host: Host) -> None:
         """Let the faults begin and end that wait for this, within the next beats."""
+        if occasion in self._provoking and host.address == self._scapegoat:
+            self._volley(host.address)
         for call in self._waiting.pop(occasion, ()):
             if not self.is_healed:
                 self._scheduler.after(self._scheduler.random.randrange(3 * self._options.beat_ns), call)
@@ -194,17 +211,20 @@ class Faults:
         """
         self._choose_outsiders()
         self.is_healed = True
+        self._volley(self._scapegoat)
         self._network.heal(self.outsiders)
         self.active_faults.clear()
         self._note(f"heal, except {sorted(self.outsiders)}" if self.outsiders else "heal")
         for host in self.machines:
             self._install(host)
             self._correct_code(host)
+            if self._options.liars_stop and not host.correct:
+                host.stop()
             if host.address not in self.outsiders:
                 host.disk_use = AMPLE_DISK
                 host.resume()
                 host.restart()
-        if self._options.lies:
+        if self._options.lies or self._options.volleys:
             self._lie_for_ever(random.Random(f"later lies {self._options.seed}"))
 
     def _choose_outsiders(self) -> None:
@@ -292,41 +312,86 @@ class Faults:
             return
         chance, replicas = self._random, self._replicas
         everybody = [*[host.address for host in replicas], self._epochs[-1].next_address]
-        some = {self._victim().address}
+        some = {self._scapegoat if chance.random() < 0.5 else self._victim().address}
         if chance.random() < 0.4:
-            some = set(chance.sample(everybody, chance.randint(1, len(everybody))))
+            some = set(chance.choice((everybody, chance.sample(everybody, chance.randint(1, len(everybody))))))
         correct = [host.address for host in replicas if host.correct]
-        others = chance.choice((everybody, everybody, correct, chance.sample(everybody, len(everybody) // 2)))
-        sources, targets = (some, others) if chance.random() < 0.3 else (others, some)
-        groups = chance.sample(self._kinds, chance.choice((1, 1, 2))) if chance.random() < 0.7 else _KINDS
-        kinds = frozenset([kind for group in groups for kind in group])
+        others = chance.choice((everybody, everybody, correct, chance.sample(everybody, len(everybody) * 2 // 3)))
+        sources, targets = (some, others) if chance.random() < 0.2 else (others, some)
+        kinds = frozenset(chance.choice(self._kinds)) if chance.random() < 0.8 else _ALL_KINDS
         verb = chance.choice(("drop", "drop", "hold", "hold", "delay"))
         delay_ns = chance.randint(1, self._options.request_timeout_ns) if verb == "delay" else 0
         hold = Hold(frozenset(product(sources, targets)), kinds, drops=verb == "drop", delay_ns=delay_ns)
-        names = "everything" if groups is _KINDS else ", ".join(sorted(kind.name for kind in kinds))
+        names = "everything" if kinds is _ALL_KINDS else ", ".join(sorted(kind.name for kind in kinds))
         what = f"{names} from {sorted(sources)} to {sorted(targets)}"
         self._note(f"{verb} {what}")
         self._network.hold(hold)
         self._while_faulty(self._some_span(MS, 4 * SECOND), self._release, hold, what)
 
+    def _stall(self) -> None:
+        """Lose one phase of the next batch on its way to most replicas, until some replica leaves the view."""
+        if self.is_healed:
+            return
+        chance, everybody = self._random, [host.address for host in self._replicas]
+        kind = chance.choice((MessageType.PROPOSAL, MessageType.PREPARE, MessageType.PREPARE, MessageType.COMMIT))
+        spared = chance.choice((0, chance.randint(0, self._epochs[-1].quorums.f)))
+        targets = sorted(chance.sample(everybody, len(everybody) - spared))
+        hold = Hold(frozenset(product(everybody, targets)), frozenset({kind}), drops=chance.random() < 0.7)
+        what = f"{kind.name} to {targets}"
+        self._note(f"{'drop' if hold.drops else 'hold'} {what}")
+        self._network.hold(hold)
+        self._request()
+        self._await(Occasion.VIEW_LEFT, partial(self._release, hold, what))
+        self._await(Occasion.VIEW_ENTERED, self._request)
+
+    def _blind(self) -> None:
+        """Until the fault phase ends, one replica gets no message of some kinds from any correct replica."""
+        if self.is_healed:
+            return
+        kinds = frozenset(self._random.choice(self._random.choice(_KINDS)))
+        sources = [host.address for host in self._replicas if host.correct or self._random.random() < 0.8]
+        self._note(f"hold {', '.join(sorted(kind.name for kind in kinds))} from {sources} to [{self._scapegoat}]")
+        self._network.hold(Hold(frozenset(product(sources, [self._scapegoat])), kinds, drops=False))
+
     def _release(self, hold: Hold, what: str) -> None:
-        self._note(f"let pass {what}")
-        self._network.release(hold)
+        if not self.is_healed:
+            self._note(f"let pass {what}")
+            if len(targets := {target for (_, target), _, _ in hold.frames}) == 1:
+                self._volley(targets.pop())
+            self._network.release(hold)
 
     def _lie(self) -> None:
-        """The liar makes a few kinds of moves against some replicas, for some beats."""
+        """For a while, the liar makes a few kinds of moves against some replicas."""
         chance = self._random
-        moves = chance.sample(self._moves, chance.randint(1, 2))
+        moves = chance.sample(self._moves, 2)
         addresses = [host.address for host in self._replicas]
-        audience = chance.sample(addresses, chance.choice((1, 1, chance.randint(1, len(addresses)), len(addresses))))
-        pause_ns = self._options.delay_ns * chance.choice((1, 1, 3, 6))
-        for step in range(chance.choice((1, 3, 8))):
-            self._scheduler.after(step * pause_ns, self._move, chance, moves, audience)
+        some = chance.sample(addresses, chance.choice((1, chance.randint(1, len(addresses)))))
+        audience = chance.choice(([self._scapegoat], some, [*addresses, self._epochs[-1].next_address]))
+        pause_ns = self._options.delay_ns * chance.choice((0, 1, 3, 6, 12))
+        is_direct = chance.random() < 0.5
+        for step in range(chance.choice((2, 4, 8))):
+            self._scheduler.after(step * pause_ns, partial(self._move, chance, moves, audience, is_direct=is_direct))
 
-    def _move(self, chance: random.Random, moves: Sequence[str], audience: Sequence[Address]) -> None:
+    def _volley(self, address: Address) -> None:
+        """The liar makes a move of each kind against one replica, which reads them first in its next round.
+
+        It does so when the replica has just done something rare, and before the replica reads a backlog.
+        """
+        if not self._volleys_left or not self._epochs[-1].liar.is_active:
+            return
+        self._volleys_left -= 1
+        chance, beat_ns, moves = self._volley_random, self._options.beat_ns, list(self._epochs[0].liar.moves)
+        for name in chance.sample(moves, len(moves)):
+            move = partial(self._move, chance, [name], [address], is_direct=True)
+            self._scheduler.after(beat_ns - self._scheduler.now_ns % beat_ns, move)
+
+    def _move(
+        self, chance: random.Random, moves: Sequence[str], audience: Sequence[Address], *, is_direct: bool
+    ) -> None:
+        moves = chance.sample(moves, len(moves))
         for epoch in self._epochs:
             hosts = [host for host in epoch.hosts if host.address in audience and host.correct and host.is_serving]
-            if move := epoch.liar.strike(chance, moves, hosts):
+            if move := epoch.liar.strike(chance, moves, hosts, is_direct=is_direct):
                 self._note(f"the liar's move against {[host.id for host in hosts]}: {move}")
 
     def _lie_for_ever(self, chance: random.Random) -> None:
@@ -351,6 +416,11 @@ class Faults:
             host.has_wrong_code = False
             host.shut_down()
             host.restart()
+
+    def _request(self) -> None:
+        """No fault, but it strikes like one, so that the cluster has work at the worst moments."""
+        if not self.is_healed:
+            self._random.choice(self._clients).request_once_more()
 
     def _ask(self) -> None:
         self._operator.ask(self._victim(), self._random)
@@ -519,6 +589,13 @@ class Faults:
             return
         self._note(f"pause {host.id}")
         host.pause()
+        self._volley(host.address)
+        if self._options.beat_ns and self._random.random() < 0.5:  # the others go on without it
+            self._request()
+            self._await(
+                Occasion.VIEW_ENTERED, partial(self._while_faulty, 2 * self._options.beat_ns, self._resume, host)
+            )
+            return
         self._while_faulty(self._some_span(50 * MS, 5 * SECOND), self._resume, host)
 
     def _resume(self, host: Host) -> None:

@@ -33,6 +33,7 @@ from bft.protocol.messages import (
     Checkpoint,
     CheckpointCertificate,
     Commit,
+    Complaint,
     Digest,
     Evidence,
     NewView,
@@ -54,6 +55,7 @@ from bft.rules.limits import CLOCK_ERROR_NS
 from bft.sim.behaviours.base import Behaviour, receivers
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.machine.hosts import Host
+from bft.sim.machine.network import SimulatedNetwork
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import WALL_EPOCH_NS, Scheduler
 from bft.sim.signatures.symbolic import Registry, SymbolicSigner
@@ -63,7 +65,7 @@ Header = Authenticated[PrePrepare]
 Move = Callable[[Replica], Sequence[Any]]  # the messages for a replica with this core
 
 _SLOPPY: Final = 0.1  # the fraction of the certificates that lack votes and are sent all the same
-_ALTERED: Final = 0.1  # of the messages of any move
+_ALTERED: Final = 0.05  # of the messages of any move
 _REPLICA_STATEMENTS: Final = (PrePrepare, Prepare, Commit, Checkpoint, ViewChange)
 
 
@@ -74,10 +76,14 @@ class _Impossible(Exception):
 class Liar:
     """Call `see` with every message between replicas, and `strike` now and then."""
 
-    def __init__(self, options: SimOptions, scheduler: Scheduler, registry: Registry) -> None:
+    def __init__(
+        self, options: SimOptions, scheduler: Scheduler, registry: Registry, network: SimulatedNetwork
+    ) -> None:
+        self.is_active = bool(options.parameters.begins.epoch)  # until the fault phase, its replicas behave correctly
         self.hosts: Sequence[Host] = ()  # all replicas of the epoch
         self._scheduler = scheduler
         self._registry = registry
+        self._network = network
         self._parameters = options.parameters
         self._quorums = Quorums.of(options.n)
         self._own = options.liars
@@ -89,6 +95,7 @@ class Liar:
         self._votes: defaultdict[tuple[Any, ...], dict[ReplicaId, Any]] = defaultdict(dict)  # of correct replicas
         self._certificates = [CheckpointCertificate((), self._parameters.begins)]
         self._nonces: dict[ReplicaId, int] = {}  # of each replica's latest QUERY-STABLE
+        self._lost_until: Seq = 0  # the checkpoint that the liar claims to wait for, as an amnesiac
         self._clock_offset_ns = WALL_EPOCH_NS  # of the agreed clock from virtual time, as a replica reported last
         self.moves: Final[dict[str, Move]] = {
             "replay": self._replay,
@@ -101,6 +108,7 @@ class Liar:
             "certify": self._certify,
             "accuse": self._accuse,
             "claim": self._claim,
+            "complain": self._complain,
             "ask": self._ask,
             "answer": self._answer,
         }
@@ -137,25 +145,29 @@ class Liar:
 
     # --- a strike
 
-    def strike(self, chance: random.Random, moves: Sequence[str], audience: Sequence[Host]) -> str:
-        """Make one of the moves against a replica of the audience, and send the result to all of it.
+    def strike(self, chance: random.Random, moves: Sequence[str], audience: Sequence[Host], *, is_direct: bool) -> str:
+        """Make the first of the moves that is possible against a replica of the audience, and send it to all of them.
 
-        Returns the move's name, or an empty string if the move was impossible.
+        Returns the move's name; empty if none is possible.  If `is_direct`, the messages pass all faults of the
+        network.  Otherwise they may be held back like any others, and then arrive in the midst of a backlog.
         """
         self._random = chance
         cores = [host.core for host in audience if host.core is not None]
         if not (cores and self._own):
             return ""
-        name = chance.choice(moves)
-        try:
-            messages = self.moves[name](chance.choice(cores))
-        except _Impossible:
-            return ""
-        for message in messages:
-            self._send(self.altered(message) if chance.random() < _ALTERED else message, audience)
-        return name
+        target = chance.choice(cores)
+        for name in moves:
+            try:
+                messages = self.moves[name](target)
+            except _Impossible:
+                continue
+            for message in messages:
+                sent = self.altered(message) if chance.random() < _ALTERED else message
+                self._send(sent, audience, is_direct=is_direct)
+            return name
+        return ""
 
-    def _send(self, message: Any, audience: Sequence[Host]) -> None:
+    def _send(self, message: Any, audience: Sequence[Host], *, is_direct: bool) -> None:
         """Send from the signer if the liar controls it.  A message without a signer comes from each faulty replica."""
         statement = message.header if isinstance(message, Proposal) else message
         signer = getattr(statement.message, "replica", None) if isinstance(statement, Authenticated) else None
@@ -165,8 +177,11 @@ class Liar:
         self.see(senders[0], message)
         frame = self._registry.seal(message)
         for host in audience:
-            for sender in senders:
-                host.receive(self.hosts[sender], frame)
+            for sender in [self.hosts[sender] for sender in senders]:
+                if is_direct:
+                    host.receive(sender, frame)
+                else:
+                    self._network.transmit(sender.address, host.address, host.receive, sender, frame, kind=frame.kind)
 
     def is_encodable(self, message: Any) -> bool:
         try:
@@ -290,7 +305,7 @@ class Liar:
     def _view_change(self, view: View, replica: ReplicaId) -> ViewChange:
         """Shows any of the prepared certificates that can be assembled, and hides the others."""
         stable = self._stable()
-        shown = self._random.choice((0, 0.5, 1))
+        shown = self._random.choice((0, 0.5, 1, 1))
         prepared: dict[Seq, PreparedCertificate] = {}
         candidates = [
             header
@@ -322,6 +337,8 @@ class Liar:
         return self._votes_for(self._any(list(self._headers.values())))
 
     def _propose(self, target: Replica) -> list[Any]:
+        if target.primary not in self._own:
+            raise _Impossible
         seq = max(target.last_executed, target.stable.seq) + self._random.choice((1, 1, 1, 2, 2, 3, 5))
         requests = tuple([self._any(self._seen[Request]) for _ in range(self._random.choice((0, 1, 1, 1, 2)))])
         batch = Batch(WALL_EPOCH_NS + self._scheduler.now_ns, requests, (), self.reading_ns())
@@ -331,7 +348,7 @@ class Liar:
     def reading_ns(self) -> int:
         """A reading of the agreed clock: the correct replicas' own, or a little or a lot before or after it."""
         limits = self._parameters
-        span_ns = self._random.choice((0, CLOCK_ERROR_NS // 6, CLOCK_ERROR_NS, limits.clock_bound_ns))
+        span_ns = self._random.choice((0, CLOCK_ERROR_NS // 6, CLOCK_ERROR_NS, *[limits.clock_bound_ns // 2] * 3))
         error_ns = self._random.choice((span_ns, self._random.randint(-span_ns, span_ns)))
         return self._scheduler.now_ns + self._clock_offset_ns + error_ns
 
@@ -340,7 +357,8 @@ class Liar:
         return [self._sign(self._view_change(view, replica)) for replica in self._own]
 
     def _begin_view(self, target: Replica) -> list[Any]:
-        """A NEW-VIEW for any of the liar's views that the target could still enter, from any VIEW-CHANGEs."""
+        """A NEW-VIEW that the target could still enter: a correct primary's, or the liar's from any VIEW-CHANGEs."""
+        shown = [each for each in self._seen[NewView] if each.message.view >= target.view + target.active]
         views = [
             subject[1]
             for subject in self._votes
@@ -348,6 +366,9 @@ class Liar:
             and subject[1] >= target.view + target.active
             and self._quorums.primary(subject[1]) in self._own
         ]
+        shown = [each for each in shown if each.message.replica not in self._own]
+        if shown and (not views or self._random.random() < 0.2):
+            return [self._random.choice(shown)]
         view = self._any(views)
         changes = self._quorum((ViewChange, view), lambda voter: self._view_change(view, voter))
         proposed = tuple(map(self._sign, headers(view, [change.message for change in changes], self._quorums)))
@@ -390,11 +411,16 @@ class Liar:
         clock_ns = chance.choice((0, 1, self.reading_ns(), self.reading_ns()))
         return [Status(view, chance.random() < 0.7, executed, stable, chance.choice((1, executed + 1)), (), clock_ns)]
 
+    def _complain(self, target: Replica) -> list[Any]:
+        return [Complaint(target.view + self._random.choice((0, 0, 1)))]
+
     def _ask(self, target: Replica) -> list[Any]:
         """Pose as a replica that has restarted, or has lost its disk."""
         chance = self._random
-        until = chance.choice((0, 1, 1, target.stable.seq + 2 * self._parameters.window))
-        return [QueryStable(chance.randrange(2), until, target.view + chance.randrange(self._quorums.f + 4))]
+        if not self._lost_until or chance.random() < 0.2:  # mostly it sticks to its story
+            self._lost_until = chance.choice((0, 1, 1, target.stable.seq + 2 * self._parameters.window))
+        above = target.view + chance.randrange(self._quorums.f + 4)
+        return [QueryStable(chance.randrange(2), self._lost_until, above)]
 
     def _answer(self, target: Replica) -> list[Any]:
         """Return none, some or all of a restarted replica's statements."""
@@ -412,19 +438,19 @@ class Liar:
 class LiarsReplica(Behaviour):
     """The correct core of a faulty replica, whose proposals and messages pass through the liar."""
 
-    def __init__(self, liar: Liar, chance: random.Random) -> None:
+    def __init__(self, liar: Liar, chance: random.Random, *, wrong_readings: float) -> None:
         self._liar = liar
-        self._wrong_readings = chance.choice((0, 0.3, 1))  # fractions
-        self._altered = chance.choice((0, 0, 0.02, 0.2))
-        self._withheld = chance.choice((0, 0, 0.1, 0.4))
+        self._wrong_readings = wrong_readings  # this and the next two are fractions
+        self._altered = chance.choice((0, 0, 0, 0.02, 0.2))
+        self._withheld = chance.choice((0, 0, 0, 0, 0.1, 0.4))
 
     def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
-        if context.random.random() < self._wrong_readings:
+        if self._liar.is_active and context.random.random() < self._wrong_readings:
             return Batch(batch.time_ns, batch.requests, batch.evidence, self._liar.reading_ns())
         return batch
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
-        if not (self._altered or self._withheld):
+        if not self._liar.is_active or not (self._altered or self._withheld):
             return (effect,)
         sends = []
         for receiver in receivers(effect, context):

@@ -80,7 +80,7 @@ class AmnesiaTracker:
             if (event.sender, host.id, message) in self._showing and not rejected:
                 self._shown.add(host.id)
         elif isinstance(message, QueryStable):
-            if self._said.lost[event.sender] & self._heard[host.id]:
+            if self._said.telling(event.sender) & self._heard[host.id]:
                 for effect in effects:
                     if isinstance(effect, Send) and isinstance(effect.message, ReplyStable):
                         self._showing.add((host.id, event.sender, effect.message))

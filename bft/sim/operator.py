@@ -6,7 +6,19 @@ import random
 from collections import Counter
 from collections.abc import Sequence
 
-from bft.codec import AskJournal, Defragment, Examine, FetchEntries, FetchRecords, FrameMessage, Inspect, Prove, Resume
+from bft.codec import (
+    AskEventReceipt,
+    AskJournal,
+    AskReceipt,
+    Defragment,
+    Examine,
+    FetchEntries,
+    FetchRecords,
+    FrameMessage,
+    Inspect,
+    Prove,
+    Resume,
+)
 from bft.protocol.messages import ClientKey, FetchState
 from bft.sim.machine.hosts import Host
 from bft.sim.signatures.symbolic import Registry
@@ -41,6 +53,8 @@ class Operator:
             FetchState(chance.choice((0, stable)), (b"",)),
             Prove(0, b"key-0"),
             AskJournal(0),
+            AskReceipt(0, seq, b""),
+            AskEventReceipt(0, seq, b""),
             FetchEntries(seq, stable),
             FetchRecords(seq, 0),
             Inspect(0),

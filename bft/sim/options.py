@@ -119,6 +119,7 @@ class SimOptions:
     old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades
     threshold: int = 1  # above 1, each correct client is a member, and the attackers one more: see `bft.sim.members`
 
+    prologue: bool = False  # the faults begin only when there is a session, and the first change has been approved
     fault_phase_ns: int = 6 * SECOND
     liveness_bound_ns: int = 240 * SECOND  # from healing to the last result, were messages there at once
     events_max: int = 3_000_000  # besides `events_per_second`
@@ -134,7 +135,11 @@ class SimOptions:
     partitions: int = 0
     asymmetric_cuts: int = 0
     holds: int = 0  # of some kinds of messages, in some directions
+    stalls: int = 0  # likewise of one phase of a batch, until the view ends
+    blind_spots: int = 0  # likewise towards one replica, until the fault phase ends
+    extra_requests: int = 0  # that strike like faults
     lies: int = 0  # bursts of moves of the liar, during the fault phase
+    volleys: int = 0  # at most so many moves of all kinds in one beat, when a replica has just done something rare
     halts: int = 0  # any replicas run code that is not deterministic, until their operators correct it
     questions: int = 0  # of an administrator
     crashes: int = 0  # each followed by a restart
@@ -152,15 +157,17 @@ class SimOptions:
     new_settings: int = 0  # proposals of other timeouts and limits, at any time of the fault phase
     crash_stop: tuple[int, ...] = ()  # replicas that stop for good, at some time of the fault phase
     latecomers: tuple[int, ...] = ()  # replicas that start at some time of the fault phase, or with the next epoch
-    transfer_delay_ns: int = 0  # during the fault phase, each part of a state takes this much longer
+    transfer_delay_ns: int = 0  # each part of a state takes this much longer, as a large one would
     cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): isolated in both directions
     byzantine: tuple[tuple[int, str], ...] = ()  # (replica, behaviour), active to the end
     liars: tuple[int, ...] = ()  # the replicas of the generic liar (`bft.sim.liar`), active to the end
+    wrong_readings: float = 0.0  # the fraction of their proposals with a wrong reading of the agreed clock
     byzantine_clients: tuple[str, ...] = ()  # any number of behaviours, active to the end
     twins: tuple[int, ...] = ()  # replicas that run twice: two correct cores, two disks, one key
     rounds: tuple[Round, ...] = ()  # of the fault phase, one after the other: the groups that can talk
     omitted: tuple[str, ...] = ()  # faults, by kind and index as "crash 2", that do not strike; see `bft.sim.shrinking`
     outsiders: int = 0  # when the fault phase ends, so many replicas stay as they are, counting the faulty ones
+    liars_stop: bool = False  # then, so that the correct replicas have to do without their votes
     timely: bool = False  # production parameters, and the promises of `bft.sim.checkers.delay` are demanded
     link_mbit_per_s: int = 0  # of each link in each direction; 0: messages take no time to send
     execution_ns_per_byte: int = 0  # of requests and of work; 0: execution takes no time

@@ -15,12 +15,12 @@ Previous = tuple[ReplicaId | None, ...]  # see `Beginning.previous`
 
 
 def draw_previous(n: int, faulty: set[ReplicaId], chance: random.Random) -> Previous:
-    """One replica is added, replaced or removed; the last replica takes a free number.  A faulty one often leaves.
+    """One replica is added, replaced or removed; the last replica takes a free number.
 
     The next epoch tolerates the `faulty` replicas that stay.
     """
-    leaves = chance.choice(sorted(faulty)) if faulty and chance.random() < 0.3 else chance.randrange(n)
-    sizes = [n]
+    leaves = chance.randrange(n)
+    sizes = [n, n]
     if n < _N[1]:
         sizes.append(n + 1)
     if n > _N[0] and len(faulty - {leaves}) <= (n - 2) // 3:

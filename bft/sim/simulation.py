@@ -128,7 +128,15 @@ class Simulation:
         self._operator = Operator(operator_key, registry)
         watched = [host for host in self.hosts if host.correct][: options.watched]
         self._watchers = Watchers(watched, operator_key, scheduler, registry, self._pause_ns)
-        self._faults = Faults(options, scheduler, self.network, self.epochs, self._operator, self._note)
+        self._faults = Faults(
+            options,
+            scheduler,
+            self.network,
+            self.epochs,
+            clients=self.clients,
+            operator=self._operator,
+            note=self._note,
+        )
         self._tell_faults()
         self._target: tuple[Seq, Seq] | None = None  # a batch and a checkpoint that all correct replicas have to reach
         self._acknowledged: Seq = 0
@@ -202,16 +210,27 @@ class Simulation:
             scheduler.after(chance.randrange(options.beat_ns or 100 * MS), host.start)
         for client in self.clients:
             scheduler.at(chance.randrange(3 * options.beat_ns or 200 * MS), client.start)
+        self._faults.keep_back_latecomers()
+        self._watchers.start()
+        self._plan_change(0 if options.prologue else options.fault_phase_ns // 3)
+        if options.prologue:
+            self._run_prologue()
         self._faults.schedule()
         self._adversary.start()
-        self._watchers.start()
         if options.old_code:
             scheduler.at(chance.randrange(options.fault_phase_ns), self._upgrade_if_known)
         for _ in range(options.new_settings):
             scheduler.after(chance.randrange(options.fault_phase_ns), self._change_settings)
-        self._plan_change()
         if options.beat_ns:
             self._look_around()
+
+    def _run_prologue(self) -> None:
+        """Faults from the very start often keep a short run from getting anywhere."""
+        options, scheduler = self.options, self.scheduler
+        while not self._acknowledged or (options.changes and not self._is_approved(self.epochs[0])):
+            if scheduler.now_ns >= options.liveness_timeout_ns:
+                raise self._violation(self._why_stuck("the cluster does not begin to work"))
+            scheduler.run_until(scheduler.now_ns + options.delay_ns)
 
     def _look_around(self) -> None:
         """Once in a status interval: check the fast reads, and let the operator end a halt."""
@@ -230,7 +249,7 @@ class Simulation:
     def _run(self) -> Run:
         options, scheduler = self.options, self.scheduler
         self._begin()
-        scheduler.run_until(options.fault_phase_ns)
+        scheduler.run_until(scheduler.now_ns + options.fault_phase_ns)
         self._faults.heal()
         if options.beat_ns:
             for client in self.clients:
@@ -328,17 +347,20 @@ class Simulation:
 
     # --- epochs
 
-    def _plan_change(self) -> None:
+    def _plan_change(self, within_ns: int) -> None:
         if self.options.changes:
-            delay_ns = self.scheduler.random.randrange(self.options.fault_phase_ns // (1 + self.options.changes))
-            self.scheduler.after(delay_ns, self._propose_change, self.epochs[-1])
+            self.scheduler.after(self.scheduler.random.randint(0, within_ns), self._propose_change, self.epochs[-1])
+
+    @staticmethod
+    def _is_approved(epoch: Epoch) -> bool:
+        """Whether a change of members has been applied, so that the epoch ends with the next checkpoint."""
+        return epoch.end is not None or any(host.up and host.executor.epoch_end for host in epoch.hosts if host.correct)
 
     def _propose_change(self, epoch: Epoch) -> None:
         """Propose a change of members in the midst of faults and requests, again and again until the epoch ends."""
         if epoch.end is not None:
             return
-        is_approved = any(host.up and host.executor.epoch_end for host in epoch.hosts if host.correct)
-        if not is_approved and not any(host.has_wrong_code for host in self._faults.machines):
+        if not self._is_approved(epoch) and not any(host.has_wrong_code for host in self._faults.machines):
             self._faults.changing_until = epoch.number + 1
             self.clients[0].propose(CommandKind.MEMBERS, symbolic_change(self.members.begun))
         self.scheduler.after(epoch.options.scaled_ns(4 * SECOND), self._propose_change, epoch)
@@ -347,6 +369,7 @@ class Simulation:
         """The replica leaves its epoch for the epoch with the number `until`, or ceases to be a member on the way."""
         if epoch.end is None and host.core is not None:
             self._begin_next_epoch(epoch, host.core)
+            self._faults.on_occasion(Occasion.EPOCH, host)
         if succession.keeps_state and host.core is not None and host.correct:
             self._check_last_state(epoch, host.core)
             for client in self.clients:
@@ -377,7 +400,7 @@ class Simulation:
         )
         staying = {new: epoch.hosts[old] for new, old in enumerate(previous) if old is not None}
         liars = [new for new, host in staying.items() if not host.correct]
-        view = chance.choice(liars if liars and chance.random() < 0.5 else list(staying))
+        view = chance.choice(liars if liars and chance.random() < 0.7 else list(staying))
         begins = Beginning(epoch.end.seq, epoch.end.root, view, previous, epoch.number + 1)
         self.members.begun = begins.seq
         if epoch.options.changes == 1:  # the last change also removes the hostile member, whose clients go on trying
@@ -389,7 +412,6 @@ class Simulation:
         )
         later.checker.begin_epoch(epoch.checker, begins)
         self._tell_faults()
-        self._faults.on_occasion(Occasion.EPOCH)
         later.readers.history = epoch.readers.history
         later.checker.coverage.note("epoch began")
         for host, old in zip(later.hosts, previous, strict=True):
@@ -397,7 +419,7 @@ class Simulation:
                 self._join(host, epoch)
             else:
                 epoch.hosts[old].successor = host
-        self._plan_change()
+        self._plan_change(self.options.fault_phase_ns // 3)
 
     def _join(self, newcomer: Host, before: Epoch) -> None:
         """A new replica dials the members until one shows it the proof of its epoch."""
@@ -414,11 +436,13 @@ class Simulation:
         if epoch.number > self._epoch_of[client].number:
             self._epoch_of[client] = epoch
             client.enter_epoch(epoch.options)
+            if epoch.options.beat_ns and not self._faults.is_healed:
+                client.request_once_more()
 
     def watch(self, after_ns: int) -> None:
         """Run the fault phase and `after_ns` more in a network that delivers; demand nothing."""
         self._begin()
-        self.scheduler.run_until(self.options.fault_phase_ns)
+        self.scheduler.run_until(self.scheduler.now_ns + self.options.fault_phase_ns)
         self._faults.heal()
         self.scheduler.run_until(self.scheduler.now_ns + after_ns)
 

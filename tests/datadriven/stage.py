@@ -168,11 +168,13 @@ class Stage:
         return [f"persist {self.words.record(self._records[-1])}"]
 
     def _new_replica(self) -> Replica:
+        executor = BatchExecutor(self._parameters, SymbolicMemberKeys(), state := ReplicatedState(KeyValue()))
+        executor.time_ns = self.now.wall_ns - 1  # the agreed clock has begun, so that the pipeline may fill
         return Replica(
             id=self._me,
             parameters=self._parameters,
             signer=self._signers[self._me],
-            executor=BatchExecutor(self._parameters, SymbolicMemberKeys(), state := ReplicatedState(KeyValue())),
+            executor=executor,
             state=state,
         )
 

@@ -179,6 +179,7 @@ def _wire(h: History) -> Named:
         m.StableCheckpoint(h.certificate),
         m.FetchState(64, (name,)),
         m.StateChunk(64, ((name, b"block"),)),
+        m.Complaint(view=5),
         m.QueryStable(nonce=9, until=128, above=5),
         m.ReplyStable(9, 6, h.certificate, (s.prepares[0], s.commits[0]), s.view_changes[:1]),
         codec.Replies((reply,)),

@@ -47,6 +47,7 @@ _PENDING_REQUESTS = "bft/core/liveness/pending_requests.py"
 _REQUEST_TIMERS = "bft/core/liveness/request_timers.py"
 _SUSPICION = "bft/core/liveness/suspicion.py"
 _REJOIN_HELP = "bft/core/recovery/rejoin_help.py"
+_COMPLAINTS = "bft/core/liveness/complaints.py"
 _SLOW_PRIMARY = "bft/core/liveness/slow_primary.py"
 _POLICY = "bft/governance/policy.py"
 _IN_FORCE = "bft/execution/in_force.py"
@@ -95,7 +96,93 @@ _WIRE_VERSIONS = "bft/codec/versions.py"
 _FLAT = "bft/codec/flat.py"
 _DISK_GUARD = "bft/scheduling/disk_guard.py"
 
+#: Bugs that this project really had, put back.  `make mutants-sim` measures how soon the dense search finds each.
+KNOWN_BUGS: tuple[Mutant, ...] = (
+    Mutant(
+        "clock: a reading that is held back costs a vote",
+        _CLOCK,
+        "        return not self._ahead_ns(reading_ns)\n",
+        "        return not self._ahead_ns(reading_ns) and self.read_ns() - reading_ns <= self._lag_max_ns\n",
+    ),
+    Mutant(
+        "clock: a replica without the state votes for any reading",
+        _REPLICA,
+        "return self._ordering.count_votes(seq, batch.digest) >= self.quorums.weak",
+        "return True",
+    ),
+    Mutant(
+        "slow primary: a backup leaves the view alone",
+        _REPLICA,
+        "elif self._complaints.are_enough:",
+        "elif self._complaints.are_enough or self._slow_primary.is_slow:",
+    ),
+    Mutant(
+        "catch-up: fetched batches pass the high watermark",
+        _REPLICA,
+        "high = self._ordering.log.high",
+        "high = math.inf",
+    ),
+    Mutant(
+        "view change: one that was granted for a peer outlives its view",
+        _REPLICA,
+        "self._requested_view_change = None  # granted",
+        "pass  # granted",
+    ),
+    Mutant(
+        "view change: an old NEW-VIEW stops a replica that has fetched later batches",
+        _REPLICA,
+        "certified.commits[0].message.view >= new_view.view,",
+        "False,",
+    ),
+)
+
 MUTANTS = (
+    *KNOWN_BUGS,
+    Mutant(
+        "clock: the primary's own vote is not checked",
+        _REPLICA,
+        "and self._clock.is_safe(self._clock.propose_ns(), self._ordering.next_seq)",
+        "",
+    ),
+    Mutant(
+        "clock: a primary without the state proposes",
+        _REPLICA,
+        "(self._clock.is_learning or self._lacks_state)",
+        "self._clock.is_learning",
+    ),
+    Mutant(
+        "clock: an old reading sets the clock back",
+        _CLOCK,
+        "self._count_from(self._execution.executor.time_ns)",
+        "self._offset_ns = batch.clock_ns - self._context.now_ns",
+    ),
+    Mutant("clock: the primary follows peers that were set back", _CLOCK, " if offset_ns >= least_ns]", "]"),
+    Mutant(
+        "clock: a primary is blamed for the one before",
+        _CLOCK,
+        " or self._execution.last_executed < self._inherited_until",
+        "",
+    ),
+    Mutant("clock: nobody complains of a clock that is held back", _REPLICA, " or self._clock.is_held_back)", ")"),
+    Mutant(
+        "complaints: f + 1 end the view",
+        _COMPLAINTS,
+        "self._old_peers) >= quorums.quorum",
+        "self._old_peers) >= quorums.weak",
+    ),
+    Mutant("complaints: a single one is joined", _COMPLAINTS, ">= self._context.quorums.weak:", ">= 1:"),
+    Mutant(
+        "complaints: nobody joins",
+        _COMPLAINTS,
+        "has_reason or len(self._complainers()) >= self._context.quorums.weak",
+        "has_reason",
+    ),
+    Mutant(
+        "complaints: old peers count towards f + 1",
+        _COMPLAINTS,
+        "return len(complainers) >= quorums.weak and ",
+        "return ",
+    ),
     Mutant("a quorum is f + 1", _QUORUM, "quorum=(n + f + 2) // 2", "quorum=f + 1"),
     Mutant("a quorum is one less", _QUORUM, "quorum=(n + f + 2) // 2", "quorum=(n + f) // 2"),
     Mutant("one signer fills a certificate", _QUORUM, "valid = len(set(seen)) == len(seen) and", "valid ="),
@@ -280,9 +367,8 @@ MUTANTS = (
     Mutant(
         "an idle replica sends no STATUS",
         _REPLICA,
-        "        self._context.broadcast(self._status())\n        self._release_ahead()",
-        "        if self._pending.pool:\n            self._context.broadcast(self._status())\n"
-        "        self._release_ahead()",
+        "        self._context.broadcast(self._status())\n        self._complaints",
+        "        if self._pending.pool:\n            self._context.broadcast(self._status())\n        self._complaints",
     ),
     Mutant(
         "a lagging replica catches up by batches only",
@@ -421,21 +507,28 @@ MUTANTS = (
         "return max(self.time_ns + 1, batch.clock_ns),",
         "return batch.clock_ns,",
     ),
+    Mutant("any clock is good enough", _ORDERING, "if is_ahead or not is_near:", "if False:"),
     Mutant(
-        "any clock is good enough",
-        _ORDERING,
-        "if not is_near or not self._clock.accepts(batch, proposal.header.message.seq, self.log):",
-        "if False:",
+        "a primary advances the agreed clock as it likes",
+        _CLOCK,
+        "max(0, reading_ns - self.read_ns() - _AHEAD_NS)",
+        "0",
     ),
-    Mutant("a primary advances the agreed clock as it likes", _CLOCK, "if ahead_ns > _AHEAD_NS:", "if False:"),
     Mutant(
         "the agreed clock may jump between batches that are in flight together",
         _CLOCK,
-        "if later.clock_ns - earlier.clock_ns > CLOCK_ERROR_NS:",
-        "if False:",
+        "return (is_next or is_near) and",
+        "return",
     ),
-    Mutant("a clock that was held back may jump", _CLOCK, "min(self._offset_ns, offset_ns + _COMMIT_NS)", "offset_ns"),
-    Mutant("a restart forgets that the last reading was ahead", _CLOCK, "time_ns - _AHEAD_NS - ", "time_ns - "),
+    Mutant(
+        "a clock that was held back may jump", _CLOCK, "min(self.read_ns(), clock_ns + _COMMIT_NS)", "self.read_ns()"
+    ),
+    Mutant(
+        "a restart forgets that the last reading was ahead",
+        _CLOCK,
+        "executor.time_ns - _AHEAD_NS - now_ns",
+        "executor.time_ns - now_ns",
+    ),
     Mutant(
         "work that is always due gets empty batches at full speed", _CLOCK, "time_ns + _EMPTY_BATCH_GAP_NS", "time_ns"
     ),
@@ -1347,12 +1440,6 @@ MUTANTS = (
         "pass",
     ),
     Mutant(
-        "view change: one that was granted for a peer outlives its view",
-        _REPLICA,
-        "self._requested_view_change = None  # granted",
-        "pass  # granted",
-    ),
-    Mutant(
         "view change: a faulty primary's second NEW-VIEW stops a replica that fetched a batch",
         _REPLICA,
         "commits[0].message.view >= new_view.view",
@@ -1663,7 +1750,12 @@ MUTANTS = (
         "if not self.state.in_force.knows(upgrade):",
         "if False:",
     ),
-    Mutant("a backup votes for an upgrade to a version that it does not know", _REPLICA, " or is_too_new:", ":"),
+    Mutant(
+        "a backup votes for an upgrade to a version that it does not know",
+        _REPLICA,
+        "if Upgrade.UNKNOWN_VERSION in [",
+        "if False and Upgrade.UNKNOWN_VERSION in [",
+    ),
     Mutant(
         "an upgrade command that no quorum can read ends every view",
         _PENDING_REQUESTS,
@@ -1764,8 +1856,8 @@ MUTANTS = (
     Mutant(
         "bound: a backup refuses a batch for permissions",
         _REPLICA,
-        "if lacks_earlier or ",
-        "if any(map(self._pending.refusal, batch.requests)) or lacks_earlier or ",
+        "if Upgrade.UNKNOWN_VERSION in [",
+        "if any(map(self._pending.refusal, batch.requests)) or Upgrade.UNKNOWN_VERSION in [",
     ),
     Mutant(
         "bound: a backup waits for an upgrade that the primary refused meanwhile",

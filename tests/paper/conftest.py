@@ -14,4 +14,4 @@ def backup() -> Stage:
 @pytest.fixture
 def primary() -> Stage:
     """Replica 0 of four: the primary of view 0."""
-    return Stage(n=4, me=0)
+    return Stage(n=4, me=0, is_first_batch_alone=False)

@@ -54,8 +54,19 @@ class Stage:
     """A real replica core, and handles to sign as any other replica or client."""
 
     def __init__(
-        self, *, n: int, me: int, checkpoint_interval: int = 4, service: StateMachine | None = None, **overrides: Any
+        self,
+        *,
+        n: int,
+        me: int,
+        checkpoint_interval: int = 4,
+        service: StateMachine | None = None,
+        is_first_batch_alone: bool = True,
+        **overrides: Any,
     ) -> None:
+        """A new cluster has a single batch in flight until the agreed clock has begun.  Without `is_first_batch_alone`
+        the state has a time from the start, so that a test can fill the pipeline from sequence number 1 on.
+        """
+        self._time_ns = 0 if is_first_batch_alone else 10**18 - 1
         self.n, self.me = n, me
         self._service = service or KeyValue()
         self.parameters = Parameters(
@@ -71,11 +82,13 @@ class Stage:
         self.step(Start())
 
     def _new_replica(self) -> Replica:
+        executor = BatchExecutor(self.parameters, SymbolicMemberKeys(), state := ReplicatedState(self._service))
+        executor.time_ns = self._time_ns
         return Replica(
             id=self.me,
             parameters=self.parameters,
             signer=self.signers[self.me],
-            executor=BatchExecutor(self.parameters, SymbolicMemberKeys(), state := ReplicatedState(self._service)),
+            executor=executor,
             state=state,
             wal=RecordedBatches(self.written),
         )
@@ -117,6 +130,7 @@ class Stage:
         """Crash and recover from all persisted records; with a nonce the replica first sends QUERY-STABLE."""
         self.replica = self._new_replica()
         self.replica.recover(self.written(), CheckpointCertificate(()))
+        self.executor.time_ns = self.executor.time_ns or self._time_ns
         self.step(Start(nonce))
 
     # --- what others say

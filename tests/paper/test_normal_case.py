@@ -179,7 +179,7 @@ def test_a_retransmitted_request_is_answered_from_the_cache(backup: Stage) -> No
 
 def test_the_pipeline_is_bounded() -> None:
     """§5.1.4 (TOCS): the primary does not run ahead of the committed batches."""
-    primary = Stage(n=4, me=0, batch_requests_max=1)
+    primary = Stage(n=4, me=0, batch_requests_max=1, is_first_batch_alone=False)
     for number in range(1, 2 * primary.parameters.pipeline_depth):
         primary.step(ClientRequest(primary.request(number), TENANT))
     assert len(sent(primary.effects, Proposal)) == primary.parameters.pipeline_depth
@@ -208,7 +208,7 @@ def test_requests_that_come_while_fewer_are_in_flight_go_out_at_once_in_a_batch_
 
 def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_executes() -> None:
     """§5.1.4 (TOCS): nothing waits for longer than one batch takes to commit."""
-    primary = Stage(n=4, me=0)
+    primary = Stage(n=4, me=0, is_first_batch_alone=False)
     for number in range(1, 4):
         primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1]
@@ -218,7 +218,7 @@ def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_execut
 
 def test_after_a_large_batch_the_next_ones_do_not_begin_small_again() -> None:
     """§5.1.4 (TOCS): clients ask again after each answer; the first request goes out at once, then half as many."""
-    primary = Stage(n=4, me=0, pipeline_depth=8)
+    primary = Stage(n=4, me=0, pipeline_depth=8, is_first_batch_alone=False)
     for number in range(1, 17):
         primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1, 2, 4, 8]
@@ -230,7 +230,7 @@ def test_after_a_large_batch_the_next_ones_do_not_begin_small_again() -> None:
 
 def test_a_full_batch_does_not_wait_whatever_is_in_flight() -> None:
     """§5.1.4 (TOCS): so a long pipeline fills under heavy load."""
-    primary = Stage(n=4, me=0, batch_requests_max=2, pipeline_depth=8)
+    primary = Stage(n=4, me=0, batch_requests_max=2, pipeline_depth=8, is_first_batch_alone=False)
     for number in range(1, 9):
         primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1, 2, 2, 2]

@@ -58,6 +58,7 @@ from bft.protocol.messages import (
     Checkpoint,
     CheckpointCertificate,
     Commit,
+    Complaint,
     EarlyReply,
     Evidence,
     FetchBatches,
@@ -191,6 +192,7 @@ FRAMES = {
     "stable-checkpoint": st.builds(StableCheckpoint, stables),
     "fetch-state": st.builds(FetchState, numbers, some(block_names, least=1)),
     "state-chunk": st.builds(StateChunk, numbers, some(st.tuples(block_names, st.binary(max_size=300)))),
+    "complaint": st.builds(Complaint, numbers),
     "query-stable": st.builds(QueryStable, numbers, numbers, numbers),
     "reply-stable": st.builds(
         ReplyStable,

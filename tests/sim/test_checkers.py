@@ -69,9 +69,22 @@ class World:
     def _host(self, replica):
         sizes = dict.fromkeys(sizes_max(Parameters(n=4)), 0)
         core = SimpleNamespace(
-            last_executed=0, view=0, active=True, sizes=sizes, state_root=A, repairing=False, is_over=False
+            last_executed=0,
+            view=0,
+            active=True,
+            sizes=sizes,
+            state_root=A,
+            repairing=False,
+            is_over=False,
+            stable=SimpleNamespace(seq=0),
         )
-        state = SimpleNamespace(operations=SimpleNamespace(applied=[]), root_at=lambda _: None, damaged=False)
+        state = SimpleNamespace(
+            operations=SimpleNamespace(applied=[]),
+            root_at=lambda _: None,
+            damaged=False,
+            stray_value=b"",
+            checkpoint_count=1,
+        )
         executor = SimpleNamespace(last_executed=0)  # test_members.py has the checks of governance
         return SimpleNamespace(
             disk=SimpleNamespace(saved_seq=4),
@@ -82,6 +95,7 @@ class World:
             executor=executor,
             incarnation=1,
             is_outdated=False,
+            had_wrong_code=False,
         )
 
     def step(self, replica, *effects, last_executed=0):

@@ -39,7 +39,8 @@ def test_an_early_reply_leaves_a_simulated_replica_only_with_the_certificate_on_
 
     def watch(_, host, message):
         if isinstance(message, EarlyReply):
-            prepared = [r.certificate for r in host.disk.copy().records if isinstance(r, Prepared)]
+            durable = [entry.record for entry in host.disk.copy().entries]
+            prepared = [r.certificate for r in durable if isinstance(r, Prepared)]
             on_disk.append((message.view, message.outcome.seq) in [(c.view, c.seq) for c in prepared])
 
     monkeypatch.setattr(Checker, "on_sent", watch)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from bft.core.replica import Replica
+from bft.sim.epoch import Epoch
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario, simulate
@@ -29,5 +30,12 @@ def lossy(seed):
 def test_a_replica_that_answers_before_executing_its_prepared_batches_is_noticed(monkeypatch):
     lossy(0)
     monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
+    with pytest.raises(Violation, match="could answer a fast read"):
+        [lossy(seed) for seed in range(10)]
+
+
+def test_a_stale_read_that_was_really_answered_is_noticed_in_the_history(monkeypatch):
+    monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
+    monkeypatch.setattr(Epoch, "stale_readers", lambda *_: [])
     with pytest.raises(Violation, match="not linearizable"):
         [lossy(seed) for seed in range(10)]

@@ -34,8 +34,8 @@ class Asks(Behaviour):
 class World(Simulation):
     """The last replica asks for ever."""
 
-    def _behaviour(self, replica):
-        return Asks() if replica in dict(self.options.byzantine) else None
+    def behaviour_of(self, text):
+        return Asks()
 
 
 def positions(hosts: list[Host]) -> set[tuple[View, bool]]:

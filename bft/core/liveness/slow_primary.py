@@ -10,7 +10,9 @@ leaves out counts as still waiting.
 A turn-around can be measured only when a client sends to all replicas at once; each client does so with some requests
 (``bft.client.protocol.primary_probe``).
 
-The following do not depose a correct primary:
+A backup that finds the primary slow only complains (`complaints`).
+
+The following do not count against a correct primary:
 
 - a slow network or slow disks: commits take longer too;
 - the backup's own slowness: a proposal counts from the read on the connection, however long it then waits here;
@@ -81,7 +83,7 @@ class SlowPrimaryDetector:
 
     @property
     def is_slow(self) -> bool:
-        """Whether the primary was slow again and again, so that the backup leaves the view."""
+        """Whether the primary was slow again and again, so that the backup complains."""
         return self._long >= self._thresholds.late_proposals
 
     def restart(self) -> None:
@@ -137,7 +139,7 @@ class SlowPrimaryDetector:
         self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
 
     def leave_view(self, *, as_slow: bool) -> None:
-        """Judge the next primary anew; more tolerantly if the last primary was deposed as slow."""
+        """Judge the next primary anew; more tolerantly if this replica found the last one slow."""
         self._accepted_ns.clear()
         self._long = self._short = 0
         if as_slow:

@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 from bft.client.protocol.collector import AcceptedOutcome
 from bft.codec import MessageType, Replies
 from bft.core.effects import (
+    USEFUL,
     Accepted,
     AcceptedAgain,
     AmnesiaDetected,
@@ -41,11 +42,12 @@ from bft.core.effects import (
     ViewChangeStarted,
     ViewEntered,
 )
-from bft.core.events import Event
+from bft.core.events import Event, Received
 from bft.core.memory import sizes_max
 from bft.protocol.messages import (
     Authenticated,
     Commit,
+    Complaint,
     Digest,
     Evidence,
     Prepare,
@@ -78,6 +80,7 @@ from bft.sim.trace import Trace, describe
 from bft.sim.violation import Violation
 
 _SIZES_EVERY = 16  # events
+_ONLY_USEFUL = [USEFUL]
 
 
 class Checker(HostObserver):
@@ -100,7 +103,7 @@ class Checker(HostObserver):
         self.rejections: Counter[str] = Counter()
         self.coverage = Coverage()
         self.active_faults = ActiveFaults()  # of the run, if anybody makes some
-        self.on_occasion: Callable[[Occasion], None] = lambda _: None
+        self.on_occasion: Callable[[Occasion, Host], None] = lambda *_: None
         self.governance = GovernanceChecker(members, options.versions, self._fail)
         self.early = EarlyOutcomes(self._fail)
         self.journal = JournalChecker(options.parameters.checkpoint_interval, self._fail)
@@ -108,6 +111,7 @@ class Checker(HostObserver):
         self._members = members
         self._became_stable = [0] * n  # the latest checkpoint that became stable in each replica's present life
         self._truncated = [0] * n
+        self._complained = [-1] * n  # the highest view of each replica's COMPLAINTs
         self.accused: set[ReplicaId] = set()  # by evidence in an executed batch
         self._executed: dict[Seq, Digest] = {}  # the one history
         self._answered: Seq = 0  # a correct replica sent a result of this batch: the history is final up to here
@@ -142,10 +146,10 @@ class Checker(HostObserver):
             CannotRepair: self._on_cannot_repair,
             Rejected: self._on_rejected,
             ViewChangeStarted: self._on_view_change_started,
-            ViewEntered: lambda *_: self.on_occasion(Occasion.VIEW_ENTERED),
+            ViewEntered: lambda host, _: self.on_occasion(Occasion.VIEW_ENTERED, host),
             AmnesiaDetected: self._on_amnesia_detected,
             Rejoined: self._on_rejoined,
-            CatchingUp: lambda _, effect: self.coverage.on_effect(effect),
+            CatchingUp: self._on_catching_up,
         }
         self._records: dict[type, Callable[[Host, Any], None]] = {
             Prepared: lambda _, record: proven.check_prepared(record.certificate),
@@ -182,6 +186,11 @@ class Checker(HostObserver):
         self.coverage.add(core, event, self.active_faults.now)
         if self._options.rollbacks:
             self.amnesia.on_step(host, event, effects)
+        if self.events % _SIZES_EVERY == 0:
+            self._check_sizes(host, core.sizes)
+            self._check_pace()
+        if type(event) is Received and (not effects or effects == _ONLY_USEFUL):
+            return  # most steps; the next one with an effect would show a wrong position or view
         for effect in effects:
             check = self._effects.get(type(effect))
             if check is not None:
@@ -200,9 +209,6 @@ class Checker(HostObserver):
         if view < self._view[replica]:
             self._fail(f"replica {replica} went back from view {self._view[replica]} to {view}")
         self._view[replica] = view
-        if self.events % _SIZES_EVERY == 0:
-            self._check_sizes(host, core.sizes)
-            self._check_pace()
 
     def _check_pace(self) -> None:
         """End a run that is in a livelock; a run that is merely slow ends at the liveness timeout."""
@@ -254,6 +260,8 @@ class Checker(HostObserver):
             return
         if isinstance(message, Replies):  # perhaps before the WAL says that the batch committed
             self._answered = max(self._answered, *[reply.outcome.seq for reply in message.replies])
+        if type(message) is Complaint:
+            self._complained[host.id] = max(self._complained[host.id], message.view)
         statement = message.header if isinstance(message, Proposal) else message
         if (
             isinstance(statement, Authenticated)
@@ -294,7 +302,7 @@ class Checker(HostObserver):
         applied.clear()
         self.amnesia.on_restart(host)
         self._became_stable[host.id] = 0
-        self.on_occasion(Occasion.RESTART)
+        self.on_occasion(Occasion.RESTART, host)
         if self.amnesia.starts_over(host.id):
             self._recoverable[host.id] = self._durable[host.id] = 0
         if host.state.damaged and not core.last_executed:  # the snapshot lacks a block, so the WAL reaches nowhere
@@ -349,6 +357,12 @@ class Checker(HostObserver):
     def _on_persist(self, host: Host, effect: Persist) -> None:
         if effect.is_late:
             self._said.on_late(_own_statements(effect.record, host.id))
+        elif type(effect.record) is Fetched:
+            self.on_occasion(Occasion.CATCH_UP, host)
+
+    def _on_catching_up(self, host: Host, effect: CatchingUp) -> None:
+        self.coverage.on_effect(effect)
+        self.on_occasion(Occasion.CATCH_UP, host)
 
     def _on_not_deterministic(self, host: Host, effect: DryRunDiffered) -> None:
         if not host.state.damaged:
@@ -433,7 +447,7 @@ class Checker(HostObserver):
     def _on_stable(self, host: Host, effect: BecameStable) -> None:
         self._proven.same_root(effect.seq, effect.root)
         self._became_stable[host.id] = effect.seq
-        self.on_occasion(Occasion.STABLE)
+        self.on_occasion(Occasion.STABLE, host)
 
     def _on_checkpoint_taken(self, host: Host, record: CheckpointTaken) -> None:
         if not host.state.stray_value:
@@ -480,16 +494,24 @@ class Checker(HostObserver):
     def _on_view_change_started(self, host: Host, effect: ViewChangeStarted) -> None:
         """Check that no correct replica joins a view change that only faulty replicas want."""
         self.coverage.on_effect(effect)
-        self.on_occasion(Occasion.VIEW_LEFT)
+        self.on_occasion(Occasion.VIEW_LEFT, host)
         self.view_changes += 1
         self.causes[effect.cause] += 1
-        if effect.cause is ViewChangeCause.SLOW_PRIMARY and self._options.beat_ns:
-            self._fail(f"replica {host.id} leaves view {self._view[host.id]} alone for slowness")
+        if effect.cause is ViewChangeCause.SLOW_PRIMARY:
+            self._check_not_alone(host)
         left = [self._said.left_view[r] for r in range(self._options.n) if r not in self._byzantine | {host.id}]
         # proven equivocators' views are skipped: at most n in a row
         joined = effect.cause is ViewChangeCause.JOINED
         if joined and not any(self._view[host.id] < view and effect.view <= view + self._options.n for view in left):
             self._fail(f"replica {host.id} joined the change to view {effect.view} that no correct replica wants")
+
+    def _check_not_alone(self, host: Host) -> None:
+        """A replica leaves a slow primary only if so many correct replicas want that too that all will follow."""
+        view, n = self._view[host.id], self._options.n
+        others = [replica for replica in range(n) if replica not in self._byzantine and replica != host.id]
+        agreeing = [other for other in others if self._complained[other] >= view or self._said.left_view[other] > view]
+        if len(agreeing) < (n - 1) // 3:
+            self._fail(f"replica {host.id} leaves view {view} alone for slowness")
 
     def _on_amnesia_detected(self, host: Host, effect: AmnesiaDetected) -> None:
         """Check that no lie makes a replica detect amnesia while the disk holds all the replica's statements."""

@@ -182,6 +182,7 @@ class Host:
 
     def _boot(self) -> None:
         self.clock = self._new_clock()
+        self._read_at_ns = self._monotonic_ns = -1  # in virtual time, and what the clock showed then
         self.state = ObservedState(
             self._members.first_policy,
             self._options.versions,
@@ -364,10 +365,13 @@ class Host:
     @property
     def _now_ns(self) -> int:
         """Virtual time, once the work so far is done."""
-        return max(self._scheduler.now_ns, self._busy_until_ns)
+        return max(self._scheduler.now_ns, self._busy_until_ns) if self._busy_until_ns else self._scheduler.now_ns
 
     def monotonic_ns(self) -> int:
-        return self.clock.monotonic_ns(self._now_ns)
+        if (now_ns := self._now_ns) != self._read_at_ns:  # a round reads the clock many times
+            self._read_at_ns = now_ns
+            self._monotonic_ns = self.clock.monotonic_ns(now_ns)
+        return self._monotonic_ns
 
     def time_ns(self) -> int:
         return self.clock.read(self._now_ns).wall_ns
@@ -388,6 +392,8 @@ class Host:
 
     def wake(self) -> None:
         """A round waits a little for more frames, unless enough have come."""
+        if self._round_ns is not None and self._round_ns <= self._scheduler.now_ns + 1:
+            return
         self._run_at(
             self._now_ns + (self._options.round_ns if self._arrived < self._options.round_events_max > 1 else 0)
         )

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from bft.codec import MessageType
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 
@@ -35,16 +36,23 @@ class SimulatedNetwork:
     def __init__(self, scheduler: Scheduler, options: SimOptions) -> None:
         self._scheduler = scheduler
         self._chance = scheduler.random.random
-        self._loss = options.loss
-        self._duplicate = options.duplicate
-        self._reorder = options.reorder
+        self._loss = self._duplicate = self._reorder = 0.0
         self._delay_ns = options.delay_ns
+        self._transfer_delay_ns = options.transfer_delay_ns
         self._cut: Counter[Link] = Counter()  # how many partitions cut each link
         self._holds: list[Hold] = []
         self._last_arrival: dict[Link, int] = {}  # on each directed link
         self._options = options
         self._busy_until_ns: dict[Link, int] = {}  # each directed link sends one message after the other
         self.sent = 0
+        if not options.prologue:
+            self.begin_faults()
+
+    def begin_faults(self) -> None:
+        """From now on messages are lost, repeated and reordered."""
+        self._loss = self._options.loss
+        self._duplicate = self._options.duplicate
+        self._reorder = self._options.reorder
 
     def connects(self, a: Address, b: Address) -> bool:
         """Whether messages pass in both directions."""
@@ -65,6 +73,8 @@ class SimulatedNetwork:
         if link in self._cut or (self._loss and chance() < self._loss):
             return
         sent_ns = self._scheduler.now_ns
+        if kind == MessageType.STATE_CHUNK:
+            sent_ns += self._transfer_delay_ns
         for hold in self._holds:
             if kind not in hold.kinds or link not in hold.links:
                 continue
@@ -121,6 +131,8 @@ class SimulatedNetwork:
 
         self._loss = self._duplicate = self._reorder = 0.0
         self._cut = Counter(filter(stays, self._cut))
+        if self._transfer_delay_ns:  # a transfer ends only if it is faster than the state changes
+            self._scheduler.after(2 * self._options.request_timeout_ns, self._speed_up_transfers)
         for hold in self._holds:
             self._deliver([frame for frame in hold.frames if not stays(frame[0])])
         holds = [
@@ -128,3 +140,6 @@ class SimulatedNetwork:
             for hold in self._holds
         ]
         self._holds = [hold for hold in holds if hold.links]
+
+    def _speed_up_transfers(self) -> None:
+        self._transfer_delay_ns = 0

@@ -5,7 +5,7 @@ import pytest
 from bft.core.effects import Rejection
 from bft.core.events import ClientRequest, Instant, Received
 from bft.core.recovery.rejoin_help import AmnesiacHelper
-from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Prepare, Proposal, Status
+from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Complaint, Prepare, Proposal, Status
 from bft.protocol.parameters import MS, SECOND
 from bft.service import CLOCK_ERROR_NS, Context, ReadStore, StateMachine
 from tests.paper.stage import TENANT, Stage, executed, rejections, sent
@@ -18,8 +18,8 @@ AHEAD_NS = 100 * MS  # a backup votes at once for a reading so far ahead
 class Backup(Stage):
     """Replica 1 of 4, to which the test proposes as primary 0."""
 
-    def __init__(self) -> None:
-        super().__init__(n=4, me=1)
+    def __init__(self, checkpoint_interval: int = 4) -> None:
+        super().__init__(n=4, me=1, checkpoint_interval=checkpoint_interval)
         self.seq = 0
         self.reading_ns = self.now.wall_ns
 
@@ -31,14 +31,24 @@ class Backup(Stage):
     def accepts(self, reading_ns: int) -> bool:
         """Whether the backup would vote for a batch with the given reading."""
         self.replica._context.begin(self.now)
-        batch = Batch(self.now.wall_ns, (), (), reading_ns)
-        return self.replica._clock.accepts(batch, self.seq + 1, self.replica._ordering.log)
+        return self.replica._clock.is_safe(reading_ns, self.seq + 1)
 
     def propose(self, reading_ns: int, *, ahead: int = 1) -> bool:
-        """The primary proposes so many sequence numbers ahead; whether the backup votes for the batch."""
+        """The primary proposes so many sequence numbers ahead; whether the backup accepts the batch."""
         seq = self.seq + ahead
         batch = Batch(self.now.wall_ns, (self.request(seq),), (), reading_ns)
         return not rejections(self.receive(0, self.proposal(seq=seq, batch=batch)))
+
+    def votes_for(self, reading_ns: int, *, ahead: int) -> bool:
+        """As `propose`; whether the backup sends its PREPARE within a second."""
+        self.propose(reading_ns, ahead=ahead)
+        self.wait(SECOND)
+        return self.seq + ahead in {vote.seq for vote in sent(self.effects, Prepare)}
+
+    def complains_of(self, reading_ns: int) -> bool:
+        """The backup votes for a batch with this reading and executes it; whether the backup has complained."""
+        self.execute(reading_ns)
+        return bool(sent(self.effects, Complaint))
 
     def catch_up(self, *, ahead_ns: int) -> None:
         """The peers agreed on a batch with a reading ahead of the backup's, and the backup fetches the batch."""
@@ -103,14 +113,10 @@ def test_small_steps_ahead_do_not_add_up(backup: Backup) -> None:
     assert 0 < backup.agreed_ns - begun_ns <= CLOCK_ERROR_NS
 
 
-@pytest.mark.parametrize("is_executed", [False, True])
-def test_a_primary_that_holds_the_clock_back_for_one_batch_gains_the_error_and_no_more(
-    backup: Backup, is_executed: bool
-) -> None:
+def test_a_primary_that_holds_the_clock_back_for_one_batch_gains_the_error_and_no_more(backup: Backup) -> None:
     backup.pass_time(5 * SECOND)
     begun_ns = backup.reading_ns - 3 * SECOND
-    (backup.execute if is_executed else backup.propose)(begun_ns)
-    backup.seq = 2
+    backup.execute(begun_ns)
     assert backup.accepts(begun_ns + CLOCK_ERROR_NS)
     assert not backup.accepts(begun_ns + CLOCK_ERROR_NS + 1)
 
@@ -131,7 +137,7 @@ def test_a_backup_that_executes_later_than_the_primary_votes_for_the_next_batch_
     for replica in (0, 2, 3):
         backup.receive(replica, backup.commit(replica, seq=2, digest=slow.digest))
     assert sent(backup.wait(SECOND - CLOCK_ERROR_NS - 1), Prepare) == []
-    assert [vote.seq for vote in sent(backup.wait(20 * MS), Prepare)] == [3]
+    assert {vote.seq for vote in sent(backup.wait(backup.parameters.status_interval_ns), Prepare)} == {3}
 
 
 def test_batches_of_300_ms_do_not_slow_the_clock(backup: Backup) -> None:
@@ -152,31 +158,106 @@ def test_a_clock_that_is_held_back_cannot_jump_forward_afterwards(backup: Backup
 def test_a_clock_that_is_held_back_cannot_jump_forward_while_the_batch_is_in_flight(backup: Backup) -> None:
     """Both batches were accepted before either was executed, and a lease of 15 s ended at once."""
     backup.pass_time(20 * SECOND)
-    assert backup.propose(backup.reading_ns - 15 * SECOND, ahead=1)
-    assert not backup.propose(backup.reading_ns, ahead=2)
+    assert backup.votes_for(backup.reading_ns - 15 * SECOND, ahead=1)
+    assert not backup.votes_for(backup.reading_ns, ahead=2)
 
 
 def test_batches_that_come_in_the_wrong_order_cannot_hide_a_jump(backup: Backup) -> None:
     backup.pass_time(20 * SECOND)
-    assert backup.propose(backup.reading_ns, ahead=2)
-    assert not backup.propose(backup.reading_ns - 15 * SECOND, ahead=1)
+    assert not backup.votes_for(backup.reading_ns, ahead=2)
+    backup.execute(backup.reading_ns - 15 * SECOND)
+    assert 3 not in {vote.seq for vote in sent(backup.wait(SECOND), Prepare)}
 
 
-def test_a_primary_that_makes_backups_catch_up_cannot_advance_the_clock(backup: Backup) -> None:
+def test_the_first_batches_of_a_cluster_cannot_hide_a_jump() -> None:
+    """Each reading is within the bound of the wall clock, and a lease of 50 s in the first batch would end at once."""
+    backup = Backup()
+    assert backup.votes_for(backup.reading_ns - 29 * SECOND, ahead=1)
+    assert not backup.votes_for(backup.reading_ns + 29 * SECOND, ahead=2)
+
+
+def test_a_primary_proposes_no_reading_behind_an_open_batch_that_it_could_not_vote_for() -> None:
+    primary = Stage(n=4, me=0)
+    primary.commit_batch(1)
+    primary.wait(20 * SECOND)
+    (first,) = sent(primary.step(ClientRequest(primary.request(2), TENANT)), Proposal)
+    assert sent(primary.step(ClientRequest(primary.request(3), TENANT)), Proposal) == []
+    assert len(sent(primary._vote(2, first.batch.digest, 0), Proposal)) == 1
+
+
+def test_a_state_transfer_forgets_the_time_that_was_counted_before(backup: Backup) -> None:
+    """The batches in between may have held the clock back, and a lease may have begun in one of them."""
+    backup.pass_time(20 * SECOND)
+    backup.replica._context.begin(backup.now)
+    backup.replica._clock.on_state()
+    assert not backup.accepts(backup.agreed_ns + 1)
+
+
+def test_after_a_state_transfer_the_time_that_f_plus_1_peers_have_reported_counts_at_once(backup: Backup) -> None:
+    backup.pass_time(20 * SECOND)
+    for replica in (2, 3):
+        backup.status(replica, ahead_ns=0)
+    backup.replica._clock.on_state()
+    assert backup.accepts(backup.reading_ns)
+
+
+def test_a_backup_does_not_blame_a_primary_for_the_time_that_the_one_before_took_away() -> None:
+    """The backup still lacks the old batch, so its own clock has not followed that batch down yet."""
+    backup = Stage(n=4, me=3)
+    first = backup.commit_batch(1)
+    stopped_ns = first.clock_ns
+    backup.wait(40 * SECOND)
+    stale = Batch(backup.now.wall_ns, (backup.request(2),), (), stopped_ns)
+    proofs = tuple(backup.prepared(view=0, seq=seq, digest=each.digest) for seq, each in ((1, first), (2, stale)))
+    backup.receive(1, backup.new_view(1, [backup.view_change(each, view=1, prepared=proofs) for each in (0, 1, 2)]))
+    fresh = Batch(backup.now.wall_ns, (backup.request(3),), (), stopped_ns + MS)
+    assert sent(backup.receive(1, backup.proposal(view=1, seq=3, batch=fresh)), Prepare)
+    assert sent(backup.effects, Complaint) == []
+
+
+def test_a_liar_and_a_replica_that_was_set_back_by_an_hour_do_not_stop_the_primarys_clock() -> None:
+    """Release 0.1 counts from any reading.  Each correct primary followed it down, and was deposed for that."""
+    primary = Stage(n=4, me=0)
+    begun_ns = primary.commit_batch(1).clock_ns
+    primary.wait(SECOND)
+    for replica in (2, 3):
+        primary.receive(replica, Status(0, True, 1, 0, 1, (), begun_ns - HOUR))
+    (proposal,) = sent(primary.step(ClientRequest(primary.request(2), TENANT)), Proposal)
+    assert proposal.batch.clock_ns == begun_ns + SECOND
+
+
+def test_a_backup_counts_the_time_that_a_quorum_has_vouched_for_and_no_more(backup: Backup) -> None:
     """Each batch that a backup fetched gave the primary another second."""
-    begun_ns, agreed_ns = backup.now.monotonic_ns, backup.agreed_ns
-    for _ in range(10):
+    for _ in range(5):
         backup.catch_up(ahead_ns=SECOND)
-    passed_ns = backup.now.monotonic_ns - begun_ns
-    assert not backup.accepts(agreed_ns + passed_ns + CLOCK_ERROR_NS + 1)
+        assert backup.accepts(backup.agreed_ns)
+        assert not backup.accepts(backup.agreed_ns + 1)
 
 
-def test_a_primary_that_holds_the_clock_back_for_long_is_not_followed(backup: Backup) -> None:
+def test_a_backup_votes_for_a_clock_that_is_held_back_for_long_and_complains(backup: Backup) -> None:
     stopped_ns = backup.reading_ns
-    backup.pass_time(10 * SECOND)
-    assert backup.accepts(stopped_ns)
+    for _ in range(3):
+        backup.pass_time(10 * SECOND)
+        assert not backup.complains_of(stopped_ns)
     backup.pass_time(300 * SECOND)
-    assert not backup.accepts(stopped_ns)
+    assert backup.complains_of(stopped_ns)
+    assert backup.replica.active
+
+
+def test_a_backup_complains_of_a_clock_that_is_held_back_in_small_steps() -> None:
+    backup = Backup(checkpoint_interval=16)
+    stopped_ns, complaints = backup.reading_ns, []
+    for _ in range(14):
+        complaints.append(backup.complains_of(stopped_ns))
+        backup.pass_time(10 * SECOND)
+    assert complaints.index(True) == 10  # the first step counts whole, and each later one a quarter
+
+
+def test_a_reading_from_long_ago_stops_the_clock_and_does_not_set_it_back(backup: Backup) -> None:
+    """Otherwise no lease would end for decades, also under the next primary."""
+    backup.execute(1)
+    backup.pass_time(5 * SECOND)
+    assert backup.accepts(backup.reading_ns)
 
 
 def test_after_an_idle_hour_the_next_batch_advances_the_clock_by_an_hour(backup: Backup) -> None:
@@ -241,7 +322,7 @@ def test_a_primary_gains_no_time_when_backups_restart(backup: Backup) -> None:
     assert not backup.accepts(agreed_ns + CLOCK_ERROR_NS + 1)
 
 
-def test_backups_that_restarted_do_not_follow_a_primary_that_takes_back_an_idle_hour(backup: Backup) -> None:
+def test_backups_that_restarted_complain_of_a_primary_that_takes_back_an_idle_hour(backup: Backup) -> None:
     """After an upgrade of all replicas a faulty primary could hold every lease for another hour."""
     stopped_ns = backup.reading_ns
     backup.pass_time(HOUR)
@@ -249,7 +330,7 @@ def test_backups_that_restarted_do_not_follow_a_primary_that_takes_back_an_idle_
     backup.status(2, ahead_ns=0)
     backup.status(3, ahead_ns=0)
     assert backup.accepts(backup.reading_ns)
-    assert not backup.accepts(stopped_ns + SECOND)
+    assert backup.complains_of(stopped_ns + SECOND)
 
 
 def test_a_liar_cannot_make_a_restarted_replica_tell_too_early_a_time(backup: Backup) -> None:
@@ -367,6 +448,22 @@ def test_a_cluster_whose_hosts_boot_one_after_the_other_keeps_its_primary() -> N
     assert {stage.replica.view for stage in cluster.stages} == {0}
 
 
+def test_seven_replicas_go_on_when_two_are_down_and_three_restart_after_an_idle_minute() -> None:
+    """The two that kept running are too few to teach the time, and refused every reading as held back."""
+    cluster = Cluster(7, dead=(6,))
+    cluster.order(1)
+    cluster.dead = {0, 6}
+    cluster.pass_time(60 * SECOND)
+    cluster.dead = {0, 3, 4, 5, 6}
+    for replica in (3, 4, 5):
+        restart(cluster, replica)
+    cluster.pass_time(2 * SECOND)
+    cluster.order(2)
+    cluster.pass_time(5 * SECOND)
+    assert min(cluster.executed[1:6]) >= 2
+    assert {stage.replica.view for stage in cluster.alive.values()} == {1}
+
+
 def pause(stage: Stage, nanoseconds: int) -> None:
     """Time passes, and no timer fires."""
     stage.now = Instant(stage.now.monotonic_ns + nanoseconds, stage.now.wall_ns + nanoseconds)
@@ -412,8 +509,8 @@ def test_a_liar_cannot_make_a_pause_count(backup: Backup) -> None:
 def test_a_primary_cannot_hold_the_clock_back_for_longer_after_a_pause(backup: Backup) -> None:
     pause(backup, HOUR)
     backup.wait(0)
-    assert backup.accepts(backup.reading_ns)
-    assert not backup.accepts(backup.reading_ns - 31 * SECOND)
+    assert not backup.complains_of(backup.reading_ns)
+    assert backup.complains_of(backup.reading_ns - 31 * SECOND)
 
 
 def test_a_replica_that_was_paused_reports_no_reading_while_it_reads_old_messages(backup: Backup) -> None:

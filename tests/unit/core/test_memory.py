@@ -248,6 +248,7 @@ def test_a_primary_repeats_few_large_proposals_in_one_step() -> None:
 
 def test_a_peer_that_sends_proposals_for_a_later_view_fills_only_its_own_share() -> None:
     stage = replica_1()
+    stage.executor.time_ns = stage.now.wall_ns  # the agreed clock has begun, so that a whole pipeline gets votes
     pipeline = [batch_of(stage, seq) for seq in range(1, stage.parameters.pipeline_depth + 1)]
     for seq, batch in enumerate(pipeline, start=1):
         stage.receive(2, stage.proposal(view=2, seq=seq, batch=batch))

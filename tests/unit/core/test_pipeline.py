@@ -4,9 +4,10 @@ from typing import Any
 
 import pytest
 
-from bft.protocol.messages import Prepare
+from bft.core.events import ClientRequest, Received
+from bft.protocol.messages import Batch, Prepare, Proposal
 from bft.protocol.parameters import SECOND
-from tests.paper.stage import Stage, executed, sent
+from tests.paper.stage import TENANT, Stage, executed, sent
 from tests.unit.core.tenants import ask, commit, proposed, request_of, with_tenants
 
 DEPTH = 4
@@ -15,7 +16,7 @@ DEPTH = 4
 @pytest.fixture
 def backup() -> Stage:
     """Replica 3 with six proposals, of which none has committed."""
-    stage = Stage(n=4, me=3, checkpoint_interval=8, pipeline_depth=DEPTH)
+    stage = Stage(n=4, me=3, checkpoint_interval=8, pipeline_depth=DEPTH, is_first_batch_alone=False)
     for seq in range(1, 7):
         stage.receive(0, stage.proposal(seq=seq, batch=stage.batch(seq)))
     return stage
@@ -69,12 +70,42 @@ def test_a_backup_votes_for_all_batches_that_a_new_view_proposes_again(backup: S
     assert votes(backup.receive(1, backup.new_view(1, changes))) == [1, 2, 3, 4, 5, 6]
 
 
-def test_a_backup_that_fetches_a_state_votes_beyond_its_pipeline() -> None:
-    """The cluster may need the vote, because another replica is down."""
-    laggard = Stage(n=4, me=1, checkpoint_interval=8)
-    for peer in (0, 2, 3):
+def fetching(n: int) -> Stage:
+    """Replica 1, which knows that checkpoint 8 is stable and has executed nothing."""
+    laggard = Stage(n=n, me=1, checkpoint_interval=8)
+    for peer in (0, *range(2, n)):
         laggard.receive(peer, laggard.checkpoint(peer, seq=8, root=bytes(32)))
-    assert votes(laggard.receive(0, laggard.proposal(seq=9, batch=laggard.batch()))) == [9]
+    return laggard
+
+
+@pytest.mark.parametrize(("n", "backups"), [(4, [2]), (7, [2, 3])])
+def test_a_backup_that_fetches_a_state_votes_once_f_plus_1_others_have(n: int, backups: list[int]) -> None:
+    """It can judge neither the pipeline nor the time, but the cluster may need its vote."""
+    laggard = fetching(n)
+    batch = laggard.batch()
+    laggard.receive(0, laggard.proposal(seq=9, batch=batch))
+    for peer in backups:
+        assert votes(laggard.effects) == []
+        vote = laggard.prepare(peer, seq=9, digest=batch.digest)
+        laggard.effects += laggard.replica.absorb(Received(peer, vote), laggard.now)
+        laggard.effects += laggard.replica.settle(laggard.now)
+    assert votes(laggard.effects) == [9]
+
+
+def test_a_backup_that_fetches_a_state_refuses_no_reading_that_others_vouch_for() -> None:
+    """After a long outage the agreed clock is far behind the wall clock."""
+    laggard = fetching(4)
+    batch = Batch(laggard.now.wall_ns, (laggard.request(1),), (), laggard.now.wall_ns - 3600 * SECOND)
+    laggard.receive(2, laggard.prepare(2, seq=9, digest=batch.digest))
+    assert votes(laggard.receive(0, laggard.proposal(seq=9, batch=batch))) == [9]
+
+
+def test_a_primary_that_lacks_the_state_proposes_nothing() -> None:
+    """Fetching backups take its PRE-PREPARE as a vote for the reading."""
+    primary = Stage(n=4, me=0, checkpoint_interval=2, pipeline_depth=4, is_first_batch_alone=False)
+    for peer in (1, 2, 3):
+        primary.receive(peer, primary.checkpoint(peer, seq=2, root=bytes(32)))
+    assert sent(primary.step(ClientRequest(primary.request(1), TENANT)), Proposal) == []
 
 
 # --- the primary's bytes in flight

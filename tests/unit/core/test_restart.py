@@ -105,3 +105,13 @@ def test_a_snapshot_without_its_own_certificate_does_not_allow_truncation() -> N
     happened += backup.receive(0, StableCheckpoint(CheckpointCertificate(votes)))
     assert not [e for e in happened if isinstance(e, effects.TruncateWal)]
     assert effects.TruncateWal(8) in backup.step(SnapshotSaved(8))
+
+
+def test_a_replay_keeps_no_state_from_before_the_stable_checkpoint() -> None:
+    """They stayed until the next checkpoint, which an idle cluster never takes."""
+    alone = Stage(n=1, me=0, checkpoint_interval=2)
+    for seq in range(1, 9):
+        alone.commit_batch(seq)
+    alone.restart()
+    held = [seq for seq in range(2, 9, 2) if alone.executor.state.checkpoints.root_at(seq)]
+    assert held == [8]

@@ -9,6 +9,7 @@ from bft.core.events import ClientRequest, Instant, Received, Tick
 from bft.protocol.messages import (
     Batch,
     CheckpointCertificate,
+    Complaint,
     PreparedCertificate,
     ReplyStable,
     Request,
@@ -272,21 +273,28 @@ def turn_round(stage: Stage, seq: int, *, waits_here_ns: int, after_ns: int = SL
 def test_a_proposal_that_waits_at_this_replica_does_not_make_the_primary_slow(slow_backup, waits_here_ns, blamed):
     for seq in range(17, 25):
         turn_round(slow_backup, seq, waits_here_ns=waits_here_ns)
-    assert slow_backup.replica.active is not blamed
+    assert bool(sent(slow_backup.effects, Complaint)) is blamed
 
 
-def test_a_slow_primary_that_also_keeps_this_replica_busy_is_left(slow_backup):
+def test_a_slow_primary_that_also_keeps_this_replica_busy_is_found_slow(slow_backup):
     """The primary's other messages delay proposals here, which must not make commits seem slow and delays normal."""
     for seq in range(17, 49):
         turn_round(slow_backup, seq, waits_here_ns=SLOW_NS // 2, after_ns=3 * SLOW_NS // 2)
-    assert not slow_backup.replica.active
+    assert sent(slow_backup.effects, Complaint)
 
 
 def test_a_proposal_that_took_long_to_come_in_does_not_make_the_primary_slow(slow_backup):
     """A full link delays a correct primary's proposals, and not the votes of the other backups."""
     for seq in range(17, 33):
         turn_round(slow_backup, seq, waits_here_ns=0, receiving_ns=SLOW_NS // 2)
-    assert slow_backup.replica.active
+    assert not sent(slow_backup.effects, Complaint)
+
+
+def test_a_backup_that_alone_finds_the_primary_slow_goes_on_voting(slow_backup):
+    for seq in range(17, 33):
+        turn_round(slow_backup, seq, waits_here_ns=0)
+    assert sent(slow_backup.effects, Complaint)
+    assert (slow_backup.replica.view, slow_backup.replica.last_executed) == (0, 32)
 
 
 def wait_for_request(stage: Stage, waits_ns: int, *, backlog_ns: int) -> None:

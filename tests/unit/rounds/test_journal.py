@@ -10,13 +10,14 @@ from bft.journal.kept import KeptJournal
 from bft.journal.notes import JournalCheckpoint, read_note
 from bft.journal.segments import CHUNK_BYTES
 from bft.protocol.messages import Checkpoint
-from bft.protocol.parameters import MS, SECOND
-from bft.rounds.journal import REPEAT_NS
+from bft.protocol.parameters import MS, SECOND, Thresholds
 from bft.rounds.journal_fetch import ANSWER_NS, JournalFetch
 from bft.sim.machine.journal import MemoryJournal, journal_ports
 from bft.storage.journal import JournalWriter
 from tests.unit.journal.written import INTERVAL, Written
 from tests.unit.rounds.machine import Machine
+
+REPEAT_NS = Thresholds().journal_repeat_ns
 
 # --- signatures
 

@@ -7,11 +7,12 @@ from bft.core.replica import Replica
 from bft.governance.pending_commands import CommandKind
 from bft.governance.roll_call import ready_statement
 from bft.protocol.messages import Authenticated, Request, RequestKind
-from bft.protocol.parameters import SECOND
-from bft.rounds.readiness import REPEAT_NS
+from bft.protocol.parameters import SECOND, Thresholds
 from bft.rules.limits import VALID_NS_MAX
 from bft.sim.signatures.symbolic import symbolic_change, symbolic_proposal, symbolic_replica
 from tests.unit.rounds.machine import Machine
+
+REPEAT_NS = Thresholds().roll_call_repeat_ns
 
 
 @pytest.fixture

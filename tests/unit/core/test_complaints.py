@@ -1,0 +1,103 @@
+"""No replica leaves a slow primary's view alone: a quorum complains first."""
+
+import pytest
+
+from bft.core.effects import Rejection, Send
+from bft.core.events import Connected, Received
+from bft.protocol.messages import Complaint
+from bft.protocol.parameters import SECOND
+from tests.paper.stage import Stage, left, rejections, sent
+from tests.unit.core.cluster import Cluster
+
+
+def with_reason(n: int = 7) -> Stage:
+    """Replica 1, which has found a fault of the primary."""
+    stage = Stage(n=n, me=1)
+    stage.replica._clock.is_held_back = True
+    stage.wait(SECOND)
+    return stage
+
+
+def hear(stage: Stage, *senders: int, view: int = 0) -> None:
+    for sender in senders:
+        stage.receive(sender, Complaint(view))
+
+
+def test_f_complaints_do_not_make_a_replica_complain() -> None:
+    stage = Stage(n=7, me=1)
+    hear(stage, 2, 3, 2, 3)
+    assert sent(stage.effects, Complaint) == []
+
+
+@pytest.mark.parametrize("me", [0, 1], ids=["primary", "backup"])
+def test_a_replica_joins_f_plus_1_complaints_and_stays_in_the_view(me: int) -> None:
+    stage = Stage(n=7, me=me)
+    hear(stage, 2, 3, 4)
+    assert set(sent(stage.effects, Complaint)) == {Complaint(0)}
+    assert left(stage.effects) == []
+
+
+def test_a_replica_leaves_once_a_quorum_has_complained() -> None:
+    stage = with_reason()
+    hear(stage, 2, 3, 4)
+    assert left(stage.effects) == []
+    hear(stage, 5)
+    assert left(stage.effects) == [1]
+
+
+def test_a_view_change_counts_as_its_senders_complaint() -> None:
+    """The sender no longer repeats its COMPLAINT, which may have been lost."""
+    stage = with_reason()
+    hear(stage, 2, 3, 4)
+    assert left(stage.receive(5, stage.view_change(5, view=1))) == [1]
+
+
+def test_complaints_about_an_earlier_view_do_not_count() -> None:
+    stage = with_reason(4)
+    hear(stage, 2, 3)
+    stage.receive(2, stage.new_view(2, [stage.view_change(peer, view=2) for peer in (0, 2, 3)]))
+    assert rejections(stage.receive(0, Complaint(0))) == [Rejection.STALE]
+    assert sent(stage.wait(2 * SECOND), Complaint) == []
+
+
+def test_a_complaint_is_repeated_with_each_status() -> None:
+    assert sent(with_reason().wait(SECOND), Complaint)
+
+
+def test_all_follow_if_the_faulty_replicas_complain_to_one_replica_only() -> None:
+    cluster = Cluster(7, dead=(5, 6))
+    for replica in (1, 2):
+        cluster.stages[replica].replica._clock.is_held_back = True
+    cluster.pass_time(SECOND)
+    assert {stage.replica.view for stage in cluster.alive.values()} == {0}
+    for liar in (5, 6):
+        cluster.tell(3, Received(liar, Complaint(0)))
+    assert {(stage.replica.view, stage.replica.active) for stage in cluster.alive.values()} == {(1, True)}
+
+
+def test_peers_of_release_0_1_count_towards_the_quorum() -> None:
+    """They cannot complain, and follow once f + 1 replicas have left."""
+    stage = with_reason(4)
+    stage.step(Connected(3, can_complain=False))
+    assert left(stage.receive(2, Complaint(0))) == [1]
+
+
+def test_peers_of_release_0_1_do_not_let_a_single_complaint_end_the_view() -> None:
+    stage = with_reason(4)
+    for peer in (0, 2, 3):
+        stage.step(Connected(peer, can_complain=False))
+    assert left(stage.effects) == []
+
+
+def test_an_upgraded_peer_has_to_complain_itself() -> None:
+    stage = with_reason(4)
+    stage.step(Connected(3, can_complain=False))
+    stage.step(Connected(3))
+    assert left(stage.receive(2, Complaint(0))) == []
+
+
+def test_a_peer_of_release_0_1_is_sent_no_complaint() -> None:
+    stage = with_reason(4)
+    stage.step(Connected(3, can_complain=False))
+    sends = [effect for effect in stage.wait(SECOND) if isinstance(effect, Send)]
+    assert {send.to for send in sends if isinstance(send.message, Complaint)} == {0, 2}

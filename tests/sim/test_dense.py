@@ -1,0 +1,149 @@
+"""Dense runs: they repeat exactly, their faults cross each other, and each of their oracles can fail."""
+
+from collections import Counter
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from bft.core.checkpoints import Checkpoints
+from bft.core.clock import AgreedClock
+from bft.core.liveness.complaints import Complaints
+from bft.core.replica import Replica
+from bft.kv.encoding import decode_events
+from bft.kv.types import Events
+from bft.rounds.watches import Watches
+from bft.sim import watchers
+from bft.sim.checkers.invariants import Checker
+from bft.sim.checkers.true_time import TimeChecker
+from bft.sim.dense import SIZES, dense_size, draw_dense
+from bft.sim.operator import Operator
+from bft.sim.options import SimOptions
+from bft.sim.shrinking import Failure, attempt, shrink
+from bft.sim.simulation import Simulation, simulate
+
+pytestmark = [pytest.mark.sim]
+
+FAULTS = (
+    *("holds", "stalls", "blind_spots", "lies", "volleys", "halts", "partitions", "crashes", "power_losses", "pauses"),
+    *("planned_stops", "clock_steps", "lost_disks", "rollbacks", "damages", "low_disks", "changes", "outsiders"),
+)
+
+
+def calm(seed: int, **settings) -> SimOptions:
+    """The seed's dense run of four replicas, with only the faults in `settings`."""
+    none = {"liars": (), "crash_stop": (), "latecomers": (), "loss": 0.0, "keyed": False, "access_control": False}
+    chosen: dict[str, Any] = dict.fromkeys(FAULTS, 0) | none | settings
+    return replace(draw_dense(seed, 4), **chosen)
+
+
+def first_failure(**settings) -> Failure:
+    """The first of a hundred calm runs with these settings that fails."""
+    return next(failure for seed in range(100) if (failure := attempt(calm(seed, **settings))))
+
+
+@pytest.mark.parametrize("n", range(4, 11))
+def test_a_cluster_of_each_size_holds(n):
+    assert simulate(draw_dense(n, n)).accepted
+
+
+def test_a_campaign_draws_every_size_from_four_to_ten():
+    assert {dense_size(seed) for seed in range(1000)} == set(SIZES) == set(range(4, 11))
+
+
+def test_a_seed_gives_the_same_run_again():
+    hashes = [simulate(draw_dense(seed, 4)).trace_hash for seed in (1, 2, 1)]
+    assert hashes[0] == hashes[2] != hashes[1]
+
+
+def test_the_machines_fail_in_several_ways_in_most_runs():
+    crossing = ("lost_disks", "rollbacks", "crashes", "power_losses", "damages", "halts", "changes", "latecomers")
+    drawn = [draw_dense(seed, dense_size(seed)) for seed in range(500)]
+    counts = Counter([sum(bool(getattr(options, name)) for name in crossing) >= 2 for options in drawn])
+    assert counts[True] > counts[False]
+
+
+def test_a_failing_run_names_its_command_and_shrinks_to_the_fault_that_it_needs(monkeypatch):
+    monkeypatch.setattr(Operator, "ask", lambda *_: 1 // 0)
+    drawn = (draw_dense(seed, 4) for seed in range(500))
+    options = next(each for each in drawn if each.questions and each.holds and each.crashes)
+    failure = attempt(options)
+    assert failure is not None
+    assert failure.violation.replay == f"bft sim --seed {options.seed} -n 4 --kind dense"
+    left = shrink(failure, seconds=float("inf")).options
+    assert left.questions
+    assert (left.holds, left.crashes) == (0, 0)
+
+
+def test_replicas_of_two_epochs_run_at_the_same_time(monkeypatch):
+    epochs, on_step = [], Checker.on_step
+
+    def record(self, host, event, effects):
+        epochs.append(host.parameters.begins.epoch)
+        on_step(self, host, event, effects)
+
+    monkeypatch.setattr(Checker, "on_step", record)
+    for seed in range(3):
+        simulate(calm(seed, changes=1, holds=4))
+        if epochs != sorted(epochs):
+            return
+        epochs.clear()
+    pytest.fail("each epoch began only when the one before had ended everywhere")
+
+
+def test_a_replica_that_is_down_when_the_faults_end_may_stay_down():
+    def one_stays_down(seed: int) -> bool:
+        world = Simulation(calm(seed, crashes=3, outsiders=1))
+        world.run()
+        return not all(host.up for host in world.hosts)
+
+    assert any(map(one_stays_down, range(30)))
+
+
+def test_replicas_that_are_all_told_to_stop_do_not_hand_the_leadership_round_for_ever():
+    assert max(simulate(calm(seed, planned_stops=12)).view for seed in range(5)) <= 24
+
+
+@pytest.mark.campaign
+class TestEachOracleCanFail:
+    def test_a_clock_that_a_liar_sets_ahead_is_noticed(self, monkeypatch):
+        monkeypatch.setattr(AgreedClock, "_ahead_ns", lambda *_: 0)
+        assert "early with batch" in first_failure(liars=(0,), wrong_readings=0.9).violation.what
+
+    def test_a_key_that_expires_early_is_noticed(self, monkeypatch):
+        monkeypatch.setattr(AgreedClock, "_ahead_ns", lambda *_: 0)
+        monkeypatch.setattr(TimeChecker, "on_executed", lambda *_: None)
+        assert "a key with a lease expired" in first_failure(liars=(0,), wrong_readings=0.9, leases=1.0).violation.what
+
+    def test_a_lease_that_never_ends_is_noticed(self, monkeypatch):
+        monkeypatch.setattr(AgreedClock, "due_in_ns", lambda *_: None)
+        assert "a lease does not end" in first_failure(leases=1.0).violation.what
+
+    def test_a_watch_that_is_never_woken_is_noticed(self, monkeypatch):
+        monkeypatch.setattr(Watches, "_wake", lambda *_: None)
+        assert "a watch" in first_failure(watched=2).violation.what
+
+    def test_a_watch_that_leaves_out_a_change_is_noticed(self, monkeypatch):
+        def without_the_first(answer):
+            found = decode_events(answer)
+            return found if isinstance(found, int) else Events(found.events[1:], found.next)
+
+        monkeypatch.setattr(watchers, "decode_events", without_the_first)
+        assert "shows the changes" in first_failure(watched=2).violation.what
+
+    def test_a_quorum_that_could_answer_a_stale_read_is_noticed_though_nobody_reads(self, monkeypatch):
+        monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
+        assert "could answer a fast read" in first_failure(liars=(3,), holds=2, queries=False).violation.what
+
+    def test_a_wal_that_is_never_cut_is_noticed(self, monkeypatch):
+        monkeypatch.setattr(Checkpoints, "truncatable", lambda _: None)
+        assert "does not cut its WAL" in first_failure().violation.what
+
+    def test_a_backup_that_leaves_alone_for_slowness_is_noticed(self, monkeypatch):
+        monkeypatch.setattr(AgreedClock, "on_proposal", lambda self, _: setattr(self, "is_held_back", True))
+        monkeypatch.setattr(Complaints, "are_enough", Complaints.has_complained)
+        assert "alone for slowness" in first_failure().violation.what
+
+    def test_a_halt_that_the_operator_cannot_end_is_noticed(self, monkeypatch):
+        monkeypatch.setattr(Operator, "resume", lambda *_: False)
+        assert "no progress" in first_failure(halts=1, requests=12).violation.what

@@ -128,7 +128,7 @@ twins: $(READY) ## Run one replica twice, with the twins partitioned for DEPTH=2
 spec: $(READY) ## Check the TLA+ specification, and the simulator's runs against it; needs Java and TLA2TOOLS=/path/to/tla2tools.jar
 	@$(PY) -m tests.spec.run $(ARGS)
 
-mutants-sim: $(READY) ## Measure how soon the dense search finds the bugs that we had; ARGS='--only quorum --tries 1' for other mutants
+mutants-sim: $(READY) ## Measure how soon the dense runs find past bugs; ARGS='--only quorum --tries 1' for other mutants
 	@$(PY) -m tests.mutants.seeds $(ARGS)
 
 track-record: $(READY) ## Put known bugs of other systems into the code; each bug's scenario must fail

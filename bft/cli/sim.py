@@ -291,7 +291,9 @@ def _print_summary(summary: Summary) -> None:
         )
     print_table(("replicas#", "seeds#", "events#", "requests#", "view changes#", "convicted#", "violations#"), rows)
     drawn = Counter(family for result in summary.results for family in result.families)
-    click.echo("seeds with " + ", ".join(f"{family} {count}" for family, count in drawn.most_common()))
+    click.echo(
+        "seeds by kind of fault or run: " + ", ".join(f"{family} {count}" for family, count in drawn.most_common())
+    )
     _print_coverage(summary)
     rate = sum(result.events for result in summary.results) / max(summary.seconds, 1e-9)
     click.echo(f"{len(summary.results)} runs in {summary.seconds:.1f} s, {rate:,.0f} events/s")
@@ -312,6 +314,6 @@ def _print_coverage(summary: Summary) -> None:
     behaviours = {name.split(" as ")[0] for name in counts if " as " in name}
     buckets, fresh = rare_last([result.coverage for result in summary.results])
     click.echo(
-        f"{buckets} buckets of what occurred in which phase under which faults, {fresh} of them only in the last tenth"
-        f" of the seeds; {rejections} kinds of rejection, {len(behaviours)} Byzantine behaviours"
+        f"situations (event, phase, faults at work): {buckets}, of which the last tenth of the seeds added {fresh};"
+        f" kinds of rejection: {rejections}; Byzantine behaviours: {len(behaviours)}"
     )

@@ -376,6 +376,7 @@ class SimOptions:
     def behaviours(self) -> list[str]:
         """Every Byzantine behaviour of the run, as "silent as backup"."""
         parts = [("primary of view 0" if replica == 0 else "backup", text) for replica, text in self.byzantine]
+        parts += [("primary of view 0" if replica == 0 else "backup", "generic liar") for replica in self.liars]
         parts += [("client", text) for text in self.byzantine_clients]
         return [f"{name} as {part}" for part, text in parts for name in text.split("+")]
 

@@ -91,7 +91,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         "proposes at the high watermark, leaving a gap below",
         1,
         0.6,
-        _PROVEN,
+        _POSSIBLE,
     ),
     CatalogueEntry("beyond_watermarks", primary.beyond_watermarks, _P, "proposes beyond the high watermark", 1, 0.5),
     CatalogueEntry(

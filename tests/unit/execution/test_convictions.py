@@ -117,7 +117,7 @@ def test_a_replica_that_starts_from_a_snapshot_knows_who_is_convicted() -> None:
 
 
 def test_a_primary_puts_a_proof_on_record_at_once_and_only_once() -> None:
-    primary = Stage(n=4, me=0)
+    primary = Stage(n=4, me=0, is_first_batch_alone=False)
     (alone,) = sent(primary.receive(2, proof(primary)), Proposal)
     assert [e.accused for e in alone.batch.evidence] == [3]
     (following,) = sent(primary.step(ClientRequest(primary.request(1), TENANT)), Proposal)
@@ -154,7 +154,7 @@ def test_a_forged_view_change_beside_a_true_one_convicts_nobody(backup: Stage) -
 
 def test_a_primary_that_crashed_before_it_had_a_re_proposed_batch_puts_nothing_on_record() -> None:
     """The batch that it lacks may hold the same proof, and backups that executed it would refuse a second one."""
-    stage = Stage(n=4, me=1)
+    stage = Stage(n=4, me=1, is_first_batch_alone=False)
     batch = stage.batch()
     stage.receive(0, stage.proposal(seq=1, batch=batch))
     certificate = stage.prepared(view=0, seq=1, digest=batch.digest)

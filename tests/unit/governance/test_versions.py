@@ -184,7 +184,7 @@ def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() 
 
 def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_administrators_session() -> None:
     """Execution judges sessions and rights.  Otherwise one administrator could have correct primaries deposed."""
-    stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
+    stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8, is_first_batch_alone=False)
     state_of(stage).in_force.versions = FIRST
     proposal = stage.proposal(seq=2, batch=Batch(stage.now.wall_ns, (upgrade(1, NEXT),)))
     assert [vote.seq for vote in sent(stage.receive(0, proposal), Prepare)] == [2]

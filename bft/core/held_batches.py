@@ -56,7 +56,7 @@ class HeldBatch:
         self._batch = None
 
 
-class CommittedBatch(Struct, frozen=True, gc=False):
+class CommittedBatch(Struct, frozen=True):  # the collector has to see it: a held batch refers to the WAL
     """A `CertifiedBatch` as the replica holds it."""
 
     batch: HeldBatch

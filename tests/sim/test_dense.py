@@ -1,5 +1,7 @@
 """Dense runs: they repeat exactly, their faults cross each other, and each of their oracles can fail."""
 
+import gc
+import weakref
 from collections import Counter
 from dataclasses import replace
 from typing import Any
@@ -54,6 +56,16 @@ def test_a_campaign_draws_every_size_from_four_to_ten():
 def test_a_seed_gives_the_same_run_again():
     hashes = [simulate(draw_dense(seed, 4)).trace_hash for seed in (1, 2, 1)]
     assert hashes[0] == hashes[2] != hashes[1]
+
+
+def test_a_run_leaves_nothing_in_memory():
+    """Each run once kept a megabyte, in a cycle through an object that the collector could not see."""
+    world = Simulation(draw_dense(1, 4))
+    world.run()
+    left = weakref.ref(world)
+    del world
+    gc.collect()
+    assert left() is None
 
 
 def test_the_machines_fail_in_several_ways_in_most_runs():

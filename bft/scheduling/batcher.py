@@ -15,7 +15,7 @@ from bft.protocol import footprint
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request, RequestId
 from bft.protocol.parameters import Parameters
 from bft.scheduling.admission import RelayBudget, relayed_bytes_max
-from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, declared
+from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, batch_declared_max, declared
 from bft.scheduling.request_pool import RequestPool
 
 
@@ -106,16 +106,15 @@ class Batcher:
     ) -> list[tuple[Authenticated[Request], Tenant | None, int]]:
         """The next batch's requests, each with tenant and declared cost; only a single request exceeds ``bytes_max``.
 
-        The requests declare at most half the cost that a batch may have, so that execution seldom leaves one out.
         No request is taken from a queue once those from the queues are foreseen to write ``written_max`` bytes.
         """
         taken: list[tuple[Authenticated[Request], Tenant | None, int]] = []
         expensive: set[RequestId] = set()
-        size = cost = 0
+        size, cost, cost_max = 0, 0, batch_declared_max(self._parameters)
         for request, tenant in self._candidates(now_ns, written_max):
             own = declared(request)
             size, cost = size + len(request.payload), cost + own
-            is_full = 2 * cost > self._parameters.batch_cost_max or len(taken) == self._parameters.batch_requests_max
+            is_full = cost > cost_max or len(taken) == self._parameters.batch_requests_max
             if taken and (is_full or size > bytes_max):
                 break
             taken.append((request, tenant, own))

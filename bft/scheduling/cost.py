@@ -27,9 +27,17 @@ def declared(request: Authenticated[Request]) -> int:
     return REQUEST_COST + REQUEST_BYTE_COST * len(request.payload) + each * len(message.operations)
 
 
+def batch_declared_max(limits: Parameters) -> int:
+    """What the requests of a correct primary's batch declare together, unless the batch has only one.
+
+    Half of a batch's cost, so that execution seldom leaves a request out.  It leaves out nothing within `SMALL`.
+    """
+    return max(limits.batch_cost_max // 2, SMALL)
+
+
 def batch_operations_max(limits: Parameters) -> int:
-    """The most operations in a correct primary's batch: one request, or several that declare half a batch's cost."""
-    return max(limits.operations_max, limits.batch_cost_max // 2 // OPERATION_COST)
+    """The most operations in a correct primary's batch."""
+    return max(limits.operations_max, batch_declared_max(limits) // OPERATION_COST)
 
 
 def surplus(declared_cost: int, *, work: int, result_bytes: int) -> int:

@@ -170,6 +170,12 @@ MUTANTS = (
         "self._old_peers) >= quorums.quorum",
         "self._old_peers) >= quorums.weak",
     ),
+    Mutant(
+        "slow primary: full batches count as slowness",
+        "bft/core/liveness/slow_primary.py",
+        "if len(timers) > self._context.parameters.batch_requests_max:",
+        "if False:",
+    ),
     Mutant("complaints: a single one is joined", _COMPLAINTS, ">= self._context.quorums.weak:", ">= 1:"),
     Mutant(
         "complaints: nobody joins",

@@ -62,3 +62,11 @@ def test_f_backups_that_are_late_or_early_with_everything_depose_no_primary(n, l
     for behaviour in ("delay(ms=700)", "early_commits", "view_change_spam(jump=1)"):
         ran = world(1, n, byzantine=tuple((liar, behaviour) for liar in liars), request_timeout_ns=SECOND)
         assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
+
+
+def test_no_correct_primary_is_deposed_as_slow_while_two_of_seven_are_down_and_floods_overfill_the_batches():
+    options = SimOptions.draw(208, 7)
+    assert (options.crash_stop, options.byzantine, options.batch_requests_max) == ((1, 6), (), 8)
+    ran = Simulation(options)
+    ran.watch(10 * SECOND)
+    assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0

@@ -16,7 +16,7 @@ The following do not count against a correct primary:
 
 - a slow network or slow disks: commits take longer too;
 - the backup's own slowness: a proposal counts from the read on the connection, however long it then waits here;
-- load: a relay waits for no queue at the primary;
+- load: a relay waits for no queue at the primary, and nothing is judged while more relays wait than a batch holds;
 - a full link: the time begins anew after a message that took long to come in;
 - loss, which makes some turn-arounds long: a short turn-around outweighs two long ones, and each request counts once;
 - a client that sends late, or to some replicas only: no turn-around gets longer;
@@ -120,6 +120,8 @@ class SlowPrimaryDetector:
         tolerated_ns = self.tolerated_ns
         if tolerated_ns is None or self._arrived_ns - self._from_ns <= tolerated_ns:
             return
+        if len(timers) > self._context.parameters.batch_requests_max:
+            return  # no primary could have put them all into this batch
         judged = timers.values() if in_turn else proposed
         late = [timer for timer in judged if timer.started_ns <= self._arrived_ns - tolerated_ns]
         if not all(timer.was_blamed for timer in late):

@@ -87,6 +87,17 @@ def test_a_primary_that_was_late_a_few_times_is_not_slow(backup: Backup) -> None
     assert not backup.detector.is_slow
 
 
+@pytest.mark.parametrize(("waiting", "is_slow"), [(2, True), (3, False)])
+def test_a_primary_is_not_judged_while_more_relays_wait_than_a_batch_holds(waiting: int, is_slow: bool) -> None:
+    backup = Backup(batch_requests_max=2)
+    backup.rounds(16, gap_ms=2, commit_ms=4)
+    for _ in range(8):
+        requests = [backup.relay() for _ in range(waiting)]
+        backup.wait(900)
+        backup.execute(backup.propose(*requests[:2]), *requests)
+    assert backup.detector.is_slow == is_slow
+
+
 def test_a_slow_network_is_no_fault_of_the_primary() -> None:
     backup = Backup()
     backup.rounds(64, gap_ms=600, commit_ms=620)

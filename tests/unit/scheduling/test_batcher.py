@@ -73,9 +73,16 @@ def test_a_request_that_a_batch_had_no_capacity_for_leads_the_next_however_long_
 
 
 def test_a_batch_declares_at_most_half_the_cost_that_execution_allows() -> None:
-    primary = Primary(batch_cost_max=5 * declared(request("a1")))
+    primary = Primary(batch_cost_max=41 * declared(request("a1")))
+    primary.ask(" ".join(f"a{number}" for number in range(1, 30)))
+    assert len(primary.take().split()) == 20
+
+
+def test_a_batch_has_room_for_a_small_requests_cost_however_low_the_limit_is() -> None:
+    """With one request in each batch, a correct primary could not keep up with the relays."""
+    primary = Primary(batch_cost_max=1)
     primary.ask("a1 a2 a3")
-    assert primary.take() == "a1 a2"
+    assert primary.take() == "a1 a2 a3"
 
 
 def test_a_throttled_tenant_waits_and_holds_up_nobody(primary: Primary) -> None:

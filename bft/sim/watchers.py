@@ -50,6 +50,7 @@ class _Watcher:
     since: list[int] = field(default_factory=lambda: [1] * len(_RANGES))  # by watch: the next revision
     open: dict[int, int] = field(default_factory=dict)  # by nonce: the watch
     named: set[int] = field(default_factory=set)  # nonces
+    denied: set[int] = field(default_factory=set)  # watches whose latest answer was the policy's denial
 
 
 class Watchers:
@@ -94,8 +95,10 @@ class Watchers:
             return
         watch = watcher.open.pop(answer.nonce)
         result = decode_result(answer.result)
-        if not isinstance(result, Ok):  # the policy denies the watch
+        if not isinstance(result, Ok):
+            watcher.denied.add(watch)
             return
+        watcher.denied.discard(watch)
         found = decode_events(result.value)
         if isinstance(found, int):  # the history is gone up to there
             watcher.since[watch] = found
@@ -111,7 +114,7 @@ class Watchers:
             host
             for host in hosts
             if (watcher := self._watchers.get(host.address))
-            for watch in watcher.open.values()
+            for watch in set(watcher.open.values()) - watcher.denied
             if any(map(_Claim(watch, watcher.since[watch], 1 << 64, ()).covers, writes))
         ]
 

@@ -63,14 +63,17 @@ def unreached(report: dict[str, Any]) -> Iterator[Branch]:
 
 
 def _run_part(arguments: list[str]) -> int:
-    """Run `bft sim` under coverage.py, and return the number of runs.  Raises RuntimeError at a violation."""
+    """Run `bft sim` under coverage.py, and print its violations.  Returns their number."""
     measured = ("run", "--branch", "--parallel-mode", f"--data-file={_WORK}/data", "--include=bft/core/*,bft/rounds/*")
     command = (*_COVERAGE, *measured, "-m", "bft.cli.main", "sim", "--jobs=1", "--json", *arguments)
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise RuntimeError(f"this fails: bft sim {' '.join(arguments)}\n{done.stderr}")
-    sys.stderr.write(f"held: bft sim {' '.join(arguments)}\n")
-    return len(json.loads(done.stdout)["results"])
+    if not done.stdout:
+        raise RuntimeError(done.stderr)
+    results = json.loads(done.stdout)["results"]
+    violations: list[str] = [result["violation"] for result in results if result["violation"]]
+    sys.stderr.write(f"{len(results)} runs, {len(violations)} violations: bft sim {' '.join(arguments)}\n")
+    sys.stderr.writelines(f"VIOLATION {violation}\n" for violation in violations)
+    return len(violations)
 
 
 def _parts(first: int, count: int, size: int, *more: str) -> list[list[str]]:
@@ -78,13 +81,13 @@ def _parts(first: int, count: int, size: int, *more: str) -> list[list[str]]:
     return [[f"--start={start}", f"--seeds={min(size, last - start)}", *more] for start in range(first, last, size)]
 
 
-def _campaign(first: int, *, dense: int, long: int) -> None:
+def _campaign(first: int, *, dense: int, long: int) -> int:
+    """Returns the number of violations."""
     shutil.rmtree(_WORK, ignore_errors=True)
     _WORK.mkdir(parents=True)
     parts = _parts(first, long, _LONG_IN_A_PART, "-n4") + _parts(first, dense, _DENSE_IN_A_PART, "--kind=dense")
     with ThreadPoolExecutor(os.cpu_count()) as pool:
-        runs = sum(pool.map(_run_part, parts))
-    sys.stderr.write(f"{runs} runs without a violation\n")
+        return sum(pool.map(_run_part, parts))
 
 
 def _read_report() -> dict[str, Any]:
@@ -96,15 +99,14 @@ def _read_report() -> dict[str, Any]:
 
 
 def main() -> int:
-    """Prints a table; exit code 1 if a branch is neither taken nor explained."""
+    """Prints a table; exit code 1 after a violation, or if a branch is neither taken nor explained."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--dense", type=int, default=20_000, help="dense runs")
     parser.add_argument("--long", type=int, default=120, help="long and timely runs")
     parser.add_argument("--start", type=int, default=0, help="the first seed")
     parser.add_argument("--report", action="store_true", help="run nothing, and report on the last campaign")
     options = parser.parse_args()
-    if not options.report:
-        _campaign(options.start, dense=options.dense, long=options.long)
+    violations = 0 if options.report else _campaign(options.start, dense=options.dense, long=options.long)
     report, reasons = _read_report(), read_reasons()
     table, unexplained = Table("line", "never taken", "why"), 0
     for branch in unreached(report):
@@ -115,7 +117,9 @@ def main() -> int:
     totals = report["totals"]
     taken = f"{totals['covered_branches']} of {totals['num_branches']} branches taken"
     sys.stdout.write(f"{taken}; {unexplained} of the {table.row_count} places above have no reason\n")
-    return 1 if unexplained else 0
+    if violations:
+        sys.stdout.write(f"{violations} runs ended in a violation: see above\n")
+    return 1 if unexplained or violations else 0
 
 
 if __name__ == "__main__":

@@ -116,6 +116,13 @@ def test_replicas_that_are_all_told_to_stop_do_not_hand_the_leadership_round_for
     assert max(simulate(calm(seed, planned_stops=12)).view for seed in range(5)) <= 24
 
 
+def test_a_watch_that_the_policy_denies_need_not_show_a_write():
+    options = draw_dense(6061, 4)
+    assert options.watched
+    assert options.access_control
+    simulate(options)
+
+
 @pytest.mark.campaign
 class TestEachOracleCanFail:
     def test_a_clock_that_a_liar_sets_ahead_is_noticed(self, monkeypatch):

@@ -4,10 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from bft.core.effects import Effect, Rejected, Send
 from bft.core.events import Event, Received
-from bft.protocol.messages import Authenticated, NewView, Proposal, QueryStable, ReplicaId, ReplyStable, Seq, View
+from bft.protocol.messages import (
+    Authenticated,
+    NewView,
+    Proposal,
+    QueryStable,
+    ReplicaId,
+    ReplyStable,
+    Seq,
+    View,
+    ViewChange,
+)
 from bft.sim.contradictions import Contradictions
 from bft.sim.machine.hosts import Host
 
@@ -30,7 +41,8 @@ class AmnesiaTracker:
         self.ever: set[ReplicaId] = set()
         self._fresh: set[ReplicaId] = set()  # struck and not restarted yet
         self._unaware: dict[ReplicaId, int] = {}  # rolled back and not signing yet: the incarnation at the rollback
-        self._heard: list[set[bytes]] = [set() for _ in range(n)]  # by replica: signatures received from the signer
+        self._heard: list[dict[bytes, Any]] = [{} for _ in range(n)]  # by replica: statements received from the signer
+        self._saved = [0] * n  # by replica: the stable checkpoint of the disk that was put in place
         # (peer, replica, answer) for each answer from a peer that had received a statement that the replica lost
         self._showing: set[tuple[ReplicaId, ReplicaId, ReplyStable]] = set()
         self._shown: set[ReplicaId] = set()  # unaware replicas that accepted such an answer
@@ -39,6 +51,7 @@ class AmnesiaTracker:
         """The replica's disk was just lost, or rolled back to a copy that holds the statements `kept`."""
         self.ever.add(host.id)
         self._fresh.add(host.id)
+        self._saved[host.id] = host.disk.saved_seq
         said = self._said
         said.lose(host.id, kept)
         self._losses[host.id] = Loss(said.highest_seq[host.id], said.highest_view[host.id], told)
@@ -80,14 +93,20 @@ class AmnesiaTracker:
             if (event.sender, host.id, message) in self._showing and not rejected:
                 self._shown.add(host.id)
         elif isinstance(message, QueryStable):
-            if self._said.telling(event.sender) & self._heard[host.id]:
+            if self._can_tell(host.id, event.sender):
                 for effect in effects:
                     if isinstance(effect, Send) and isinstance(effect.message, ReplyStable):
                         self._showing.add((host.id, event.sender, effect.message))
         else:
             statement = message.header if isinstance(message, Proposal) else message
             if isinstance(statement, Authenticated) and not isinstance(statement.message, NewView):
-                self._heard[host.id].add(statement.signature)
+                self._heard[host.id][statement.signature] = statement.message
+
+    def _can_tell(self, peer: ReplicaId, replica: ReplicaId) -> bool:
+        """Whether the peer has heard a lost statement that matters.  None does up to the replica's saved state."""
+        heard = self._heard[peer]
+        lost = [heard[signature] for signature in self._said.telling(replica) if signature in heard]
+        return any(isinstance(each, ViewChange) or each.seq > self._saved[replica] for each in lost)
 
     def on_restart(self, host: Host) -> None:
         """The replica lost its memory, and asks the peers again."""

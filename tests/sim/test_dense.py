@@ -123,6 +123,12 @@ def test_a_watch_that_the_policy_denies_need_not_show_a_write():
     simulate(options)
 
 
+def test_a_lost_vote_for_a_checkpoint_that_the_disk_has_saved_is_no_amnesia():
+    options = draw_dense(9732, 4)
+    assert options.rollbacks
+    simulate(options)
+
+
 @pytest.mark.campaign
 class TestEachOracleCanFail:
     def test_a_clock_that_a_liar_sets_ahead_is_noticed(self, monkeypatch):

@@ -206,7 +206,7 @@ class AgreedClock:
         self.is_held_back |= now_ns + offset_ns - reading_ns > self._lag_max_ns
 
     def enter_view(self, last_reproposed: Seq) -> None:
-        """The next primary is judged anew."""
+        """Forget what the last primary did."""
         self._inherited_until = last_reproposed
         self._expected = None
         self.is_held_back = False

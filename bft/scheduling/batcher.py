@@ -110,7 +110,8 @@ class Batcher:
         """
         taken: list[tuple[Authenticated[Request], Tenant | None, int]] = []
         expensive: set[RequestId] = set()
-        size, cost, cost_max = 0, 0, batch_declared_max(self._parameters)
+        size = cost = 0
+        cost_max = batch_declared_max(self._parameters)
         for request, tenant in self._candidates(now_ns, written_max):
             own = declared(request)
             size, cost = size + len(request.payload), cost + own

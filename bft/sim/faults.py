@@ -380,7 +380,8 @@ class Faults:
         if not self._volleys_left or not self._epochs[-1].liar.is_active:
             return
         self._volleys_left -= 1
-        chance, beat_ns, moves = self._volley_random, self._options.beat_ns, list(self._epochs[0].liar.moves)
+        chance, beat_ns = self._volley_random, self._options.beat_ns
+        moves = list(self._epochs[0].liar.moves)
         for name in chance.sample(moves, len(moves)):
             move = partial(self._move, chance, [name], [address], is_direct=True)
             self._scheduler.after(beat_ns - self._scheduler.now_ns % beat_ns, move)

@@ -141,7 +141,7 @@ class SlowPrimaryDetector:
         self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
 
     def leave_view(self, *, as_slow: bool) -> None:
-        """Judge the next primary anew; more tolerantly if this replica found the last one slow."""
+        """Reset the counts, and tolerate more delay if this replica found the last primary slow."""
         self._accepted_ns.clear()
         self._long = self._short = 0
         if as_slow:

@@ -279,7 +279,7 @@ class Checker(HostObserver):
         self._truncated[host.id] = seq
 
     def has_freed_disk(self, host: Host, seq: Seq) -> bool:
-        """Whether the replica has saved a state from `seq` on, and has cut its WAL if it knows the certificate anew."""
+        """Whether the replica has saved a state from `seq` on, and cut its WAL unless it has restarted since."""
         return host.disk.saved_seq >= seq and (self._became_stable[host.id] < seq or self._truncated[host.id] >= seq)
 
     def on_sealed(self, host: Host, first: Seq) -> None:

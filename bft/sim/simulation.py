@@ -205,7 +205,8 @@ class Simulation:
         return violation
 
     def _begin(self) -> None:
-        options, scheduler, chance = self.options, self.scheduler, self.scheduler.random
+        options, scheduler = self.options, self.scheduler
+        chance = scheduler.random
         for host in self.hosts:
             scheduler.after(chance.randrange(options.beat_ns or 100 * MS), host.start)
         for client in self.clients:
@@ -460,7 +461,8 @@ class Simulation:
 
     def _lacking(self) -> str:  # noqa: PLR0911 (one demand after the other)
         """The first demand for progress that is not met yet; empty if all are."""
-        options, hosts, cores = self.options, self.correct, self._cores
+        options = self.options
+        hosts, cores = self.correct, self._cores
         if not all(client.done for client in self.clients):
             return "a client has no result"
         if options.changes:

@@ -156,7 +156,13 @@ async def test_a_renumbered_replica_goes_on_restarts_and_keeps_its_data(tmp_path
     """North leaves, so replica 3 becomes replica 1.  Once replica 2 stops, every quorum needs the new replica 1."""
     first = make_cluster(tmp_path, members=FOUR, threshold=2, checkpoint_interval=4, window=8)
     west = tmp_path / "west"
-    async with serving(tmp_path, 0, 3):
+    cores = []
+
+    def make_replica(**parts: Any) -> Replica:
+        cores.append(Replica(**parts))
+        return cores[-1]
+
+    async with serving(tmp_path, 0), serving(tmp_path, 3, make_replica=make_replica):
         async with serving(tmp_path, 1, 2), bft.connect(west, identity="test", timeout=60) as client:
             await client.put(b"before", b"1")
             await decide(tmp_path, CommandKind.MEMBERS, MemberChange(2, leaves="north").encode(), ("east", "south"))
@@ -165,7 +171,7 @@ async def test_a_renumbered_replica_goes_on_restarts_and_keeps_its_data(tmp_path
         assert client.cluster.replica_keys == tuple(first.replica_keys[number] for number in (0, 3, 2))
         async with bft.connect(west, identity="test", timeout=60) as client:
             last = (await client.call(encode_put(b"after", b"3"))).seq
-            await client.put(b"after", b"4")  # one result is enough for f = 0, and may be the other replica's
+            await until(lambda: cores[-1].last_executed >= last)  # it votes even while it is catching up
 
     config = replica_config(tmp_path, 3)
     alone = Node(in_present_epoch(config), epochs=known_epochs(config))

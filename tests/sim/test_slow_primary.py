@@ -1,5 +1,7 @@
 """A primary that delays just under the timeout is rotated out, and nobody else is."""
 
+from dataclasses import replace
+
 import pytest
 
 from bft.core.effects import ViewChangeCause
@@ -70,3 +72,11 @@ def test_no_correct_primary_is_deposed_as_slow_while_two_of_seven_are_down_and_f
     ran = Simulation(options)
     ran.watch(10 * SECOND)
     assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
+
+
+def test_the_same_floods_stall_nothing_if_the_batches_have_their_default_limits():
+    drawn = SimOptions.draw(208, 7)
+    limits = tuple(limit for limit in drawn.limits if limit[0] != "batch_cost_max")
+    ran = Simulation(replace(drawn, limits=limits, batch_requests_max=256))
+    ran.watch(10 * SECOND)
+    assert all(client.done for client in ran.clients[: drawn.clients])

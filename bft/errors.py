@@ -10,7 +10,9 @@ An unexpected exception while a connection is opened or a frame is read counts a
 import errno
 from collections.abc import Mapping
 from enum import IntEnum, unique
-from typing import Any, Final, Self
+from typing import Any, Final, Literal, Self, TypeAlias
+
+Executed: TypeAlias = Literal["no", "maybe", "yes"]
 
 
 @unique
@@ -53,6 +55,9 @@ class BftError(Exception):
     """Base of everything that the SDK and the command line raise on purpose; the text is one line for a person."""
 
     exit_code: ExitCode = ExitCode.FAILED  #: of the `bft` command
+    #: Whether the operation that raised the error took effect: "no", and it never will; "yes", so do not repeat it; or
+    #: "maybe", now or later but at most once.  A refusal is "no", because its writes are rolled back.
+    executed: Executed = "no"
 
     @classmethod
     def of_file(cls, path: object, error: OSError) -> Self:
@@ -167,6 +172,7 @@ class Timeout(BftError, TimeoutError):
     def __init__(self, text: str, *, ambiguous: bool) -> None:
         super().__init__(text)
         self.ambiguous = ambiguous
+        self.executed = "maybe" if ambiguous else "no"
 
 
 class Overloaded(BftError):
@@ -197,6 +203,21 @@ class ApplicationError(BftError):
         self.message: Final = message
 
 
+class UnreadableResult(BftError):
+    """The operation was executed, but its result does not fit the client's class.  Do not repeat the call.
+
+    `value` is the result as the replicas sent it, in JSON.
+    """
+
+    executed = "yes"
+
+    def __init__(self, name: str, value: bytes, cause: Exception) -> None:
+        super().__init__(
+            f"{name} was executed, but this client's class cannot read its result ({cause}): upgrade the client"
+        )
+        self.value = value
+
+
 class Compacted(BftError):
     """The history no longer reaches back that far: all events are known only from `revision` on.
 
@@ -217,6 +238,7 @@ class SessionLost(BftError):
     """
 
     ambiguous = True  #: the operations in flight may have executed
+    executed = "maybe"
 
 
 class VerificationFailed(BftError):

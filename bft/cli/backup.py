@@ -155,6 +155,7 @@ def _describe(found: "BackedUpState") -> list[str]:
     from bft.config.runtime import runtime_of
     from bft.core.quorum import Quorums
     from bft.ops.descriptions import moment
+    from bft.ops.releases import installed_release
 
     config, later = found.config, found.seq - found.checkpoint
     certified = f"checkpoint {found.checkpoint}, certified by replicas {', '.join(map(str, found.signers))}"
@@ -166,7 +167,7 @@ def _describe(found: "BackedUpState") -> list[str]:
         lines.append(f"  and {found.archived} batches from the archive, which gave the results that it records")
     if stored := later - found.archived:
         lines.append(f"  and {stored - found.prepared} committed and {found.prepared} prepared batches")
-    if later and (runtime := runtime_of(config.service)):
+    if later and (runtime := runtime_of(installed_release(config.service))):
         lines.append(
             f"  executed by the code {runtime.code} on {runtime.python}, which has to be what the replicas ran"
         )

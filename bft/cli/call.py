@@ -15,6 +15,7 @@ from bft.ops.escaping import field, plain
 
 if TYPE_CHECKING:
     from bft.client import Client, KeyValueClient, Read, Result
+    from bft.ops.interface import Signature
 
 _ONE_OPERATION: Final = "give one of OPERATION, --hex DIGITS and --file FILE"
 
@@ -81,9 +82,11 @@ def _execute(
     operation, is_typed = _given_bytes(hexadecimal, path), False
 
     async def prepare(client: "Client") -> None:
-        nonlocal operation, is_typed
+        nonlocal operation, is_typed, is_query
         if operation is None:
-            operation, is_typed = await _encoded(client, words)
+            operation, signature = await _encoded(client, words)
+            is_typed = signature is not None
+            is_query |= signature is not None and signature.query
 
     async def send(client: "KeyValueClient") -> "Read | Result":
         return await (client.query if is_query else client.call)(operation or b"")
@@ -100,8 +103,8 @@ def _execute(
             click.echo(_printable_json(result.value))
 
 
-async def _encoded(client: "Client", words: tuple[str, ...]) -> tuple[bytes, bool]:
-    """The operation that the words stand for, and whether the service is typed."""
+async def _encoded(client: "Client", words: tuple[str, ...]) -> "tuple[bytes, Signature | None]":
+    """The operation that the words stand for, and its signature if the service is typed."""
     from bft.ops.interface import interface_of
     from bft.service.loader import KEY_VALUE
 
@@ -111,9 +114,9 @@ async def _encoded(client: "Client", words: tuple[str, ...]) -> tuple[bytes, boo
             raise click.UsageError(
                 f"the service is not typed and takes one word, if need be in quotes: {_ONE_OPERATION}"
             )
-        return as_bytes(words[0]), False
+        return as_bytes(words[0]), None
     if words:
-        return interface.encode_words(words[0], list(words[1:])), True
+        return interface.encode_words(words[0], list(words[1:])), interface.operations[words[0]]
     for name, signature in interface.operations.items():
         click.echo(plain(f"bft {'query' if signature.query else 'call'} {interface.usage(name)}"))
         if signature.description:

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 _REASON_BYTES_MAX: Final = 500  # as in `bft.governance.pending_commands`, which is slow to import
+_OUTCOMES: Final = {"no": "not executed", "maybe": "outcome unknown", "yes": "executed"}  # at the end of an error
 _DAY_NS: Final = 86_400 * 10**9
 
 
@@ -150,9 +151,15 @@ def operation_result(
     A read opens no session unless it has to be ordered, as for a receipt.
     A receipt that cannot be obtained or saved is an error, but only after the caller has printed the result.
     """
-    answer, failure = _run_operation(where, call_with, prepare, session=not is_read or where["receipt"] is not None)
+    try:
+        answer, failure = _run_operation(where, call_with, prepare, session=not is_read or where["receipt"] is not None)
+    except BftError as error:
+        if not is_read:
+            error.add_note(_OUTCOMES[error.executed])
+        raise
     yield answer
     if failure is not None:
+        failure.add_note(_OUTCOMES["yes"])
         raise failure
 
 

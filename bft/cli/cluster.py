@@ -197,6 +197,10 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise
+    if cluster.config.service != KEY_VALUE:
+        from bft.ops.release_upgrade import ReleaseUpgrade
+
+        ReleaseUpgrade(cluster, identity="admin", timeout_s=timeout, report=click.echo).publish_once_working()
     if verdict is None:
         for number in replicas:
             click.echo(f"replica {number} answers")
@@ -221,13 +225,24 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
 )
 @click.option("--grace", type=Real(0), default=20.0, show_default=True, help="Seconds until a replica is killed.")
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for each replica.")
-def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float, timeout: float) -> None:
+@click.option(
+    "--override",
+    is_flag=True,
+    help="With --together, after a crash or a hang: execute with the installed release although it is not approved.",
+)
+def restart(
+    directory: Path, replica: int | None, *, rolling: bool, grace: float, timeout: float, override: bool
+) -> None:
     """Restart the replicas that `up` started in DIR, one at a time and the primary last.
 
     Each restart waits until the previous replica votes again. The command stops when a replica does not come back or
     gives results that differ from the others', or when the cluster could not do without the next replica; the remaining
     replicas keep running. After an interrupt, `bft cluster up` starts any replica that is down.
+
+    If the installed release of your service is not approved, nothing is restarted: see `bft cluster upgrade`.
     """
+    if override and rolling:
+        raise click.UsageError("--override requires --together, because all replicas have to change their code at once")
     require_linux()
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped
@@ -238,7 +253,7 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
         if rolling:
             restart_rolling(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
         else:
-            restart_together(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
+            restart_together(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo, overriding=override)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise
@@ -250,7 +265,7 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
 @click.option(
     "--accept-results",
     is_flag=True,
-    help="First restart the replicas in DIR with the corrected service, although it changes earlier results.",
+    help="First restart the replicas in DIR with the corrected service, even if it is not approved.",
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the cluster.")
 def resume(directory: Path, *, identity: str, accept_results: bool, timeout: float) -> None:
@@ -258,7 +273,8 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
 
     Waits until a quorum of replicas has the same state, and then has your member's replicas vote for that state. Every
     member runs the command. If the correction does not help, nothing is lost: correct the service again, and repeat.
-    For replicas that `up` did not start, use `bft replica accept-results`, restart them, and leave the option out.
+    For replicas that `up` did not start, use `bft replica accept-results` and `bft replica override`, restart them, and
+    leave the option out.
     """
     if accept_results:
         require_linux()
@@ -567,18 +583,27 @@ def reconfigure(
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the replicas.")
 def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout: float, reason: str) -> None:
-    """Switch all replicas in DIR to the newest version of execution that they know, at the same batch.
+    """Switch all replicas in DIR to a newer version of bft's rules or of your service, at the same batch.
 
-    Run the command after the new version is installed everywhere: until then new replicas execute as the old ones do.
     The cluster keeps serving meanwhile. There is no way back to the old version.
 
-    For a service of your own the upgrade names the digest of the code that the replicas run. The command also has the
-    members approve a patch that changes the code and not the version.
+    For a new release of your service, run the command before restarting any replica, with that release on PYTHONPATH.
+    The command checks the release's declarations, and proposes it to the members. If `up` started all replicas in DIR,
+    it then restarts them. The release takes effect once a quorum runs it.
+
+    For a new bft, and for any service under version 1 of execution, install the new code and restart the replicas
+    first: until this command, they execute as the old code did.
     """
+    from bft.core.quorum import Quorums
     from bft.ops.governance.upgrade import claimed_code, claimed_versions, upgrade_cluster
+    from bft.ops.lifecycle import NotReady, ReplicaStopped
+    from bft.ops.release_upgrade import ReleaseUpgrade
     from bft.ops.status.observation import check_certificate, observe, open_present
+    from bft.ops.status.releases import approved_releases
 
     cluster = open_present(directory, identity)
+    of_release = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout, report=click.echo, reason=reason)
+    of_release.start_in_force()
     seen = observe(cluster)
     check_certificate(cluster, seen)
     print_table(
@@ -588,9 +613,18 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
             for o in seen
         ],
     )
-    upgrade_cluster(
-        cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo, reason=reason
-    )
+    approved = approved_releases(seen, Quorums.of(len(seen)))
+    if approved is None:
+        upgrade_cluster(
+            cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo, reason=reason
+        )
+        of_release.publish_once_working()
+        return
+    try:
+        of_release.run(approved, seen)
+    except (ReplicaStopped, NotReady) as error:
+        _show_log(error)
+        raise
 
 
 @cluster.command(epilog=examples("bft cluster defragment mycluster", "bft cluster defragment mycluster --replica 2"))

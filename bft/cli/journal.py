@@ -9,7 +9,7 @@ import click
 
 from bft.cli.calls import as_administrator, timeout_option
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
-from bft.cli.journal_reading import export, replay, show
+from bft.cli.journal_reading import export, releases, replay, show
 from bft.cli.options import PATH
 from bft.cli.output import Group, clear_progress, examples, print_json, showing_progress
 from bft.errors import BftError, ExitCode
@@ -37,7 +37,7 @@ def journal() -> None:
     """Keep, verify and read an archive of all that happened."""
 
 
-for _command in (show, export, replay):
+for _command in (show, export, releases, replay):
     journal.add_command(_command)
 
 

@@ -11,7 +11,7 @@ import click
 
 from bft.cli.options import PATH, check_output_path, moment_option
 from bft.cli.output import examples, print_json, showing_progress, warn_of_retired
-from bft.errors import ExitCode
+from bft.errors import ExitCode, ServiceError
 
 if TYPE_CHECKING:
     from bft.journal.records import JournalEvent
@@ -157,6 +157,7 @@ def export(directory: Path, cluster: Path | None, file: Path) -> int:
 @click.command(
     epilog=examples(
         "bft journal replay archive --cluster west/cluster.toml",
+        "bft journal replay archive --releases reviewed",
         "bft journal replay archive --backup monday.backup --until 2026-04-01",
         "bft journal replay archive --service ledger_2:Ledger",
     )
@@ -166,6 +167,7 @@ def export(directory: Path, cluster: Path | None, file: Path) -> int:
 @click.option("--backup", metavar="FILE", type=PATH, help="Begin with this backup's checkpoint, and take it on trust.")
 @click.option("--genesis", metavar="FILE", type=PATH, help="For a restored cluster: the state that it began with.")
 @click.option("--service", metavar="MODULE:CLASS", default="", help="Try this code in place of the cluster's own.")
+@click.option("--releases", metavar="DIR", type=PATH, help="Execute each batch with its approved release from DIR.")
 @_until
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def replay(
@@ -175,15 +177,20 @@ def replay(
     backup: Path | None,
     genesis: Path | None,
     service: str,
+    releases: Path | None,
     until: "Moment | None",
     as_json: bool,
 ) -> None:
     """Execute the archive again without a cluster, and check every signature, result, event and state root.
 
-    That finds a false result even if all replicas lied together. The service has to be installed, and the state is kept
-    in TMPDIR. Exits with 9 at the first request that differs, and with 8 if the archive itself is damaged.
+    That finds a false result even if all replicas lied together. The state is kept in TMPDIR.
+
+    The service has to be installed, or in --releases: see `bft journal releases`. Exits with 9 at the first request
+    that differs, with 8 if the archive itself is damaged, and with 12 if the results are equal but the members never
+    approved the code that gave them, unless you named it with --service.
     """
     from bft.ops.journal.replay import JournalDiffers, replay_archive
+    from bft.ops.journal.stretches import Standing
 
     if backup is not None and genesis is not None:
         raise click.UsageError("give one of --backup and --genesis")
@@ -191,7 +198,13 @@ def replay(
     try:
         with showing_progress() as progress:
             done = replay_archive(
-                archive, backup=backup, genesis=genesis, service=service, until=until, progress=progress
+                archive,
+                backup=backup,
+                genesis=genesis,
+                service=service,
+                releases=releases,
+                until=until,
+                progress=progress,
             )
     except JournalDiffers as error:
         if as_json:
@@ -202,9 +215,16 @@ def replay(
     if as_json:
         fields = {name: getattr(done, name) for name in ("last", "time_ns", "requests", "compared")}
         code = {"code": done.runtime and done.runtime.code, "version": str(done.in_force)}
-        print_json({"equal": True, "first": done.first + 1} | fields | code)
+        stretches = {"releases": [stretch._asdict() for stretch in done.stretches]}
+        print_json({"equal": True, "first": done.first + 1} | fields | code | stretches)
     else:
         click.echo("\n  ".join(_about_replay(done)))
+    unapproved = [each for each in done.stretches if each.standing in (Standing.UNAPPROVED, Standing.OVERRIDE)]
+    if unapproved and not service:
+        raise ServiceError(
+            f"the members never approved the code {unapproved[0].code[:12]}, so equal results prove nothing about the "
+            f"approved release {unapproved[0].in_force[:12]}: extract it with `bft journal releases`, for --releases"
+        )
 
 
 def _about_replay(done: "Replayed") -> Iterator[str]:
@@ -217,9 +237,48 @@ def _about_replay(done: "Replayed") -> Iterator[str]:
         yield f"the state has the recorded root at every checkpoint up to {done.compared}"
     yield f"changes of the state from batch {done.compared + 1} on are not compared yet: a later batch has their root"
     if done.runtime is not None:
-        yield f"executed by the code {done.runtime.code} on {done.runtime.python}"
+        yield from [stretch.describe() for stretch in done.stretches]
+        yield f"executed on {done.runtime.python}"
     if done.known.service > done.in_force.service:
         yield (
             f"the code knows version {done.known.service} of the service, but the history ends in version "
             f"{done.in_force.service}: what the code does after an upgrade was not tried"
         )
+
+
+@click.command(epilog=examples("bft journal releases archive", "bft journal releases archive --out reviewed"))
+@_directory
+@_cluster
+@click.option("--out", metavar="DIR", type=PATH, help="Extract each approved release as DIR/DIGEST.zip.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def releases(directory: Path, cluster: Path | None, out: Path | None, as_json: bool) -> int:
+    """List the approved releases of the service, and extract them from the archive.
+
+    Nothing is executed. Review the releases before you give them to `bft journal replay --releases`, because they then
+    run with your rights. Exits with 13 if --out is given and the archive lacks one of them.
+    """
+    from bft.ops.journal.releases import extract, history_of
+
+    archive = _open(directory, cluster)
+    with showing_progress() as progress:
+        history = history_of(archive, progress)
+    rows = []
+    for code, seq in history.approved_at.items():
+        published_at = history.published_at.get(code)
+        file = None if out is None or published_at is None else str(extract(archive, code, published_at, out))
+        rows.append({"digest": code, "approved_at": seq, "published_at": published_at, "file": file})
+    if as_json:
+        print_json({"releases": rows, "overrides": [each._asdict() for each in history.corrections]})
+    else:
+        for row in rows:
+            approved = (
+                f"approved in batch {row['approved_at']}" if row["approved_at"] else "in force from the beginning"
+            )
+            kept = "NOT IN THE ARCHIVE" if row["published_at"] is None else row["file"] or "in the archive"
+            click.echo(f"{row['digest']}  {approved}; {kept}")
+        for each in history.corrections:
+            click.echo(f"{each.code}  executed by override from batch {each.since + 1} on")
+        if not rows:
+            click.echo("the members have not approved any release")
+    is_complete = out is None or all(row["file"] for row in rows)
+    return ExitCode.OK if is_complete else ExitCode.GAP

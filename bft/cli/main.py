@@ -37,6 +37,7 @@ _SECTIONS: Final = {
     "Govern a cluster": {
         "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke your member's certificates."),
         "policy": ("bft.cli.policy", "policy", "Show and change roles, grants, quotas and the store's limit."),
+        "release": ("bft.cli.release", "release", "Print the digest and the files of your service's code."),
         "settings": ("bft.cli.settings", "settings", "Show the settings; change timeouts and limits."),
         "member": ("bft.cli.member", "member", "Make a member's keys and card; let members join and leave."),
         "proposals": ("bft.cli.proposals", "proposals", "Show the admin commands that wait for approval."),
@@ -170,7 +171,7 @@ def run(arguments: list[str]) -> int:
     except (click.Abort, KeyboardInterrupt):
         return _fail("interrupted", _INTERRUPTED)
     except BftError as error:
-        return _fail(hints.complete(_error_text(error)), error.exit_code)
+        return _fail(hints.complete(_error_text(error)) + _notes_of(error), error.exit_code)
     except SystemExit as error:
         if error.code != 1:
             raise
@@ -181,7 +182,7 @@ def run(arguments: list[str]) -> int:
         if error.strerror is None:
             raise
         where = f"{error.filename}: " if error.filename is not None else ""
-        return _fail(f"{where}{error.strerror}", ExitCode.ENVIRONMENT)
+        return _fail(f"{where}{error.strerror}{_notes_of(error)}", ExitCode.ENVIRONMENT)
     return result if isinstance(result, int) else ExitCode.OK
 
 
@@ -202,6 +203,11 @@ def _error_text(error: BftError) -> str:
             return f"{error}; `bft doctor DIR`, on the administrator's machine, says why"
         case _:
             return str(error)
+
+
+def _notes_of(error: Exception) -> str:
+    """A call's error says in a note whether the call was executed."""
+    return "".join([f" [{note}]" for note in getattr(error, "__notes__", ())])
 
 
 def _usage(error: click.ClickException) -> str:

@@ -28,8 +28,9 @@ def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
         time_ns, found = await own.admin.proposals()
         shown = [each for each in found if with_closed or each.is_open(time_ns)]
         policy = await own.admin.policy()
+        declared = await own.declarations_for(shown)
         if not as_json:
-            texts = [summary(each, time_ns, own.cluster, policy) for each in shown]
+            texts = [summary(each, time_ns, own.cluster, policy, declared) for each in shown]
             click.echo("\n\n".join(texts) or "no proposal is open")
             return
         print_json(
@@ -40,7 +41,7 @@ def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
                     "what": describe_command(each.kind, each.command),
                     "reason": reason_of(each),
                     "policy": describe_command(CommandKind.POLICY, each.policy) if each.policy else [],
-                    "effects": effects_of(each, time_ns, own.cluster, policy),
+                    "effects": effects_of(each, time_ns, own.cluster, policy, declared),
                     "approved": list(each.approvals),
                     "against": list(each.against),
                     "open": each.is_open(time_ns),
@@ -80,7 +81,9 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
         if not wanted:
             click.echo("nothing waits for you")
         for each in wanted:
-            click.echo(summary(each, time_ns, own.cluster, await own.admin.policy()))
+            click.echo(
+                summary(each, time_ns, own.cluster, await own.admin.policy(), await own.declarations_for([each]))
+            )
             if each.kind is CommandKind.MEMBERS:
                 await warn_of_journal(own, MemberChange.decode(each.command))
             if yes or click.confirm("approve it?"):

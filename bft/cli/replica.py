@@ -80,3 +80,23 @@ def accept_results(directory: Path) -> None:
 
     accept(directory)
     click.echo("the earlier results are given up: start the replica")
+
+
+@replica.command(epilog=examples("bft replica override mycluster/replica-0 DIGEST"))
+@click.argument("directory", metavar="DIR", type=PATH)
+@click.argument("digest")
+def override(directory: Path, digest: str) -> None:
+    """Let the stopped replica in DIR execute with the release DIGEST, although the members have not approved it.
+
+    Use this only after the service has halted the cluster, crashed or hung, when no approval can be executed. The
+    journal records the override, and `bft cluster status` shows it until the release is approved. `bft release` prints
+    the digest.
+    """
+    require_linux()
+    from bft.governance.versions import is_code_digest
+    from bft.ops import releases
+
+    if not is_code_digest(digest):
+        raise click.BadParameter("expected the 40 digits that `bft release` prints", param_hint="DIGEST")
+    releases.override(directory, digest)
+    click.echo("start the replica; once the cluster works again, have the release approved with `bft cluster upgrade`")

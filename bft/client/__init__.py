@@ -41,6 +41,7 @@ from bft.errors import (
     Overloaded,
     SessionLost,
     Timeout,
+    UnreadableResult,
     VerificationFailed,
 )
 from bft.journal.records import JournalEvent
@@ -141,6 +142,7 @@ __all__ = [
     "Txn",
     "TxnOperation",
     "TxnResult",
+    "UnreadableResult",
     "UpgradeRefused",
     "VerificationFailed",
     "Verified",

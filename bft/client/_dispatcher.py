@@ -415,6 +415,9 @@ class Dispatcher:
             self._on_withdrawn(exchange.calls, exchange.withdrawn_for)
         elif outcome.status is ReplyStatus.UNKNOWN_SESSION:
             self._lose_session(now)
+        elif outcome.status is ReplyStatus.RESULT_DISCARDED and exchange.calls[0].kind is RequestKind.QUERY:
+            self._finish(exchange, now)  # a query changes nothing, so it can be asked again
+            self._bundler.put_back(exchange.calls, executed=len(exchange.calls))
         elif outcome.status is ReplyStatus.RESULT_DISCARDED:
             # Only the first operation surely executed: how many more did was part of the lost result.  Not even that is
             # sure after a no-op with the same number, because the answer is the same whichever of the two executed.

@@ -20,6 +20,7 @@ class NotAuthorised(BftError):
     def __init__(self, text: str, *, ambiguous: bool = False) -> None:
         super().__init__(text)
         self.ambiguous = ambiguous
+        self.executed = "maybe" if ambiguous else "no"
 
 
 class UpgradeRefused(BftError):
@@ -31,6 +32,8 @@ class UpgradeRefused(BftError):
 
 class ResultLost(BftError):
     """The operation executed, but the replicas no longer have the result. Do not submit it again."""
+
+    executed = "yes"
 
 
 class LeaseLost(BftError):
@@ -46,6 +49,8 @@ class LockHeld(BftError):
 
 class NoReceipt(VerificationFailed):
     """The operation executed and `result` is right, but the replies do not prove it to a third party."""
+
+    executed = "yes"
 
     def __init__(self, text: str, result: Any) -> None:
         super().__init__(text)
@@ -95,6 +100,7 @@ class ClientClosed(BftError):
     def __init__(self, text: str, *, ambiguous: bool = False) -> None:
         super().__init__(text)
         self.ambiguous = ambiguous
+        self.executed = "maybe" if ambiguous else "no"
 
 
 def by_reason(reasons: Mapping[int, str]) -> str:

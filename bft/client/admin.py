@@ -8,6 +8,8 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+import msgspec.json
+
 from bft.client._admin_connection import AccessDenied, BadResponse, ask_for_json, connected, inspect
 from bft.client._client import Client
 from bft.client._discovery import discover
@@ -16,13 +18,14 @@ from bft.client._journal_sources import JournalSources, PresentReplicas
 from bft.client._receipts import Prover, WithReceipt
 from bft.client._result import Result
 from bft.client._state_reader import NoRight, StateReader
-from bft.errors import ApplicationError
+from bft.errors import ApplicationError, InvalidArgument
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, rejection_of
 from bft.governance.policy import Policy
 from bft.governance.settings import decode_settings
 from bft.messagepack import unpack
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind
+from bft.service.declarations import DECLARATIONS, Declarations
 from bft_crypto.key_files import SigningKey
 from bft_crypto.signatures import MemberStatement
 
@@ -183,6 +186,28 @@ class Admin:
         """
         signature = self._sign(rejection_of(proposal.digest), key)
         return PendingCommand.decode(await self._decide("reject", proposal.digest, signature))
+
+    async def publish(self, files: bytes) -> None:
+        """Put a release of the service into the journal; `files` is `Release.encode()`.  That approves nothing.
+
+        Raises InvalidArgument if the release is larger than the cluster's requests may be.
+
+        >>> await admin.publish(b"")
+        Traceback (most recent call last):
+        bft.errors.ApplicationError: this cluster has no release to replace: its service is built in
+        """
+        try:
+            await self._decide("publish", files)
+        except ValueError as error:
+            raise InvalidArgument(f"the release does not fit into a request of this cluster: {error}") from error
+
+    async def declarations(self) -> Declarations:
+        """The operations, tables, topics and timers that the service declares for the version in force.
+
+        >>> (await admin.declarations())["tables"]
+        {}
+        """
+        return msgspec.json.decode((await self._client.query(DECLARATIONS)).value, type=Declarations)
 
     async def end_epoch(self, epoch: int) -> None:
         """After a change of members was applied in `epoch`: return when the client is in a later epoch.

@@ -1,7 +1,7 @@
 """`cluster.toml`: how a cluster was founded.  All replicas and clients have the same file, which holds no secret.
 
 cluster = "trade-3f9a2c1b..."      # the id: a name, and 32 digits of a hash of the whole file
-service = "bft.kv:KeyValue"
+service = "bft.kv:KeyValue"        # or "shop:Shop@DIGEST": a service of one's own, and its first release
 threshold = 3                      # so many members approve an admin command
 execution = "1.2"                  # the initial execution versions, if not the first: docs/consensus.md
 genesis_root = "..."               # only of a restored cluster: the Merkle root of the initial state
@@ -44,7 +44,7 @@ from bft.config.settings import Option, parameter_tables, read_options, read_par
 from bft.config.table import Table, parse_toml, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.governance.policy import Policy
-from bft.governance.versions import FIRST, Versions
+from bft.governance.versions import FIRST, Versions, is_code_digest
 from bft.protocol.parameters import Parameters
 from bft_crypto.certificates import Authority, Certificate, Role
 from bft_crypto.digests import fingerprint, sha256
@@ -90,8 +90,14 @@ class ClusterConfig:
     versions: Versions = FIRST  #: of execution, that the cluster begins with
     policy: Policy = field(default_factory=Policy)  #: that the cluster begins with, unless restored
     genesis_root: bytes | None = None  #: of the restored state that the cluster begins with; None: of nothing
+    release: str = ""  #: the digest of the service's release that the cluster begins with, unless restored
     fingerprint: str = field(default="", compare=False)  #: of the bytes of cluster.toml, as `sha256sum` begins
     retired_keys: frozenset[bytes] = field(default=frozenset(), compare=False)  #: that only earlier epochs had
+
+    @property
+    def service_with_release(self) -> str:
+        """As the file has it.  Both are in one key, because the clients of 0.1 refuse a file with a further key."""
+        return f"{self.service}@{self.release}" if self.release else self.service
 
     @property
     def domain(self) -> Domain:
@@ -152,10 +158,14 @@ class ClusterConfig:
             validate_members(members, replicas, threshold)
         except ValueError as error:
             raise ConfigurationError(f"{path}: {error}") from error
+        service, at, release = table.text("service").partition("@")
+        if at and not is_code_digest(release):
+            raise table.fail("service", "must end with the 40 digits of a release's digest after the @")
         return cls(
             cluster=cluster,
             epoch=0,
-            service=table.text("service"),
+            service=service,
+            release=release,
             members=members,
             replicas=replicas,
             parameters=read_parameters(table, str(path), len(replicas)),
@@ -171,7 +181,7 @@ class ClusterConfig:
         """The file's text."""
         document: dict[str, Any] = {
             "cluster": self.cluster,
-            "service": self.service,
+            "service": self.service_with_release,
             "threshold": self.threshold,
             "member": [member_document(member) for member in self.members],
             "replica": [

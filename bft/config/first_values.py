@@ -20,7 +20,7 @@ _DIGEST_DIGITS: Final = 16  # against mistakes: a faulty replica can claim any v
 def first_values(cluster: ClusterConfig) -> FirstValues:
     """The keys in order, each with its value or a digest of it.  A parameter that has its default is left out."""
     values: dict[str, object] = {
-        "service": cluster.service,
+        "service": cluster.service_with_release,
         "threshold": cluster.threshold,
         "execution": str(cluster.versions),
         "genesis_root": (cluster.genesis_root or b"").hex(),

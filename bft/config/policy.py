@@ -4,6 +4,7 @@
     access_control = true              # false: every client may do everything
     store_limit = "4 GiB"
     read_journal = ["west/audit"]      # may read all that ever happened
+    suspended = ["refund"]             # operations, queries and timers of the service that are not executed
 
     [roles.orders]
     readwrite = ["order/*"]            # all keys that begin with order/
@@ -47,12 +48,16 @@ def load_policy(path: Path) -> Policy:
 
 def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
     """Raises ConfigurationError."""
-    table = Table(values, origin, ("access_control", "store_limit", "read_journal", "roles", "grants", "quotas"))
+    table = Table(
+        values, origin, ("access_control", "store_limit", "read_journal", "suspended", "roles", "grants", "quotas")
+    )
     rules: list[Rule] = [("access-control",)] if table.flag("access_control") else []
     if "store_limit" in table:
         rules.append(("store-limit", table.size("store_limit")))
     if "read_journal" in table:
         rules += [_rule(f'{origin}, "read_journal"', "read-journal", name) for name in table.texts("read_journal")]
+    if "suspended" in table:
+        rules += [_rule(f'{origin}, "suspended"', "suspend", name) for name in table.texts("suspended")]
     for role, permissions in _subtables(table, "roles", origin):
         where = f"{origin}, [roles.{role}]"
         Table(permissions, where, ACCESSES)
@@ -87,6 +92,8 @@ def policy_document(policy: Policy) -> dict[str, Any]:
             document["store_limit"] = size_text(*rest)
     if policy.journal_readers:
         document["read_journal"] = sorted(policy.journal_readers)
+    if policy.suspended:
+        document["suspended"] = sorted(policy.suspended)
     roles: dict[str, dict[str, list[Any]]] = {role: {} for role in sorted(policy.roles)}
     for role, permissions in policy.roles.items():
         for keys, access in permissions:

@@ -34,6 +34,18 @@ class Software(TypedDict):
     code: str
 
 
+class ReleaseStatus(TypedDict):
+    """The release of a service of one's own; see `bft.governance.releases`."""
+
+    code: str  # the digest of the release that the replica runs; "" if its code cannot be a release
+    is_bound: bool  # the cluster executes only approved releases
+    may_execute: bool
+    is_overridden: bool  # the operator lets it execute without an approval
+    is_published: bool  # the journal contains the release in force
+    successors: list[str]  # approved releases that wait for a quorum to run them
+    objection: str  # why version 2 of execution refuses the replica's code, or why it cannot take effect
+
+
 class Failures(TypedDict):
     """The service's bugs on one kind of occasion."""
 
@@ -158,6 +170,7 @@ class EssentialStatus(TypedDict):
     pid: int
     execution: ExecutionVersions
     runtime: Software | None
+    release: ReleaseStatus | None
     approved_code: str
     service_failures: Annotated[list[Failures], Meta(max_length=8)]
     time: float

@@ -30,6 +30,11 @@ class Execution:
         end = self.executor.epoch_end
         return end is not None and self.last_executed >= end
 
+    @property
+    def can_continue(self) -> bool:
+        """Whether the next batch may be executed here, once it has committed."""
+        return self.executor.may_execute and not self.is_over
+
     def wants_batch(self, seq: Seq) -> bool:
         """Whether an empty batch at ``seq`` brings the end of the epoch nearer."""
         end = self.executor.epoch_end
@@ -59,6 +64,7 @@ class Execution:
         seq = committed.batch.seq
         invariant(seq == self.last_executed + 1, f"executing {seq} after {self.last_executed}")
         invariant(not self.is_over, f"executing {seq} after the end of the epoch")
+        invariant(self.executor.may_execute, f"executing {seq} with a release that is not approved")
         self.archive.add(committed)
         batch = committed.batch.load()
         return batch, self.executor.execute(batch, with_disk_costs=with_disk_costs)

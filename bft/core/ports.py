@@ -74,6 +74,7 @@ class BatchOutcomes(Struct, frozen=True):
     operations: int  # executed for the first time
     convicted: tuple[ReplicaId, ...] = ()  # for the first time
     disk_costs: tuple[tuple[Authenticated[Request], DiskCost], ...] = ()  # if asked for; of new requests in a session
+    answers: tuple[Outcome, ...] = ()  # to queries: their clients get these, and not what `outcomes` records
 
 
 class Executor(Protocol):
@@ -147,6 +148,11 @@ class Executor(Protocol):
     @property
     def parameters(self) -> Parameters:
         """With the timeouts that the members have agreed on, as of ``last_executed``."""
+        ...
+
+    @property
+    def may_execute(self) -> bool:
+        """False while the members have not approved the replica's code.  Another state may approve it."""
         ...
 
     @property

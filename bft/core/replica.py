@@ -285,7 +285,9 @@ class Replica:
         self._follow_timeouts()
         if not self._repair.under_way:
             self._early_replies.send()
-        if self._leadership_transfer.is_due:  # the last batch was executed just now
+        if (
+            self._leadership_transfer.is_due or self._requested_view_change is not None
+        ):  # the last batch was executed just now
             self._change_view()
         self._arm_timers()
         self._is_settled = True
@@ -438,8 +440,11 @@ class Replica:
 
     @property
     def _lacks_state(self) -> bool:
-        """Whether the replica has to fetch a state, or batches that lie below its watermarks."""
-        return self._repair.under_way or self.last_executed < self.stable.seq
+        """Whether the replica has to fetch a state, or batches that lie below its watermarks.
+
+        A replica whose release is not approved can follow the others only by fetching their states.
+        """
+        return self._repair.under_way or self.last_executed < self.stable.seq or not self._executor.may_execute
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         if self._is_current_vote(sender, vote):
@@ -491,7 +496,7 @@ class Replica:
         """The batch to execute next.  The archive has it if it was fetched, or executed before a repair."""
         seq = self._execution.last_executed + 1
         committed = self._execution.archive.get(seq) or self._ordering.certified(seq)
-        if committed is None or self._repair.under_way or self._execution.is_over:
+        if committed is None or self._repair.under_way or not self._execution.can_continue:
             return None
         return None if self._catch_up.transferring else committed  # execution must not pass the transfer's target
 
@@ -499,7 +504,8 @@ class Replica:
         """Execute a batch, answer the clients, and take a checkpoint when due."""
         seq, view = committed.batch.seq, committed.commits[0].message.view
         batch, executed = self._execution.execute(committed, with_disk_costs=self.disk.is_low)
-        self._step_room_bytes -= committed.batch.footprint + sum(map(footprint.of_outcome, executed.outcomes))
+        told = (*executed.outcomes, *executed.answers)
+        self._step_room_bytes -= committed.batch.footprint + sum(map(footprint.of_outcome, told))
         self._is_idle &= not executed.requests
         self._pending.answer(executed, seq)
         self._early_replies.on_executed(batch, executed)
@@ -514,6 +520,8 @@ class Replica:
         if seq % self._context.parameters.checkpoint_interval == 0:
             self._take_checkpoint(seq)
         self._clock.on_executed(batch)
+        if not self._executor.may_execute and self.active and self._ordering.is_primary:
+            self._requested_view_change = RequestedViewChange(ViewChangeCause.LEADERSHIP_TRANSFER, self.view)
         if seq == self._fetched_until and self._catch_up.behind(seq):
             self._catch_up.ask_batches(seq, state_at=self.stable.seq)
 
@@ -601,7 +609,7 @@ class Replica:
             self._leave_view(ViewChangeCause.SLOW_PRIMARY, after=view)
         elif (cause := self._suspicion.timed_out) is not None:  # for a request, a NEW-VIEW or an empty batch
             self._leave_view(cause, after=view)
-        elif requested is not None:  # a peer cannot come back alone
+        elif requested is not None:  # a peer cannot come back alone, or another release has taken effect
             if requested.passed_on is not None:
                 self._context.broadcast(requested.passed_on)
             self._leave_view(requested.cause, after=requested.after)
@@ -813,7 +821,7 @@ class Replica:
 
     def _catch_up_now(self) -> None:
         """Ask for certified batches if a peer has the batches, otherwise for the state at the stable checkpoint."""
-        asked = self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
+        asked = self._executor.may_execute and self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
         if not asked and self.stable.seq > self.last_executed:
             self._catch_up.begin(self.stable)
             self._finish_transfer()
@@ -825,7 +833,7 @@ class Replica:
         # Otherwise a peer that withholds the certificates could make the WAL and the checkpoints grow for ever.
         high = self._ordering.log.high
         proven = [each for each in self._catch_up.on_batches(sender, message, self.last_executed) if each.seq <= high]
-        if not proven or self._repair.under_way or self._execution.is_over:
+        if not proven or self._repair.under_way or not self._execution.can_continue:
             return
         for certified in proven:
             if self._execution.archive.get(certified.seq) is None:
@@ -1131,7 +1139,7 @@ class Replica:
         replica may have lost its disk and does not know its earlier position yet.  After the last batch of an epoch,
         the next epoch may have written since.
         """
-        if self._execution.is_over:
+        if not self._execution.can_continue:
             return False
         return self.knows_admitted and not self._context.recovering and self.last_executed >= self._readable_from
 

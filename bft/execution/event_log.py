@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
+from bft.execution.service_calls import ServiceCalls
 from bft.kv.types import prefix_end
 from bft.messagepack import pack_strict, typed_reader
 from bft.rules.limits import (
@@ -23,7 +24,7 @@ from bft.rules.limits import (
     TOPIC_BYTES_MAX,
 )
 from bft.rules.refusals import RefusalKind, quoted_key
-from bft.service import Context, ReadContext, StateMachine
+from bft.service import Context, ReadContext
 from bft.service.events import EventPage, Offset, ServiceEvent, Subscription, encode_answer
 from bft.service.store_hooks import Changes, Poll, Quiet
 from bft.state.keyspace import KeySpace
@@ -57,8 +58,8 @@ def readable_event(record: bytes) -> bytes:
 class EventLog:
     """The events in a key space that the service cannot reach.  An operation's events wait here until `end`."""
 
-    def __init__(self, service: StateMachine, keys: KeySpace) -> None:
-        self._service: Final = service
+    def __init__(self, calls: ServiceCalls, keys: KeySpace) -> None:
+        self._calls: Final = calls
         self._keys: Final = keys
         self._context: Context | None = None  # of the operation that may emit
         self._pending: list[tuple[bytes, bytes, bytes]] = []  # record, topic, data
@@ -96,7 +97,7 @@ class EventLog:
                 topic_bytes_max=TOPIC_BYTES_MAX, data_bytes_max=EVENT_DATA_BYTES_MAX
             )
         context.store.charge(context.store.rules.prices.emit + len(topic) + len(data))
-        seconds, bytes_max = self._service.event_retention(context.version)
+        seconds, bytes_max = self._calls.service.event_retention(context.version)
         if type(seconds) is not int or seconds <= 0:
             raise ValueError("events stay for a whole number of seconds above 0")
         record = pack_strict([context.time_ns + seconds * 10**9, tenant, topic, data])
@@ -107,6 +108,16 @@ class EventLog:
             raise RefusalKind.SERVICE_EVENTS_FULL.error(bytes_max=bytes_max, seconds=seconds)
         self._held[tenant] = held
         self._pending.append((record, topic, data))
+
+    def savepoint(self) -> tuple[int, dict[str, int]]:
+        """Return the present place in the operation, for `return_to`."""
+        return len(self._pending), dict(self._held)
+
+    def return_to(self, savepoint: tuple[int, dict[str, int]]) -> None:
+        """Forget the events since the savepoint."""
+        count, held = savepoint
+        del self._pending[count:]
+        self._held = dict(held)
 
     def end(self, *, is_kept: bool, operation: int = 0) -> int:
         """Store or forget the operation's events; return how many offsets they use up after the operation's own.
@@ -150,7 +161,7 @@ class EventLog:
 
     def nearly_full(self, version: int) -> Iterator[tuple[str, str, int, int]]:
         """As `StoreHooks.nearly_full`: the tenants that hold more than half of the allowed bytes."""
-        bytes_max = self._service.event_retention(version).tenant_bytes_max
+        bytes_max = self._calls.service.event_retention(version).tenant_bytes_max
         for key, value in self._keys.range(_HELD):
             if 2 * (held := int.from_bytes(value)) > bytes_max:
                 yield key[len(_HELD) :].decode() or "the service", "bytes of events", held, bytes_max
@@ -166,7 +177,7 @@ class EventLog:
     def poll(self, context: ReadContext, question: bytes, since: int, *, next_offset: int) -> Poll:
         """Answer an encoded `Subscription`, as `StoreHooks.poll` answers an operation.  Raises ApplicationError."""
         asked = Subscription.decode(question)
-        if self._service.may_subscribe(context, asked.topic_prefix) is not True:
+        if self._calls.service.may_subscribe(context, asked.topic_prefix) is not True:
             if not asked.topic_prefix:
                 raise RefusalKind.ALL_TOPICS_DENIED.error(name=context.client_name)
             raise RefusalKind.TOPICS_DENIED.error(name=context.client_name, prefix=quoted_key(asked.topic_prefix))

@@ -6,11 +6,15 @@ alone, so every correct replica computes the same outcome.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from itertools import compress
 
+from msgspec import structs
+
 from bft.core.ports import BatchOutcomes, Disposition, Upgrade
 from bft.execution.convictions import Convictions
+from bft.execution.query_answers import QueryBudget, RecentAnswers
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import Session, Sessions, seq_position
 from bft.execution.trace import Tracer
@@ -40,6 +44,7 @@ from bft.rules.refusals import CERTIFICATE_NOT_ACCEPTABLE, CERTIFICATE_REVOKED, 
 from bft.scheduling import cost
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskCost
+from bft.service.typed import queries_among
 from bft.state.system_records import SystemRecord
 
 _REFUSAL_BYTES = 100  # about the result of an admin command that is refused
@@ -66,6 +71,8 @@ class BatchExecutor:
         self._disk_costs: list[tuple[Authenticated[Request], DiskCost]] | None = None  # of the batch, if wanted
         self._logged_bytes = 0  # of requests and results, since the last checkpoint
         self._tracer: Tracer | None = None
+        self.answers_queries = True  # False where no client waits, as in a replay of the journal
+        self._recent_answers = RecentAnswers()
 
     def trace(self, tracer: Tracer) -> None:
         """From now on let `tracer` see what each request returns and writes."""
@@ -92,6 +99,8 @@ class BatchExecutor:
         surpluses: list[tuple[Tenant, int]] = []
         spent: dict[Tenant | None, int] = {}  # None: all requests without a session
         budget, operations = self._parameters.batch_cost_max, 0
+        query_budget = QueryBudget(budget)
+        answers: list[Outcome] = []
         for position, request in enumerate(batch.requests, seq_position(seq, 0)):
             session, declared = self._session_of(request.message), cost.declared(request)
             tenant = None if session is None else session.tenant
@@ -104,6 +113,9 @@ class BatchExecutor:
             surplus = cost.surplus(declared, work=self._work, result_bytes=outcome.result_bytes if outcome else 0)
             spent[tenant] += surplus
             budget -= declared + surplus
+            if fresh and session is not None and outcome is not None and outcome.status is ReplyStatus.RESULT_DISCARDED:
+                answer, surplus = self._answer_query(request, session, query_budget)  # only for scheduling from here on
+                answers.append(answer or outcome)
             if tenant is not None and (fresh or outcome is None):  # not for a replay, which the primary can choose
                 surpluses.append((tenant, surplus))
             events += self.state.take_events(len(outcomes))
@@ -130,7 +142,55 @@ class BatchExecutor:
         self.state.checkpoints.hash_ahead(-seq % self._parameters.checkpoint_interval)
         disk_costs = tuple(self._disk_costs or ())
         executed = tuple(compress(batch.requests, outcomes))
-        return BatchOutcomes(executed, (*filter(None, outcomes),), (*surpluses,), operations, convicted, disk_costs)
+        return BatchOutcomes(
+            executed, (*filter(None, outcomes),), (*surpluses,), operations, convicted, disk_costs, (*answers,)
+        )
+
+    def _first_run(self, request: Request) -> tuple[Sequence[bytes], bool]:
+        """The operations of a request for the service that are executed, and whether they are unrecorded queries.
+
+        See `bft.execution.query_answers`.  A client may send a typed service's query as a call.  The request then ends
+        where calls and queries alternate, and the client sends the rest again, as when a request's budget is used up.
+        """
+        in_force = self.state.in_force
+        if in_force.rules.records_queries:
+            return request.operations, False
+        if request.kind is RequestKind.QUERY:
+            return request.operations, True
+        are_queries = queries_among(self.state.calls.service, in_force.versions.service, request.operations)
+        if not any(are_queries):
+            return request.operations, False
+        length = len(are_queries) if all(are_queries) else are_queries.index(not are_queries[0])
+        return request.operations[:length], are_queries[0]
+
+    def _answer_query(
+        self, request: Authenticated[Request], session: Session, budget: QueryBudget
+    ) -> tuple[Outcome | None, int]:
+        """The answer, or None if the batch has no time left for it, and the query's surplus.  Changes nothing."""
+        if not (self.answers_queries and budget.admits(session.tenant)):
+            return None, 0
+        message = request.message
+        result_bytes_max = self._parameters.result_bytes_max
+        results, work = self.state.apply_all(
+            self._first_run(message)[0],
+            client=message.client,
+            client_name=session.name,
+            seq=self.last_executed,
+            time_ns=self.time_ns,
+            budget=min(result_bytes_max, SMALL // 16) if budget.is_spent else result_bytes_max,
+            work_max=SMALL if budget.is_spent else None,
+            is_query=True,
+            number=message.number,
+        )
+        size = sum(map(len, results))
+        surplus = cost.surplus(cost.declared(request), work=work, result_bytes=size) if results else SMALL
+        is_kept = bool(results) and budget.keeps(size)
+        budget.spend(session.tenant, surplus)
+        if not is_kept:
+            return None, surplus
+        answer = self._outcome(request, ReplyStatus.EXECUTED, tuple(results), session.name)
+        self._recent_answers.add(answer)
+        return answer, surplus
 
     def _times_of(self, batch: Batch) -> tuple[int, int]:
         """The agreed clock and the wall clock while the next batch is executed."""
@@ -143,11 +203,12 @@ class BatchExecutor:
         for the dry run, which costs no more than a few small requests, whatever the batch holds.
         """
         seq, (time_ns, wall_ns), limits = self.last_executed + 1, self._times_of(batch), self._parameters
-        if self.due_ns is not None and self.due_ns <= time_ns:
+        if not self.may_execute or (self.due_ns is not None and self.due_ns <= time_ns):
             return ()
         dry_run, budget = self.state.operations.scratch(), min(limits.batch_cost_max, SMALL)
         sessions: dict[SessionId, Session] = {}  # copies
         outcomes: list[Outcome] = []
+        recorded: list[Outcome] = []
         for request in batch.requests:
             m = request.message
             session = self.sessions.find(m)
@@ -157,15 +218,16 @@ class BatchExecutor:
             if session.judge(m, limits.session_window) is not Disposition.FRESH:
                 break
             session.mark(m.number, m.acked)
+            operations, is_unrecorded = self._first_run(m)
             results, work = dry_run.apply_all(
-                m.operations,
+                operations,
                 client=m.client,
                 client_name=session.name,
                 seq=seq,
                 time_ns=time_ns,
                 budget=min(limits.result_bytes_max, SMALL),
                 work_max=SMALL,
-                is_query=m.kind is RequestKind.QUERY,
+                is_query=is_unrecorded or m.kind is RequestKind.QUERY,
                 number=m.number,
             )
             size = sum(map(len, results))
@@ -177,8 +239,9 @@ class BatchExecutor:
             outcomes.append(
                 Outcome(m.client, m.session, m.number, request.digest, seq, status, (*results,), session.name, wall_ns)
             )
+            recorded.append(_unanswered(outcomes[-1]) if is_unrecorded else outcomes[-1])
         if self._tracer:
-            self._tracer.foretell(seq, batch.digest, zip(batch.requests, outcomes, strict=False))
+            self._tracer.foretell(seq, batch.digest, zip(batch.requests, recorded, strict=False))
         return tuple(outcomes)
 
     def foresee(self, request: Authenticated[Request]) -> DiskCost | None:
@@ -187,7 +250,7 @@ class BatchExecutor:
         session = self.sessions.find(m)
         if _is_exempt(m, session):
             return DiskCost()
-        if session is None:
+        if session is None or not self.may_execute:
             return None
         dry_run = self.state.operations.scratch()
         before = dry_run.tally
@@ -235,6 +298,11 @@ class BatchExecutor:
         if (settings := self.state.in_force.settings) is not self._in_force[0]:
             self._in_force = settings, with_timeouts(self._parameters, settings)
         return self._in_force[1]
+
+    @property
+    def may_execute(self) -> bool:
+        """Whether the replica's release may execute the next batch: see `bft.governance.releases`."""
+        return self.state.in_force.may_execute
 
     @property
     def epoch_end(self) -> Seq | None:
@@ -290,6 +358,7 @@ class BatchExecutor:
     def adopt(self, seq: Seq) -> None:
         """The state is now the state of checkpoint ``seq``: continue from there."""
         self.last_executed, self._logged_bytes = seq, 0
+        self._recent_answers.clear()
         wall = self.state.records.get(SystemRecord.WALL_CLOCK) or b""
         clock = self.state.records.get(SystemRecord.AGREED_CLOCK) or b""
         self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
@@ -320,8 +389,13 @@ class BatchExecutor:
         if message.kind not in SERVICE_KINDS:
             return self._apply_admin_command(request, session, position=position), 1
         before = None if self._disk_costs is None else self.state.operations.tally
+        operations, is_unrecorded = self._first_run(message)
+        if is_unrecorded:
+            outcome = self._outcome(request, ReplyStatus.RESULT_DISCARDED, (), session.name)
+            self._record(request, session, outcome, position=position, before=before)
+            return outcome, len(operations)
         results, self._work = self.state.apply_all(
-            message.operations,
+            operations,
             client=message.client,
             client_name=session.name,
             seq=self.last_executed,
@@ -420,8 +494,10 @@ class BatchExecutor:
         ever.
         """
         m = request.message
-        return self._cached(request) or Outcome(
-            m.client, m.session, m.number, request.digest, 0, ReplyStatus.RESULT_DISCARDED, (), "", 0
+        return (
+            self._recent_answers.repeat(request.digest)
+            or self._cached(request)
+            or Outcome(m.client, m.session, m.number, request.digest, 0, ReplyStatus.RESULT_DISCARDED, (), "", 0)
         )
 
     def judge(self, request: Request) -> Disposition:
@@ -439,6 +515,11 @@ class BatchExecutor:
     ) -> Outcome:
         m, seq = request.message, self.last_executed
         return Outcome(m.client, m.session, m.number, request.digest, seq, status, results, name, self.wall_ns)
+
+
+def _unanswered(answer: Outcome) -> Outcome:
+    """What the state and the journal record in place of a query's answer."""
+    return structs.replace(answer, status=ReplyStatus.RESULT_DISCARDED, results=())
 
 
 def _is_exempt(request: Request, session: Session | None) -> bool:

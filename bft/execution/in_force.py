@@ -1,15 +1,21 @@
-"""What the members have decided, and execution obeys: the policy, the settings, the versions and the approved code."""
+"""What the members have decided, and execution obeys: the policy, the settings, the versions and the releases."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import cache
+from hashlib import sha256
 from typing import Final
 
+from bft.execution.own_release import OwnRelease, encode_declarations
 from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
 from bft.governance.policy import Policy
+from bft.governance.releases import Override, Releases, Successor
 from bft.governance.settings import encode_settings
 from bft.governance.versions import UnknownVersion, UpgradeCommand, Versions
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import NEWEST, RULES, Rules
+from bft.service import StateMachine
+from bft.service.typed import declarations_of
 from bft.state.store import Store
 from bft.state.system_records import SystemRecord, SystemRecords
 
@@ -20,6 +26,7 @@ class InForce:
     def __init__(self, store: Store, position: Position, calls: ServiceCalls) -> None:
         self._keys: Final = store.application
         self._position: Final = position
+        self._calls: Final = calls
         self._hooks: Final = calls.hooks
         self.records: Final = SystemRecords(store.system)
         self.policy = Policy()
@@ -27,7 +34,11 @@ class InForce:
         self.settings: Mapping[str, int] = {}  # that admin commands have set; replaced, never changed
         self._pending_settings: Mapping[str, int] | None = None  # in force after this batch
         self.known_versions = Versions(NEWEST, calls.service.version)  # by this code
-        self.code = ""  # the digest of the service's code, unless the service is built in
+        self.own = OwnRelease()
+        self.releases: Final = Releases(self.records)
+        self.may_execute = True  # with the own release; changes only between batches
+        self.on_release_change: Callable[[], None] = lambda: None  # after a batch, or when a state was adopted
+        self._judged: object = None
         self.versions = self.known_versions
         self._pending_versions: Versions | None = None  # in force after this batch
 
@@ -44,6 +55,7 @@ class InForce:
         """Continue with the decisions of an adopted state.  Raises UnknownVersion."""
         self._enforce(policy)
         self._use_settings(settings)
+        self.releases.load()
         self.use_versions(versions)
 
     # --- the policy
@@ -89,23 +101,30 @@ class InForce:
         self._pending_versions = command.versions
         self.records.put(SystemRecord.APPROVED_CODE, command.code.encode() or None)
 
+    @property
+    def is_upgrade_pending(self) -> bool:
+        return self._pending_versions is not None
+
     def use_pending_versions(self) -> None:
         """Put the upgrade of the batch that has just ended in force, if there was one.  Raises UnknownVersion."""
         if self._pending_versions is not None:
             self.use_versions(self._pending_versions)
+        elif self.own.code:
+            self._judge_release()
 
     def use_versions(self, versions: Versions) -> None:
-        """Execute by `versions` from now on.  Raises UnknownVersion, after which nothing may be executed."""
+        """Execute by `versions` from now on.  Raises UnknownVersion, after which nothing may be executed.
+
+        If the cluster binds its release, a replica with an older service stays up, but executes nothing.
+        """
         self.versions = versions
         self._pending_versions = None
-        if not self.known_versions.includes(versions):
+        if versions.bft > self.known_versions.bft:
             raise UnknownVersion(versions, self.known_versions)
         self._keys.rules = RULES[versions.bft]
-
-    @property
-    def approved_code(self) -> str:
-        """The digest of the service's code in the latest upgrade; "" if there was none."""
-        return (self.records.get(SystemRecord.APPROVED_CODE) or b"").decode()
+        if versions.service > self.known_versions.service and not self.is_bound:
+            raise UnknownVersion(versions, self.known_versions)
+        self._judge_release()
 
     def knows(self, command: bytes) -> bool:
         """Whether the upgrade names this very code, and versions that it knows; a malformed command changes nothing."""
@@ -113,4 +132,74 @@ class InForce:
             versions, code = UpgradeCommand.decode(command)
         except ValueError:
             return True
-        return self.known_versions.includes(versions) and code == self.code
+        if not self.known_versions.includes(versions):
+            return False
+        if RULES[min(versions.bft, NEWEST)].binds_release:
+            return code == self.own.code and not self.own.objections
+        return code == self.own.source_code
+
+    # --- the release
+
+    @property
+    def approved_code(self) -> str:
+        """The digest of the release in force; "" if neither the founding nor an upgrade has named one."""
+        return (self.records.get(SystemRecord.APPROVED_CODE) or b"").decode()
+
+    @property
+    def approved_codes(self) -> tuple[str, ...]:
+        """The digests of the release in force and of its approved successors."""
+        return (self.approved_code, *[successor.release.code for successor in self.releases.successors])
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether this is a replica that needs an approval for its release."""
+        return self.rules.binds_release and self.own != OwnRelease() and bool(self.approved_code)
+
+    def use_release(self, own: OwnRelease) -> None:
+        """Judge from now on whether this release may execute."""
+        self.own = own
+        self._judge_release()
+
+    def _judge_release(self) -> None:
+        own = self.own
+        if not self.is_bound:
+            self.may_execute = True
+        elif not self.known_versions.includes(self.versions) or own.objections:
+            self.may_execute = False
+        else:
+            is_approved = own.code in self.approved_codes or self._position.seq < own.approved_at
+            self.may_execute = is_approved or own.overridden_since is not None
+        judged = (self.versions, self.approved_codes, self.may_execute)
+        if judged != self._judged:
+            self._judged = judged
+            self.on_release_change()
+
+    def encoded_declarations(self, version: int) -> bytes:
+        """What the own release declares for a version of the service, as JSON."""
+        return _encoded_declarations(type(self._calls.service), version)
+
+    def statement_due(self, key: bytes) -> bytes | None:
+        """The subject of the READY that the replica with this key owes about its release; None if it owes none."""
+        own = self.own
+        if not (own.code and self.may_execute and self.is_bound):
+            return None
+        if own.overridden_since is not None and self.releases.overrides.get(key) != own.code:
+            return Override(own.code, own.overridden_since).encode()
+        successor = self.releases.successor(own.code)
+        if successor is None or key in successor.ready or self.obstacle_to(successor):
+            return None
+        return successor.release.encode()
+
+    def obstacle_to(self, successor: Successor) -> str:
+        """Why the own release, which is this successor, cannot take effect as it was approved; "" if it can."""
+        versions = successor.release.versions
+        if not self.known_versions.includes(versions):
+            return f"the release was approved for version {versions}, and this replica knows {self.known_versions}"
+        if sha256(self.encoded_declarations(versions.service)).digest() != successor.declarations_digest:
+            return "the release declares other operations, tables or defaults here than its proposal showed"
+        return ""
+
+
+@cache  # any client may ask, and pays only for the bytes
+def _encoded_declarations(service: type[StateMachine], version: int) -> bytes:
+    return encode_declarations(declarations_of(service, version))

@@ -11,6 +11,7 @@ from bft.execution.service_calls import checked_result, unchecked
 from bft.execution.workspace import Workspace
 from bft.rules.limits import OPERATION_WORK_MAX
 from bft.service import ReadContext, Service
+from bft.service.declarations import DECLARATIONS
 from bft.service.results import encode_ok
 from bft.service.store_hooks import Changes, Poll
 from bft.service.typed import DESCRIBE
@@ -29,6 +30,7 @@ class Reads:
         self._workspace: Final = workspace
         self._calls: Final = workspace.calls
         self._in_force: Final = workspace.in_force
+        self._own_queries: Final = {DESCRIBE: self._describe, DECLARATIONS: workspace.declared}
 
     # --- queries
 
@@ -59,7 +61,7 @@ class Reads:
         """Return the encoded answer to one read of `query_all`.  A Byzantine replica overrides this."""
         self._workspace.store.begin_query()
         return self._calls.guarded(
-            self._describe if operation == DESCRIBE else self._calls.service.query,
+            self._own_queries.get(operation, self._calls.service.query),
             (context, operation),
             check=checked_result,
             on_failure=self._failure_result,
@@ -138,7 +140,7 @@ class Reads:
         A proof has hashes of other records, from which a short value can be guessed, and a proof of absence has the
         neighbouring keys.  So the client needs the right to read every key.
         """
-        if not self.may_read_all_state(client_name):
+        if not (self._in_force.may_execute and self.may_read_all_state(client_name)):
             return False
         provable = self._calls.service.provable
         return self._calls.guarded(provable, (key,), check=bool, on_failure=lambda _: False, is_ordered=False)
@@ -172,6 +174,8 @@ class Reads:
     def nearly_full(self) -> list[tuple[str, str, int, int]]:
         """The first hundred limits that are half used up: see `StoreHooks.nearly_full`."""
         workspace = self._workspace
+        if not self._in_force.may_execute:
+            return []
 
         def first_limits() -> list[tuple[str, str, int, int]]:
             of_service = self._calls.hooks.nearly_full(workspace.read_view)

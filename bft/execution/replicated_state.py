@@ -56,8 +56,10 @@ class ReplicatedState:
         """Begin with this policy."""
         self.in_force.set_policy(policy)
 
-    def set_initial_versions(self, versions: Versions) -> None:
-        """Begin with these versions instead of the newest.  Raises UnknownVersion."""
+    def set_initial_versions(self, versions: Versions, release: str = "") -> None:
+        """Begin with these versions instead of the newest, and with this digest in force.  Raises UnknownVersion."""
+        if release:
+            self.records.put(SystemRecord.APPROVED_CODE, release.encode())
         self.in_force.use_versions(versions)
 
     def trace_writes(self, written: list[Write]) -> None:

@@ -21,7 +21,7 @@ class ServiceCalls:
     """Calls a service, and distinguishes the service's own failures from failures of this machine."""
 
     def __init__(self, service: StateMachine, blocks: Blocks) -> None:
-        self.service: Final = service
+        self.service = service  # a replay replaces it where another release took effect
         self.has_hooks: Final = isinstance(service, StoreHooks)
         self.hooks: Final = hooks_of(service)
         # Receives the service's exceptions, which clients never see.

@@ -37,6 +37,8 @@ class ServiceTimers:
     @property
     def due_ns(self) -> int | None:
         """When time alone changes the state, on the agreed clock; None if it never does."""
+        if not self._workspace.in_force.may_execute:
+            return None
         service_ns, events_ns = self._service_due_ns(), self._workspace.events.due_ns
         if service_ns is None:
             return events_ns

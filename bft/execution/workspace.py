@@ -9,8 +9,28 @@ from bft.execution.position import Position
 from bft.execution.service_calls import ServiceCalls
 from bft.service import Context, Grants, ReadContext, ReadWriteStore
 from bft.service.state_machine import ReadView
+from bft.state.keyspace import KeySpace
 from bft.state.store import Store
 from bft.state.system_records import SystemRecord, SystemRecords
+
+
+class _Atomic:
+    """See `Context.atomic`.  A timer is a record in the store, so it is undone with the writes."""
+
+    def __init__(self, keys: KeySpace, events: EventLog) -> None:
+        self._keys: Final = keys
+        self._events: Final = events
+
+    @uncounted
+    def __enter__(self) -> None:
+        self._writes = self._keys.savepoint()
+        self._emitted = self._events.savepoint()
+
+    @uncounted  # needs no more levels than `__enter__` had, so it cannot fail halfway
+    def __exit__(self, raised: type[BaseException] | None, *_: object) -> None:
+        if raised is not None:
+            self._keys.return_to(self._writes)
+            self._events.return_to(self._emitted)
 
 
 class Workspace:
@@ -23,7 +43,7 @@ class Workspace:
         self.calls: Final = calls
         self.keys: Final = store.application
         self.records: Final = SystemRecords(store.system)
-        self.events: Final = EventLog(calls.service, store.events)
+        self.events: Final = EventLog(calls, store.events)
         self.space_at_refusal: int | None = None  # the bytes that were left when the store last refused a write
         self._lent_keys: Final[ReadWriteStore] = self.keys if calls.has_hooks else UncountedStore(self.keys)
         self._emit: Final = self.events.emit if calls.has_hooks else uncounted(self.events.emit)
@@ -54,8 +74,10 @@ class Workspace:
             grants_of=self._grants_of,
             is_full=self.space_at_refusal is not None and self._space() <= self.space_at_refusal,
             version=self.in_force.versions.service,
+            suspended=self.in_force.policy.suspended,
             offset=position.offset + 1,
             emit=self._emit,
+            atomic=self._atomic,
         )
 
     def read_context(self, client: bytes, client_name: str) -> ReadContext:
@@ -71,7 +93,17 @@ class Workspace:
             grants=self.in_force.policy.of(client_name),
             is_full=self.space_at_refusal is not None and self._space() <= self.space_at_refusal,
             version=self.in_force.versions.service,
+            suspended=self.in_force.policy.suspended,
         )
+
+    def declared(self, context: ReadContext, _: bytes) -> bytes:
+        """Answer the query `DECLARATIONS`."""
+        encoded = self.in_force.encoded_declarations(context.version)
+        context.store.charge(len(encoded))
+        return encoded
+
+    def _atomic(self) -> "_Atomic":
+        return _Atomic(self.keys, self.events)
 
     def _grants(self, client_name: str) -> Grants | None:
         return self.in_force.policy.of(client_name)

@@ -16,6 +16,7 @@ from bft.governance.pending_commands import CommandKind, PendingCommand, Pending
 from bft.governance.policy import Policy, PolicyChange
 from bft.governance.ports import CertifiedClient, GovernedState, MemberKeys
 from bft.governance.reconfiguration import Reconfiguration
+from bft.governance.releases import Override, Published, ReleaseCommand, decode_files, digest_of, subject_of
 from bft.governance.revocations import Revocations
 from bft.governance.roll_call import BatchTime, RollCall, Spans
 from bft.governance.settings import encode_settings, validated_change
@@ -113,6 +114,8 @@ class AdminCommands:
         match decode_decision(operation):
             case ["list"]:
                 return pack_strict([at.clock_ns, *[proposal.digest for proposal in proposals]])
+            case ["publish", bytes(files)] if self._state.rules.binds_release:
+                return self._publish(files, member)
             case ["show", bytes(digest)]:
                 proposal = proposals.find(digest)
             case ["reject", bytes(digest), bytes(signature)]:
@@ -169,9 +172,11 @@ class AdminCommands:
         self._work += byte_work * len(proposal.command)
         match proposal.kind:
             case CommandKind.POLICY:
-                self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
+                self._state.policy.require_base_of(self._policy_change(proposal.command))
             case CommandKind.UPGRADE:
                 self._next_upgrade(proposal.command)
+            case CommandKind.RELEASE:
+                self._require_published(self._next_release(proposal.command).code)
             case CommandKind.SETTINGS:
                 validated_change(proposal.command, self._state.limit_bounds)
             case CommandKind.MEMBERS:
@@ -195,6 +200,8 @@ class AdminCommands:
     def on_ready(self, statement: Request, at: BatchTime, spans: Spans) -> None:
         """Execute a READY, which has no session: the request's signature says whose it is."""
         proposal = self.proposals.waiting.get(statement.operations[0])
+        if proposal is None and self.is_news_of_release(statement, at.wall_ns, spans):
+            self._on_release_statement(statement, at, spans)
         if proposal is None or proposal.roll_call is None or not proposal.is_open(at.clock_ns):
             return
         if (call := proposal.roll_call.answered(statement, at, spans)) != proposal.roll_call:
@@ -227,6 +234,8 @@ class AdminCommands:
                 self._state.set_policy(self._changed_policy(proposal.command))
             case CommandKind.UPGRADE:
                 self._state.upgrade(self._next_upgrade(proposal.command))
+            case CommandKind.RELEASE:
+                self._state.releases.approve(self._next_release(proposal.command), at)
             case CommandKind.SETTINGS:
                 self._state.change_settings(validated_change(proposal.command, self._state.limit_bounds))
             case CommandKind.MEMBERS:
@@ -251,6 +260,8 @@ class AdminCommands:
                 self.proposals.on_epoch_ending(applied, time_ns=at.clock_ns)
             case CommandKind.SETTINGS:
                 pass  # a proposal names its values, so it fits any state
+            case CommandKind.RELEASE:
+                pass  # nothing changes until the release takes effect
             case CommandKind.REVOKE | CommandKind.RESTORE:
                 pass  # never proposed
             case _:
@@ -265,7 +276,14 @@ class AdminCommands:
     def _changed_policy(self, change: bytes) -> Policy:
         """Raises ApplicationError."""
         self._work += self._prices.policy_byte * (len(self._state.policy.record) + len(change))
-        return self._state.policy.changed(PolicyChange.decode(change))
+        return self._state.policy.changed(self._policy_change(change))
+
+    def _policy_change(self, command: bytes) -> PolicyChange:
+        """Raises ApplicationError."""
+        change = PolicyChange.decode(command)
+        if change.has_suspension and not self._state.rules.suspends_operations:
+            raise RefusalKind.POLICY_CHANGE_MALFORMED.error()
+        return change
 
     def _next_upgrade(self, command: bytes) -> UpgradeCommand:
         """An upgrade is a step of the versions, or approves other code for the versions in force."""
@@ -273,11 +291,75 @@ class AdminCommands:
             wanted = UpgradeCommand.decode(command)
         except ValueError:
             raise RefusalKind.UPGRADE_MALFORMED.error() from None
+        if self._state.rules.binds_release and self._state.approved_code:
+            raise RefusalKind.UPGRADE_NEEDS_RELEASE.error()
         now = self._state.versions
         is_patch = wanted.versions == now and wanted.code not in ("", self._state.approved_code)
         if not (is_patch or wanted.versions.is_next_after(now)):
             raise RefusalKind.UPGRADE_NOT_NEXT.error(current=str(now), wanted=str(wanted.versions))
         return wanted
+
+    # --- releases
+
+    def _publish(self, files: bytes, member: str) -> bytes:
+        """The request itself is what the journal keeps."""
+        if not self._state.approved_code:
+            raise RefusalKind.RELEASE_NOT_BOUND.error()
+        self._work += self._prices.release_byte * len(files)
+        try:
+            code = digest_of(decode_files(files))
+        except ValueError:
+            raise RefusalKind.RELEASE_MALFORMED.error() from None
+        self._state.releases.publish(code, member=member, in_force=self._state.approved_code)
+        return pack_strict(Published(code, code == self._state.approved_code))
+
+    def _require_published(self, code: str) -> None:
+        if not self._state.releases.has_published(code, in_force=self._state.approved_code):
+            raise RefusalKind.RELEASE_NOT_PUBLISHED.error(code=code)
+
+    def _next_release(self, command: bytes) -> ReleaseCommand:
+        """A release may raise the service's version by any amount, and that of bft by one.
+
+        Approving the release in force once more withdraws the approval of its successors.
+        """
+        state = self._state
+        if not state.approved_code:
+            raise RefusalKind.RELEASE_NOT_BOUND.error()
+        if state.is_upgrade_pending:
+            raise RefusalKind.VOID_AFTER_UPGRADE.error()
+        try:
+            wanted = ReleaseCommand.decode(command)
+        except ValueError:
+            raise RefusalKind.RELEASE_MALFORMED.error() from None
+        if not wanted.versions.includes(state.versions) or wanted.versions.bft > state.versions.bft + 1:
+            raise RefusalKind.RELEASE_VERSIONS.error(current=str(state.versions), wanted=str(wanted.versions))
+        if (wanted.code, wanted.versions) == (state.approved_code, state.versions) and not state.releases.successors:
+            raise RefusalKind.RELEASE_IN_FORCE.error(code=wanted.code)
+        return wanted
+
+    def is_news_of_release(self, statement: Request, wall_ns: int, spans: Spans) -> bool:
+        """Whether a READY is a replica's recent statement about a release, and the state does not contain it yet."""
+        state = self._state
+        if not (state.rules.binds_release and state.approved_code) or state.is_upgrade_pending:
+            return False
+        return state.releases.counts(statement, *self._member_keys.replicas, wall_ns, spans)
+
+    def _on_release_statement(self, statement: Request, at: BatchTime, spans: Spans) -> None:
+        releases = self._state.releases
+        replicas, quorum = self._member_keys.replicas
+        subject = subject_of(statement)
+        if isinstance(subject, Override):
+            releases.note_override(statement.client, subject.code, replicas=replicas)
+            return
+        successor = next(each for each in releases.successors if each.release == subject)
+        call = successor.roll_call(replicas, quorum).answered(statement, at, spans)
+        if not call.is_complete:
+            releases.note_answer(successor, call)
+            return
+        self._state.upgrade(UpgradeCommand(successor.release.versions, successor.release.code))
+        releases.on_successor_in_force()
+        overtaken = [each for each in self.proposals if each.kind is CommandKind.RELEASE]
+        self._void(overtaken, RefusalKind.VOID_AFTER_UPGRADE)
 
 
 def _invalid_command() -> ApplicationError:

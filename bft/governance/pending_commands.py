@@ -45,6 +45,7 @@ class CommandKind(IntEnum):
     UPGRADE = 3  # `bft.governance.versions.UpgradeCommand`
     MEMBERS = 4  # `bft.proofs.changes.MemberChange`; ends the epoch
     SETTINGS = 6  # `bft.governance.settings`
+    RELEASE = 7  # `bft.governance.releases.ReleaseCommand`
     RESTORE = 15  # no command, but a line of the audit trail: `bft.governance.audit_trail.Restore`
 
 
@@ -267,7 +268,8 @@ def encode_decision(*words: str | bytes | int) -> bytes:
     """Return a request about proposals; the session names the member.
 
     `PendingCommand.proposing`, ("approve" or "second" or "reject", digest, signature) and ("show", digest) are answered
-    with the proposal's record.  ("list",) is answered with [agreed time, digest, ...].
+    with the proposal's record.  ("list",) is answered with [agreed time, digest, ...], and ("publish", files) with
+    `bft.governance.releases.Published`.
     """
     return pack_strict(words)
 

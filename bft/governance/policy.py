@@ -15,6 +15,7 @@ from bft.messagepack import pack_strict, unpack, unpack_bounded
 from bft.rules.limits import POLICY_BYTES_MAX, POLICY_KEY_BYTES_MAX, QUOTAS_MAX, STORE_BYTES_MAX, STORE_LIMIT_MAX
 from bft.rules.refusals import RefusalKind
 from bft.service import ApplicationError, Grants
+from bft.service.canonical import NAME
 from bft.service.grants import ACCESSES, ROOT, Range
 from bft.state.quotas import Limits
 from bft_crypto.names import NAME_LENGTH_MAX, is_member_name, is_name, member_of, prefix_of
@@ -28,6 +29,7 @@ _GRANTS_MAX: Final = 4096  # names with cached grants
 # ("grant", name, role)                 the name `north/*` stands for all clients of north
 # ("read-journal", name)                likewise; the name may read all that ever happened
 # ("quota", prefix, bytes, keys)        None: any number
+# ("suspend", name)                     the service's operation, query or timer with this name is not executed
 Rule: TypeAlias = tuple[Any, ...]
 
 
@@ -37,6 +39,10 @@ class PolicyChange(NamedTuple):
     revision: int  # of the policy that the change is for: the change fits no other, and so is applied once at most
     removed: tuple[Rule, ...]
     added: tuple[Rule, ...]
+
+    @property
+    def has_suspension(self) -> bool:
+        return any(rule[0] == "suspend" for rule in (*self.removed, *self.added))
 
     def encode(self) -> bytes:
         return pack_strict(self)
@@ -73,6 +79,7 @@ class Policy:
         self.roles: Final[dict[str, list[tuple[Range, str]]]] = {role: [] for (role,) in of_kind["role"]}
         self.holders: Final[dict[str, list[str]]] = {}  # the roles of each name
         self.journal_readers: Final = frozenset([name for (name,) in of_kind["read-journal"]])
+        self.suspended: Final = frozenset([name for (name,) in of_kind["suspend"]])
         self._grants: dict[str, Grants] = {}
         self._of_roles: dict[frozenset[str], Grants] = {}  # shared, because a member issues any number of names
         for role, access, start, end in of_kind["permit"]:
@@ -191,6 +198,9 @@ def require_rule(rule: Any) -> Rule:
             counts = [count for count in (size, keys) if count is not None]
             is_valid = len(prefix) <= POLICY_KEY_BYTES_MAX and bool(counts) and all(map(_is_count, counts))
             refusal = RefusalKind.RULE_QUOTA
+        case ("suspend", str(name)):
+            is_valid = NAME.fullmatch(name) is not None
+            refusal = RefusalKind.RULE_SUSPENSION
         case _:
             raise RefusalKind.POLICY_CHANGE_MALFORMED.error()
     if not is_valid:

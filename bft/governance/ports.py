@@ -6,6 +6,7 @@ from typing import NamedTuple, Protocol
 from bft.bounds import Bounds
 from bft.errors import ApplicationError
 from bft.governance.policy import Policy
+from bft.governance.releases import Releases
 from bft.governance.versions import UpgradeCommand, Versions
 from bft.protocol.messages import ClientKey, Digest
 from bft.rules.versions import Rules
@@ -39,6 +40,11 @@ class MemberKeys(Protocol):
 
     @property
     def member_count(self) -> int: ...
+
+    @property
+    def replicas(self) -> tuple[tuple[bytes, ...], int]:
+        """The keys of the replicas, and how many of them are a quorum."""
+        ...
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         """None when the certificate does not admit the client's key at ``time_ns``."""
@@ -109,7 +115,15 @@ class GovernedState(Protocol):
 
     @property
     def approved_code(self) -> str:
-        """The digest of the service's code in the latest upgrade."""
+        """The digest of the release in force; "" if neither the founding nor an upgrade has named one."""
+        ...
+
+    @property
+    def releases(self) -> Releases: ...
+
+    @property
+    def is_upgrade_pending(self) -> bool:
+        """Whether this batch already has an upgrade."""
         ...
 
     def upgrade(self, command: UpgradeCommand) -> None:

@@ -21,6 +21,7 @@ class CertifiedMemberKeys:
         self._authorities = {authority.public_raw: authority for authority in cluster.authorities}
         self.threshold = cluster.threshold
         self.member_count = len(cluster.members)
+        self.replicas = cluster.replica_keys, Quorums.of(len(cluster.replicas)).quorum
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         try:

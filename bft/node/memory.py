@@ -11,6 +11,7 @@ from bft.codec.auth import VERIFIED_BYTES_MAX
 from bft.core.equivocation import NEW_VIEWS_MAX, VIEW_CHANGES_MAX
 from bft.core.held_batches import REQUEST_ID
 from bft.core.memory import answer_bytes_max, early_proposal_bytes_max, sizes_max, step_bytes_max
+from bft.execution.query_answers import query_bytes_max
 from bft.execution.sessions import session_bytes_max
 from bft.protocol import footprint
 from bft.protocol.parameters import Parameters
@@ -81,4 +82,5 @@ def _step_bytes(limits: Parameters, tenants: int) -> int:
     batches = max(answer_bytes_max(limits), 2 * footprint.of_batch_max(limits))
     within_cost = limits.batch_cost_max // RESULT_BYTE_COST + limits.result_bytes_max + RESULT_BYTES_MAX
     results = within_cost + min(tenants, limits.batch_requests_max) * 2 * SMALL
-    return batches + step_bytes_max(limits) + RECORDED_BYTES_MAX + results + max(results, _OPERATION_BYTES)
+    executing = results + max(results, _OPERATION_BYTES) + query_bytes_max(limits, tenants)
+    return batches + step_bytes_max(limits) + RECORDED_BYTES_MAX + executing

@@ -14,6 +14,7 @@ import structlog
 from bft.codec import EpochProofs, Examine, Limits, encode_frame
 from bft.codec.auth import Authenticator, KeySigner, VerifiedStatements
 from bft.config import ClusterConfig, ReplicaConfig
+from bft.config.release_import import LoadedService
 from bft.config.runtime import runtime_of
 from bft.core import effects as fx
 from bft.core.effects import Effect
@@ -38,19 +39,20 @@ from bft.node.monitoring.phases import Phase
 from bft.node.monitoring.status import StatusReport
 from bft.node.monitoring.timeline import Timeline
 from bft.node.recovery import recover
+from bft.node.release_keeper import ReleaseKeeper
 from bft.node.roll_call import RollCaller
 from bft.node.scrub import Scrubber
 from bft.node.service_watch import ServiceWatch
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.proofs.state_proof import StateProof
-from bft.protocol.messages import CheckpointCertificate, DiskRoom, Seq
+from bft.protocol.messages import Authenticated, CheckpointCertificate, DiskRoom, Request, Seq
 from bft.protocol.parameters import MS
 from bft.rounds.epoch_end import Succession
 from bft.rounds.greeting import client_refusal, peer_refusal
 from bft.rounds.ports import JournalPorts, Ports
 from bft.rounds.rounds import Rounds
 from bft.service import StateMachine
-from bft.service.loader import ServiceNotFound, load_service
+from bft.service.loader import ServiceNotFound
 from bft.state.snapshot import Snapshot
 from bft.storage.directory import DataDirectory, Recovered
 from bft.storage.recent_results import RecentResults
@@ -117,11 +119,12 @@ class Node:
         identity: OwnIdentity | None = None,
         epochs: Epochs | None = None,
         handoff: EpochHandoff | None = None,
+        code: LoadedService | None = None,
     ) -> None:
         """Read keys, load the service, recover.  Raises the errors of `bft.errors`; needs a running event loop.
 
         `epochs` end with that of `config.cluster`.  `handoff` is there if the epoch before ended in this process just
-        now.
+        now.  `code` is the service, if this process has loaded it already.
         """
         self.config: Final = config
         cluster = config.cluster
@@ -131,7 +134,8 @@ class Node:
         limits = Limits.of(cluster.parameters)
         self._epochs = epochs or Epochs((cluster,))
         self._handoff = handoff
-        self._state = _new_state(cluster, make_state) if handoff is None else handoff.state
+        code = code or load_code(config)
+        self._state = _new_state(cluster, code, make_state) if handoff is None else handoff.state
         self.executor: Final = BatchExecutor(cluster.parameters, CertifiedMemberKeys(cluster), self._state)
         verified = VerifiedStatements()
         self.data, recovered = _open_data(config, handoff, limits)
@@ -143,8 +147,10 @@ class Node:
             state=self._state,
             wal=self.data.batches,
         )
+        saved = 0 if recovered is None or recovered.saved is None else recovered.saved.certificate.seq
+        self._releases = ReleaseKeeper(code, self._state, config.data, saved=saved)
         if handoff is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
-            self._state.set_initial_versions(cluster.versions)
+            self._state.set_initial_versions(cluster.versions, cluster.release)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
         self._schedule = Schedule(self._run_round)
         self.wake: Final = self._schedule.wake
@@ -153,7 +159,6 @@ class Node:
         self._free_memory = FreeMemory()
         self._disk = DataDisk(self.data, self._on_synced, self._on_truncated)
         self._disk_keeper = DiskKeeper(self.data, self._state)
-        self.defragment: Final = self._disk_keeper.ask_to_defragment
         self.member: Final = cluster.replicas[config.id].member
         authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
         journal = JournalPorts(
@@ -178,10 +183,9 @@ class Node:
             follow=self._follow,
         )
         self._roll_caller = RollCaller(config, identity, partial(self.rounds.readiness.submit, config.id))
-        self.say_ready: Final = self._roll_caller.say_ready
         self._scrubber = Scrubber(self._state, self.data.snapshots)
-        runtime = runtime_of(cluster.service)
-        self._state.in_force.code = "" if runtime is None else runtime.code
+        self.key: Final = identity.key.public.raw
+        runtime = runtime_of(code.release)
         self.watch: Final = ServiceWatch(self._state, None if runtime is None else config.data)
         place = None if self.data.snapshots is None else config.data
         self._results = RecentResults(place, cluster.parameters.checkpoint_interval, runtime)
@@ -189,6 +193,7 @@ class Node:
         self._status = StatusReport(
             config=config,
             runtime=runtime,
+            releases=self._releases,
             core=self.core,
             executor=self.executor,
             data=self.data,
@@ -220,6 +225,7 @@ class Node:
             _log.info("recovered", snapshot=saved, records=records, last_executed=core.last_executed, view=core.view)
         core.repeat_early_replies()
         self._results.end_replay()
+        self._releases.start()
         if self.core.last_executed < config.cluster.parameters.begins.seq:
             self.executor.admin_commands.load()  # an earlier epoch's state says who may see the status
 
@@ -312,6 +318,15 @@ class Node:
         has_replica = any(replica.member == member for replica in self.config.cluster.replicas)
         return examine(question, self._results, self._state, name, has_replica=has_replica)
 
+    def defragment(self) -> None:
+        self._disk_keeper.ask_to_defragment()
+
+    def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
+        return self._roll_caller.say_ready(proposal)
+
+    def sign_statement(self, subject: bytes) -> Authenticated[Request]:
+        return self._roll_caller.sign_statement(subject)
+
     def ask_newcomers(self, proposal: PendingCommand) -> None:
         self._roll_caller.ask_newcomers(proposal, self._state.in_force.versions)
 
@@ -380,9 +395,17 @@ def _open_data(
     return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits)
 
 
-def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedState:
+def load_code(config: ReplicaConfig) -> LoadedService:
+    """Import the service from its release.  Raises ConfigurationError."""
     try:
-        service = load_service(cluster.service, cluster.service_options)
+        return LoadedService(config.cluster.service, parent=config.data)
+    except ServiceNotFound as error:
+        raise ConfigurationError(f"cluster.toml: {error}") from error
+
+
+def _new_state(cluster: ClusterConfig, code: LoadedService, make_state: StateFactory) -> ReplicatedState:
+    try:
+        service = code.create(cluster.service_options)
     except ServiceNotFound as error:
         raise ConfigurationError(f"cluster.toml: {error}") from error
     state = make_state(service)

@@ -58,9 +58,12 @@ class RollCaller:
             event = "a change of members waits: copy the replica's certificate from `bft member rotate ca`"
             self._warnings.warn("own", event, reason=reason)
             return None
-        return KeySigner(key, config.cluster.domain).sign(
-            ready_statement(key.public.raw, proposal.digest, time.time_ns())
-        )
+        return self.sign_statement(proposal.digest)
+
+    def sign_statement(self, subject: bytes) -> Authenticated[Request]:
+        key = self._identity.key
+        statement = ready_statement(key.public.raw, subject, time.time_ns())
+        return KeySigner(key, self._config.cluster.domain).sign(statement)
 
     def ask_newcomers(self, proposal: PendingCommand, versions: Versions) -> None:
         """Begin to ask the new replicas that the call lacks."""

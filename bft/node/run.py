@@ -6,8 +6,8 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
@@ -26,7 +26,7 @@ from bft.node import logs
 from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.identity import OwnIdentity
 from bft.node.monitoring.server import MonitoringServer
-from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory
+from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory, load_code
 from bft.node.non_member import NonMember
 from bft.node.service_watch import STACK_SIGNAL
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
@@ -117,6 +117,11 @@ async def serve(
 
     Raises the BftError, the StateDamage or the bug that stopped the replica.
     """
+    with closing(load_code(config)) as code:
+        await _serve_epochs(config, partial(Node, make_replica=make_replica, make_state=make_state, code=code))
+
+
+async def _serve_epochs(config: ReplicaConfig, new_node: Callable[..., Node]) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -124,7 +129,7 @@ async def serve(
     epochs = known_epochs(config)
     identity = OwnIdentity(config)
     key = identity.key.public.raw
-    make_node = partial(Node, make_replica=make_replica, make_state=make_state, identity=identity)
+    make_node = partial(new_node, identity=identity)
     handoff: EpochHandoff | None = None
     if not gc.get_freeze_count():
         gc.freeze()  # the modules are permanent; a node is not

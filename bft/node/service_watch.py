@@ -32,7 +32,7 @@ from bft.service.typed import timer_in
 STACK_SIGNAL: Final = signal.SIGUSR2  # makes a replica log where it is, even if the service blocks all threads
 EXECUTING: Final = "executing"  # in the data directory: what the service is doing, in case the process ends there
 # All replicas, because one that has not got to the request yet would meet it with the old code.
-CORRECT_FIRST: Final = "first let the service refuse it, and then `bft cluster restart --together`"
+CORRECT_FIRST: Final = "first let the service refuse it, and then `bft cluster restart --together --override`"
 _RECORD_BYTES: Final = 256  # overwritten in place, so that a full disk does not matter
 _IDLE: Final = bytes(_RECORD_BYTES)
 _LOOK_S: Final = 0.5

@@ -14,6 +14,7 @@ The result depends on the set of backups alone, and not on their order.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
@@ -82,11 +83,11 @@ def replay(
     if archive is not None and snapshot is not None:
         require_same_journal(archive, checkpoint, snapshot)
     if last > checkpoint:
-        run = Reexecution(epochs, blocks, snapshot, checkpoint)
-        for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):
-            if not _execute(run, batch):
-                break
-            progress(run.seq - checkpoint, last - checkpoint)
+        with closing(Reexecution(epochs, blocks, snapshot, checkpoint)) as run:
+            for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):
+                if not _execute(run, batch):
+                    break
+                progress(run.seq - checkpoint, last - checkpoint)
         snapshot, seq, is_over = run.finish(), run.seq, run.is_at_end_of_epoch
     if snapshot is None:
         raise VerificationFailed("no backup has a state, or the cluster's first batch: add another replica's backup")

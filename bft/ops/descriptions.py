@@ -9,11 +9,11 @@ from typing import Final, assert_never
 from bft.config import ClusterConfig
 from bft.config.cards import Card
 from bft.config.policy import key_text, keys_text, size_text
-from bft.config.runtime import code_digest
 from bft.errors import InvalidMessage
 from bft.governance.audit_trail import Restore
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.policy import Policy, PolicyChange, Rule
+from bft.governance.releases import ReleaseCommand
 from bft.governance.roll_call import RollCall
 from bft.governance.versions import UpgradeCommand
 from bft.invariants import invariant
@@ -21,8 +21,10 @@ from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.ops.founding import risks, shared_addresses
 from bft.ops.policy_effects import policy_effects, waiting_rights
+from bft.ops.releases import describe_changes, installed_release
 from bft.ops.settings import describe_settings
 from bft.proofs.changes import MemberChange
+from bft.service.declarations import Declarations
 from bft.service.results import NotOk, decode_result
 
 ID_BYTES: Final = 20  # so that no member can make two proposals with the same id
@@ -43,6 +45,11 @@ def describe_command(kind: CommandKind, command: bytes) -> list[str]:
             versions, code = UpgradeCommand.decode(command)
             with_code = f", with the code {code}" if code else ""
             lines = [f"execute by version {versions} from now on{with_code}"]
+        case CommandKind.RELEASE:
+            release = ReleaseCommand.decode(command)
+            lines = [
+                f"approve the release {release.code}; once a quorum runs it, execute by version {release.versions}"
+            ]
         case CommandKind.RESTORE:
             old = Restore(*unpack(command))
             lines = [
@@ -75,6 +82,8 @@ def _about_rule(rule: Rule) -> str:
             return f"grant of the role {role} to {name}"
         case ("read-journal", name):
             return f"right of {name} to read the whole journal"
+        case ("suspend", name):
+            return f"suspension of the service's {name}"
         case ("quota", prefix, size, keys):
             limits = ([] if size is None else [size_text(size)]) + ([] if keys is None else [f"{keys} keys"])
             return f'quota of "{key_text(prefix)}*": {", ".join(limits)}'
@@ -167,13 +176,17 @@ def reason_of(proposal: PendingCommand) -> str:
     return proposal.reason.decode(errors="replace")
 
 
-def effects_of(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, policy: Policy) -> list[str]:
-    """What an open proposal would do to the present epoch and to the policy in force."""
+def effects_of(
+    proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, policy: Policy, declared: Declarations | None = None
+) -> list[str]:
+    """What an open proposal would do to the present epoch, and to the policy and the declarations in force."""
     members = [member.name for member in cluster.members]
     if not proposal.is_open(time_ns):
         return []
     if proposal.kind is CommandKind.POLICY:
         return policy_effects(policy, PolicyChange.decode(proposal.command), members)
+    if proposal.kind is CommandKind.RELEASE and declared is not None:
+        return [plain(line) for line in describe_changes(ReleaseCommand.decode(proposal.command), declared)]
     if proposal.kind is not CommandKind.MEMBERS:
         return []
     try:
@@ -190,8 +203,13 @@ def effects_of(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, p
     return found
 
 
-def summary(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, policy: Policy) -> str:
-    """Several lines with everything that an approval is for.  The effects come last, next to the question."""
+def summary(
+    proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, policy: Policy, declared: Declarations | None = None
+) -> str:
+    """Several lines with everything that an approval is for.  The effects come last, next to the question.
+
+    `declared` are the declarations in force, with which those of a proposed release are compared.
+    """
     what = describe_command(proposal.kind, proposal.command)
     what += describe_command(CommandKind.POLICY, proposal.policy) if proposal.policy else []
     lines = [f"proposal {identifier(proposal)} of {', '.join([proposal.proposer, *proposal.seconders])}"]
@@ -199,24 +217,26 @@ def summary(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig, poli
     lines.append("  what:      " + f"\n{_INDENT}  ".join(what))
     if proposal.kind is CommandKind.UPGRADE and (code := UpgradeCommand.decode(proposal.command).code):
         lines.append(f"  code:      {_about_code(code, cluster.service)}")
+    if proposal.kind is CommandKind.RELEASE:
+        lines.append(f"  code:      {_about_code(ReleaseCommand.decode(proposal.command).code, cluster.service)}")
     lines.append(f"  approved:  {', '.join(proposal.approvals)}")
     lines += [f"  against:   {', '.join(proposal.against)}"] if proposal.against else []
     lines.append(f"  state:     {state(proposal, time_ns, cluster)}")
-    if found := effects_of(proposal, time_ns, cluster, policy):
+    if found := effects_of(proposal, time_ns, cluster, policy, declared):
         lines.append("  effects:   " + f"\n{_INDENT}".join(found))
     return "\n".join(lines)
 
 
 def _about_code(code: str, service: str) -> str:
     """Whether the approver has the very code that the proposal names."""
-    here = code_digest(service)
-    if not here:
+    here = installed_release(service)
+    if here is None:
         return f"NOT CHECKED: {service} is not on this machine's PYTHONPATH"
-    return (
-        f"the same as {service} on this machine"
-        if here == code
-        else f"NOT THE SAME as {service} on this machine, {here}"
-    )
+    if code == (here.digest or here.source_digest):
+        return f"the same as {service} on this machine"
+    if code == here.source_digest:
+        return f"the same Python source as {service} on this machine; this digest does not cover its other files"
+    return f"NOT THE SAME as {service} on this machine, {here.digest or here.source_digest}"
 
 
 def moment(time_ns: int) -> str:

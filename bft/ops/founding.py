@@ -15,23 +15,26 @@ from typing import Final
 from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, load_cluster, read_file
 from bft.config.cards import SUFFIX, Card, CardReplica
 from bft.config.members import validate_members
+from bft.config.release import Release
+from bft.config.release_import import loaded
 from bft.config.replica import FIRST_START
 from bft.config.settings import Option, chosen_parameters
 from bft.config.table import read_toml
 from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage
 from bft.governance.policy import Policy, Rule
-from bft.governance.versions import FIRST, Versions
+from bft.governance.versions import FIRST, Versions, is_code_digest
 from bft.kv import prefix_end
 from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.directory import CA_DIRECTORY, CLUSTER_FILE, replica_directory, replicas_by_key
 from bft.ops.provisioning import MemberPlan, create_atomically, listen_settings, write_member
+from bft.ops.releases import installed_release, keep
 from bft.ops.settings import check_service_options
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import KNOWN_EPOCHS, load_epochs, store_beside
 from bft.protocol.parameters import ORIGIN, Parameters
-from bft.rules.versions import NEWEST
-from bft.service.loader import KEY_VALUE, ServiceNotFound, parts_of, service_class
+from bft.rules.versions import NEWEST, RULES
+from bft.service.loader import KEY_VALUE, ServiceNotFound, parts_of
 from bft.storage.backup import write_genesis
 from bft.storage.files import sync_directory
 from bft_crypto import files
@@ -62,7 +65,7 @@ class Terms:
     """Everything that the founders agree on, beside their cards."""
 
     name: str | None = None  #: None: the directory's for one member, "consortium" for several
-    service: str = KEY_VALUE
+    service: str = KEY_VALUE  #: "package.module:Class", with "@DIGEST" if the release is not installed here
     threshold: int | None = None  #: None: more than half of the members
     policy: Policy | None = None  #: None: see `default_policy`
     protocol: Mapping[str, Option] = field(default_factory=dict)  #: first values of `[protocol]`
@@ -100,6 +103,9 @@ def found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfig
 
 
 def _found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfig:
+    release = _first_release(terms)
+    if release is not None:
+        terms = replace(terms, service=f"{terms.service}@{release.digest}")
     config = configuration(cards, terms)
     if terms.genesis is None:
         check_service_options(config.service, config.service_options)
@@ -116,8 +122,29 @@ def _found(directory: Path, cards: Sequence[Card], terms: Terms) -> ClusterConfi
         elif terms.genesis is not None:
             write_genesis(first := path / "genesis", terms.genesis.blocks)
     _name_by_number(directory, local)
+    if release is not None:
+        keep(directory, release)
     files.replace(directory / CLUSTER_FILE, text, mode=0o644)
     return load_cluster(directory)
+
+
+def _first_release(terms: Terms) -> Release | None:
+    """The installed release, if the founding has to name one and the terms do not.  Raises ConfigurationError."""
+    rules = RULES.get(NEWEST if terms.versions is None else terms.versions.bft, RULES[NEWEST])
+    if terms.genesis is not None or terms.service == KEY_VALUE or "@" in terms.service or not rules.binds_release:
+        return None
+    if installed_release(terms.service) is None:
+        raise ConfigurationError(
+            f"{terms.service} is not installed, and the founding names its release: put it on PYTHONPATH, or add the "
+            f"digest that `bft release` prints, as in --service {terms.service}@DIGEST"
+        )
+    try:
+        with loaded(terms.service) as code:
+            if code.objections:
+                raise ConfigurationError(code.objections[0])
+            return code.release
+    except ServiceNotFound as error:
+        raise ConfigurationError(str(error)) from error
 
 
 def join(directory: Path, source: Path) -> ClusterConfig:
@@ -201,8 +228,11 @@ def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
         raise ConfigurationError(f'"{name}" can be no cluster\'s name: use 1 to {_NAME_MAX} of A-Z a-z 0-9 . _ -')
     if unproven := [member for member, replica in offers if not replica.is_held_by(member)]:
         raise ConfigurationError(f"the card of {unproven[0]} does not prove that somebody holds its replica's key")
+    service, at, release = terms.service.partition("@")
+    if at and not is_code_digest(release):
+        raise ConfigurationError(f"{terms.service}: expected the 40 digits of a release's digest after the @")
     try:
-        parts_of(terms.service)  # the service need not be installed on this machine
+        parts_of(service)
         validate_members(members, replicas, threshold)
     except (ServiceNotFound, ValueError) as error:
         raise ConfigurationError(str(error)) from error
@@ -212,7 +242,8 @@ def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
     config = ClusterConfig(
         cluster=name,
         epoch=0,
-        service=terms.service,
+        service=service,
+        release=release,
         members=members,
         replicas=replicas,
         parameters=replace(parameters, n=len(replicas), begins=ORIGIN),
@@ -284,7 +315,8 @@ def require_distinct_addresses(replicas: Sequence[ReplicaEntry]) -> None:
 def newest_versions(service: str) -> Versions:
     """The versions of execution that this machine's code knows."""
     try:
-        return Versions(NEWEST, service_class(service).version)
+        with loaded(service.partition("@")[0]) as code:
+            return Versions(NEWEST, code.cls.version)
     except ServiceNotFound:  # the service is installed only on the replicas' machines
         return Versions(NEWEST, 1)
 

@@ -22,6 +22,7 @@ from bft.ops.directory import ClusterDirectory
 from bft.ops.lifecycle import NotReady, check_alive, check_settings, start
 from bft.ops.progress import Report, ignore
 from bft.ops.repair import accept_results
+from bft.ops.rolling_restart import override_all, release_to_override
 from bft.ops.status.observation import check_certificate, observe
 from bft_crypto.certificates import Role
 
@@ -35,7 +36,10 @@ def restart_accepting(cluster: ClusterDirectory, *, timeout_s: float, report: Re
     """Restart the local replicas, whatever their replay gives, and wait until they answer.  Raises BftError."""
     replicas = cluster.select(None)
     check_settings(cluster, replicas)
+    unapproved = release_to_override(cluster, replicas, observe(cluster), is_allowed=True)
     launcher.stop([cluster.replica(replica) for replica in replicas], grace_s=_GRACE_S)
+    if unapproved is not None:
+        override_all(cluster, replicas, unapproved, report)
     for replica in replicas:
         accept_results(cluster.replica(replica))
     launches = {replica: start(cluster, replica) for replica in replicas}

@@ -11,12 +11,13 @@ from typing import Final, NamedTuple
 from bft.config import Address, load_cluster, load_replica
 from bft.config.first_values import first_values
 from bft.core.quorum import Quorums
-from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed
+from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed, ServiceError
 from bft.ops import launcher
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replicas_by_key
 from bft.ops.progress import Report, ignore
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, fetch_json, observe
+from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings
 from bft.ops.status.replica_status import read_identity
 from bft.proofs.epochs import load_epochs
 from bft.rounds.greeting import differences_between
@@ -55,11 +56,12 @@ def bring_up(
     behaviours: Mapping[int, str] | None = None,
     timeout_s: float = 30.0,
     report: Report = ignore,
+    environment: Mapping[str, str] | None = None,
 ) -> Verdict | None:
     """Start `replica`, or all local replicas, and wait until each answers. A running replica is left alone.
 
-    If all replicas of the cluster are started, the cluster must also make progress. Raises ConfigurationError,
-    EnvironmentFailure, Removed, ReplicaStopped or NotReady.
+    If all replicas of the cluster are started, the cluster must also make progress. `environment` is added to
+    the replicas'. Raises ConfigurationError, EnvironmentFailure, Removed, ReplicaStopped, NotReady or ServiceError.
     """
     if replica is None and not cluster.local and _start_joining(cluster, report):
         return None
@@ -67,7 +69,7 @@ def bring_up(
     check_settings(cluster, replicas)
     launches = {}
     for number in replicas:
-        launches[number] = launch = start(cluster, number, (behaviours or {}).get(number))
+        launches[number] = launch = start(cluster, number, (behaviours or {}).get(number), environment)
         state = "runs already" if launch.already_running else "started"
         report(f"replica {number} {state}, pid {launch.process.pid}")
     n = len(cluster.config.replicas)
@@ -80,7 +82,10 @@ def bring_up(
         observations = observe(cluster, replicas)
         waiting = still_waiting(observations, peers_needed, launches)
         verdict = judge(observations, cluster.config.parameters) if is_whole else None
+        is_behind = not waiting and _check_release(cluster, observations)
         if not waiting and (verdict is None or verdict.progress):
+            if is_behind:
+                report("a replica has missed the approval of its release, and executes from the next checkpoint on")
             return verdict
         if waiting and (now := ClusterDirectory.open(cluster.directory)).config.epoch > cluster.config.epoch:
             report(f"the members have changed meanwhile: this is epoch {now.config.epoch}")
@@ -106,6 +111,20 @@ def bring_up(
                 log_tail=log_tail(cluster, number, launches[number]),
             )
         time.sleep(_POLL_S)
+
+
+def _check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> bool:
+    """Whether a started replica executes nothing until it has a newer state.  Raises ServiceError if none will help."""
+    idle = [o for o in started if is_idle_for_release(o)]
+    if not idle:
+        return False
+    everyone = observe(cluster)
+    quorums = Quorums.of(len(everyone))
+    approved = approved_releases([o for o in everyone if o.reachable and not is_idle_for_release(o)], quorums)
+    if approved and all(o.get("release")["code"] in (approved.in_force, *approved.successors) for o in idle):
+        return True
+    findings = release_findings(idle, quorums)
+    raise ServiceError(f"the replicas are running, but {findings[0]}")
 
 
 def _start_joining(cluster: ClusterDirectory, report: Report) -> list[Path]:
@@ -186,15 +205,17 @@ def check_settings(cluster: ClusterDirectory, replicas: Sequence[int]) -> None:
             )
 
 
-def start(cluster: ClusterDirectory, replica: int, behaviour: str | None = None) -> launcher.Launch:
+def start(
+    cluster: ClusterDirectory, replica: int, behaviour: str | None = None, environment: Mapping[str, str] | None = None
+) -> launcher.Launch:
     """Start a replica, unless it is running. Raises EnvironmentFailure if `behaviour` is for a running replica."""
     directory = cluster.replica(replica)
     if behaviour is None:
-        return launcher.start(directory)
+        return launcher.start(directory, settings=environment)
     if launcher.find(directory) is not None:
         stop = f"bft cluster down {quote(str(cluster.directory))} --replica {replica}"
         raise EnvironmentFailure(f"replica {replica} runs already, without this behaviour: stop it first, `{stop}`")
-    return launcher.start(directory, BYZANTINE_MODULE, ("--behaviour", behaviour))
+    return launcher.start(directory, BYZANTINE_MODULE, ("--behaviour", behaviour), environment)
 
 
 def check_alive(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> None:

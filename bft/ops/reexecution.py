@@ -1,17 +1,22 @@
 """Executes batches as a replica does, without a cluster and across epochs: for a restore, and for a replay."""
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from bft.config.release import Release
+from bft.config.release_import import LoadedService
 from bft.errors import ConfigurationError, Outdated
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.versions import UnknownVersion
+from bft.governance.versions import UnknownVersion, Versions
 from bft.node.member_keys import CertifiedMemberKeys
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Batch, Seq
-from bft.service.loader import ServiceNotFound, load_service
+from bft.rules.versions import NEWEST
+from bft.service import Service, StateMachine
+from bft.service.loader import KEY_VALUE, ServiceNotFound
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft_crypto.merkle import Edge
@@ -20,7 +25,8 @@ from bft_crypto.merkle import Edge
 class Reexecution:
     """Goes on from the checkpoint `seq`, whose state `base` is in `blocks`; None: the empty state of a new cluster.
 
-    `service` is executed in place of the cluster's own, by the versions that the state has in force.  Raises BftError.
+    `service` is executed in place of the cluster's own, by the versions that the state has in force.  The code is
+    that of `use_release`, by default the installed one.  Call `close` at the end.  Raises BftError.
     """
 
     def __init__(self, epochs: Epochs, blocks: Blocks, base: Snapshot | None, seq: Seq, service: str = "") -> None:
@@ -32,20 +38,46 @@ class Reexecution:
         self._begins: Final = {each.parameters.begins.seq: each.parameters.begins.root for each in epochs.configs}
         self.bug: BaseException | None = None  # the first that the service raised in the last batch
         self._written = b"", b""
-        try:
-            self.state: Final = ReplicatedState(load_service(self.service, self.config.service_options))
-        except ServiceNotFound as error:
-            raise ConfigurationError(f"the batches after {seq} have to be executed, but {error}") from error
+        self.code: LoadedService | None = None
+        self._release: Release | None = None
+        is_built_in = self.service == KEY_VALUE
+        self.state: Final = ReplicatedState(self._load(None) if is_built_in else Service())
+        if not is_built_in:  # `execute` checks the service's version, because other code may follow
+            self.state.in_force.known_versions = Versions(NEWEST, sys.maxsize)
         self.state.calls.interrupts = (KeyboardInterrupt,)
         self.state.calls.on_bug = self._on_bug
         self.state.set_policy(self.config.policy)
         self.state.checkpoints.keep_blocks_in(blocks.store)
         with self._needing_newer_code(after=seq):
             if base is None:
-                self.state.set_initial_versions(self.config.versions)
+                self.state.set_initial_versions(self.config.versions, self.config.release)
             else:
                 self.state.checkpoints.open(seq, base.name)
             self._executor = self._new_executor()
+
+    def use_release(self, release: Release | None) -> None:
+        """Execute the next batches with this release; None for the installed code.  Raises ConfigurationError."""
+        if self.code is None or release is not self._release:
+            self.state.calls.service = self._load(release)
+            self.state.timers.on_state_changed()
+
+    def _load(self, release: Release | None) -> StateMachine:
+        self.close()
+        try:
+            self.code = LoadedService(self.service, release)
+            self._release = release
+            return self.code.create(self.config.service_options)
+        except ServiceNotFound as error:
+            raise ConfigurationError(f"the batches after {self.seq} have to be executed, but {error}") from error
+
+    def close(self) -> None:
+        if self.code is not None:
+            self.code.close()
+
+    @property
+    def known_versions(self) -> Versions:
+        """By the code that executed the last batch."""
+        return Versions(NEWEST, self.state.calls.service.version)
 
     @property
     def is_at_end_of_epoch(self) -> bool:
@@ -64,6 +96,10 @@ class Reexecution:
     def execute(self, batch: Batch) -> tuple[bytes, bytes]:
         """Execute the next batch, and return its entry and its record for the journal."""
         self.bug = None
+        self.use_release(self._release)
+        with self._needing_newer_code(after=self.seq):
+            if not self.known_versions.includes(self.state.in_force.versions):
+                raise UnknownVersion(self.state.in_force.versions, self.known_versions)
         with self._needing_newer_code(after=self.seq + 1):
             if (config := self.epochs.config_at(self.seq + 1)).epoch != self.config.epoch:
                 self.config = config
@@ -83,6 +119,7 @@ class Reexecution:
 
     def _new_executor(self) -> BatchExecutor:
         executor = BatchExecutor(self.config.parameters, CertifiedMemberKeys(self.config), self.state)
+        executor.answers_queries = False
         executor.journal.on_entry = self._on_entry
         executor.adopt(self.seq)
         return executor
@@ -99,8 +136,8 @@ class Reexecution:
             yield
         except UnknownVersion as error:
             raise Outdated(
-                f"the batches after {after} need version {error.agreed}, this machine knows {error.known}: install a "
-                "newer bft or service"
+                f"the batches after {after} need version {error.agreed}, this machine knows "
+                f"{self.known_versions}: install a newer bft or service"
             ) from error
         except ValueError as error:
             raise Outdated(f"{error}: use the bft that the replicas ran") from error

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import Any, Final
 
+from bft.config.release import Release
 from bft.core.quorum import Quorums
 from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.ops import launcher
@@ -14,8 +15,10 @@ from bft.ops.doctor.divergence import find_dissent
 from bft.ops.governance.upgrade import claimed_code, claimed_versions
 from bft.ops.lifecycle import NotReady, bring_up, check_alive, check_settings, log_tail, shut_down, start, still_waiting
 from bft.ops.progress import Report, ignore
-from bft.ops.status.health import UNAPPROVED, describe
+from bft.ops.releases import check_installed, not_approved, override
+from bft.ops.status.health import UNAPPROVED, describe, judge
 from bft.ops.status.observation import Observation, administrator_of, observe
+from bft.ops.status.releases import approved_releases, is_idle_for_release
 
 _POLL_S: Final = 0.2
 _RECOVERY_WAIT_S: Final = 10.0  # with replicas that are too busy to answer, or in a view change
@@ -43,9 +46,12 @@ def restart_rolling(
                 f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}`, or restart it as it was started"
             )
     left, earlier, has_warned = list(replicas), observe(cluster), False
+    unapproved = check_installed(cluster, replicas, approved_releases(earlier, Quorums.of(len(earlier))))
+    if unapproved is not None:
+        raise not_approved(cluster, unapproved)
     while left:
-        condition = _await_fault_tolerance(cluster)
-        backups = [replica for replica in left if replica != condition["primary"]]
+        condition, idle = _await_fault_tolerance(cluster, left)
+        backups = idle or [replica for replica in left if replica != condition["primary"]]
         replica = (backups or left)[0]
         left.remove(replica)
         report(f"replica {replica} {'stops' if backups else 'is the primary, transfers leadership and stops'}")
@@ -56,14 +62,57 @@ def restart_rolling(
 
 
 def restart_together(
-    cluster: ClusterDirectory, only: int | None = None, *, grace_s: float, timeout_s: float, report: Report = ignore
+    cluster: ClusterDirectory,
+    only: int | None = None,
+    *,
+    grace_s: float,
+    timeout_s: float,
+    report: Report = ignore,
+    overriding: bool = False,
 ) -> None:
-    """Stop the local replicas, or `only` that replica, and start them again.  Raises as `bring_up` does."""
-    report(f"the replicas stop; one that hangs is killed after {grace_s:g} s (--grace)")
+    """Stop the local replicas, or `only` that replica, and start them again.  Raises as `bring_up` does.
+
+    With `overriding` they execute with the installed release even if it is not approved.
+    """
     earlier = observe(cluster)
+    replicas = cluster.select(only)
+    unapproved = release_to_override(cluster, replicas, earlier, is_allowed=overriding)
+    report(f"the replicas stop; one that hangs is killed after {grace_s:g} s (--grace)")
     shut_down(cluster, only, grace_s=grace_s)
+    if unapproved is not None:
+        override_all(cluster, replicas, unapproved, report)
     bring_up(cluster, only, timeout_s=timeout_s, report=report)
     _warn_of_patch(earlier, observe(cluster), report)
+
+
+def release_to_override(
+    cluster: ClusterDirectory, replicas: Sequence[int], observations: Sequence[Observation], *, is_allowed: bool
+) -> Release | None:
+    """The installed release if it is not approved.  Raises ServiceError unless an override is allowed and needed."""
+    unapproved = check_installed(cluster, replicas, approved_releases(observations, Quorums.of(len(observations))))
+    if unapproved is None:
+        return None
+    if not is_allowed:
+        raise not_approved(cluster, unapproved)
+    verdict = judge(observations, cluster.config.parameters)
+    roots = {(o.get("last_executed"), o.get("state_root")) for o in observations if o.reachable}
+    are_states_equal = len(roots) == len({seq for seq, _ in roots})
+    if verdict.progress and verdict.overdue is None and are_states_equal:
+        raise ServiceError(
+            "nothing was changed: an override is only for a halt, a crash or a hang, and the cluster works: have the "
+            f"release {unapproved.digest[:12]} approved with `bft cluster upgrade {quote(str(cluster.directory))}`"
+        )
+    return unapproved
+
+
+def override_all(cluster: ClusterDirectory, replicas: Sequence[int], release: Release, report: Report) -> None:
+    """Let the stopped replicas execute with the release."""
+    for replica in replicas:
+        override(cluster.replica(replica), release.digest)
+    report(
+        f"the release {release.digest[:12]} executes without an approval, and the journal records that: once the "
+        "cluster works again, have it approved with `bft cluster upgrade`"
+    )
 
 
 def _warn_of_patch(earlier: Sequence[Observation], now: Sequence[Observation], report: Report) -> bool:
@@ -123,18 +172,22 @@ def _compare_results(
         )
 
 
-def _await_fault_tolerance(cluster: ClusterDirectory) -> dict[str, Any]:
-    """Wait until the cluster tolerates another fault, and return the cluster's status.
+def _await_fault_tolerance(cluster: ClusterDirectory, left: Sequence[int]) -> tuple[dict[str, Any], list[int]]:
+    """Wait until the cluster can do without one of the replicas in `left`.  Raises NotReady after a while.
 
-    Raises NotReady after a while.
+    Returns the cluster's status, and those of the replicas that execute nothing anyway, because of their release.
     """
     until = time.monotonic() + _RECOVERY_WAIT_S
-    while not (condition := describe(cluster, observe(cluster)))["tolerates"]:
+    while True:
+        observations = observe(cluster)
+        condition = describe(cluster, observations)
+        idle = [replica for replica in left if is_idle_for_release(observations[replica])]
+        if idle or condition["tolerates"]:
+            return condition, idle
         if time.monotonic() > until:
             text = f"no further replica is restarted, because clients would wait meanwhile: {_trouble(condition)}"
             raise NotReady(text, log_tail=())
         time.sleep(_POLL_S)
-    return condition
 
 
 def _restart_one(
@@ -159,7 +212,10 @@ def _restart_one(
         condition = describe(cluster, observations)
         new = [finding for finding in condition["findings"] if finding not in before["findings"]]
         why = why or next((finding for finding in new if _is_obstacle(finding, replica)), "")
-        if not why and condition["tolerates"] >= before["tolerates"]:
+        # This replica may have completed the quorum for a release, which the others then lack.
+        left_behind = sum(is_idle_for_release(o) for o in observations if o.id != replica)
+        is_working = condition["progress"] and not is_idle_for_release(observations[replica])
+        if not why and is_working and condition["tolerates"] + left_behind >= before["tolerates"]:
             report(f"replica {replica} votes again, {time.monotonic() - began:.1f} s later")
             return
         if time.monotonic() > deadline:
@@ -172,7 +228,7 @@ def _restart_one(
 
 
 def _is_obstacle(finding: str, replica: int) -> bool:
-    """New code is approved only once the replicas run it."""
+    """Under version 1 of execution, new code is approved only once the replicas run it."""
     return finding.startswith(f"replica {replica} ") and UNAPPROVED not in finding
 
 

@@ -6,11 +6,12 @@ from typing import Final, NamedTuple
 
 from bft.bounds import Bounds
 from bft.config import ClusterConfig
+from bft.config.release_import import LoadedService, loaded
 from bft.config.settings import PROTOCOL, Option, value_of
 from bft.errors import ConfigurationError
 from bft.governance.settings import decode_settings
 from bft.rules.limits import TIMEOUTS
-from bft.service.loader import ServiceNotFound, load_service, service_class
+from bft.service.loader import ServiceNotFound
 from bft.service.store_hooks import StoreHooks
 
 _EFFECTS: Final = {
@@ -30,8 +31,8 @@ class Setting(NamedTuple):
 def settings_in_force(cluster: ClusterConfig, changed: Mapping[str, int]) -> list[Setting]:
     """The keys of `[protocol]`, and then the service's options; their defaults only if the service is installed."""
     hooks = StoreHooks()
-    with suppress(ServiceNotFound):
-        service = load_service(cluster.service, cluster.service_options)
+    with suppress(ServiceNotFound), loaded(cluster.service) as code:
+        service = code.create(cluster.service_options)
         hooks = service if isinstance(service, StoreHooks) else hooks
     parameters = {key: changed.get(key, value_of(cluster.parameters, key)) for key in PROTOCOL}
     limits = {key: value for key, value in changed.items() if key not in TIMEOUTS}
@@ -44,15 +45,16 @@ def settings_in_force(cluster: ClusterConfig, changed: Mapping[str, int]) -> lis
 
 def check_service_options(service: str, options: Mapping[str, Option]) -> None:
     """Raises ConfigurationError if the service is installed on this machine, and would not start with the options."""
-    try:
-        found = service_class(service)
-    except ServiceNotFound:
-        return
-    for key, bounds in (found.limit_bounds if issubclass(found, StoreHooks) else {}).items():
+    with suppress(ServiceNotFound), loaded(service) as code:
+        _check_options(code, options)
+
+
+def _check_options(code: LoadedService, options: Mapping[str, Option]) -> None:
+    for key, bounds in (code.cls.limit_bounds if issubclass(code.cls, StoreHooks) else {}).items():
         if key in options and not (type(value := options[key]) is int and bounds.admits(value)):
             raise ConfigurationError(f'--service-option: "{key}" must be {bounds}')
     try:
-        load_service(service, options)
+        code.create(options)
     except ServiceNotFound as error:
         raise ConfigurationError(f"{error}: check --service-option") from error
 

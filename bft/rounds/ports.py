@@ -176,6 +176,15 @@ class Process(Protocol):
         """The replica's READY, if the proposal's roll call lacks it and the replica could begin that epoch."""
         ...
 
+    @property
+    def key(self) -> bytes:
+        """The replica's public key."""
+        ...
+
+    def sign_statement(self, subject: bytes) -> Authenticated[Request]:
+        """The replica's READY about a release: see `bft.governance.releases`."""
+        ...
+
     def ask_newcomers(self, proposal: PendingCommand) -> None:
         """Ask the new replicas that the roll call lacks, and pass their statements to `Readiness.submit`."""
         ...

@@ -77,6 +77,7 @@ class Prices:
     table_key: int  # to encode or decode a row's key, for each part
     table_range: int
     timer: int  # to schedule a call
+    savepoint: int  # to open and close one, for an inner operation or `Context.atomic`
     json_item: int  # for each bracket, brace, comma and quote that is decoded; each byte adds a unit
     json_escape: int  # for each backslash
     free_json_bytes: int  # a row, a result or an event up to this length is covered by the other prices
@@ -91,6 +92,7 @@ class Prices:
     signature: int
     policy_byte: int
     revocation_byte: int
+    release_byte: int  # to decode and hash a published release
     card_byte: int  # a card may have a key to check every 50 bytes
     session: int  # to look for a session's certificate in the lists of revoked certificates
 
@@ -143,6 +145,7 @@ VERSION_1: Final = Prices(
     table_key=0,
     table_range=0,
     timer=0,
+    savepoint=0,
     json_item=64,
     json_escape=0,
     free_json_bytes=256,
@@ -155,6 +158,7 @@ VERSION_1: Final = Prices(
     signature=32 << 10,
     policy_byte=64,
     revocation_byte=192,
+    release_byte=4,
     card_byte=512,
     session=64,
 )
@@ -187,6 +191,7 @@ VERSION_2: Final = replace(
     table_key=768,
     table_range=4096,
     timer=8192,
+    savepoint=3072,
     json_escape=8,
     free_json_bytes=48,
     decoding=256,

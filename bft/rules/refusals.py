@@ -69,6 +69,7 @@ class RefusalKind(_Template):
     TOO_MUCH_WORK = "too_much_work", "one operation reads or writes too much: divide it"
     RESULT_TOO_LARGE = "result_too_large", "a result is at most {bytes_max} bytes"
     NO_QUERIES = "no_queries", "this service answers no queries"
+    SUSPENDED = "suspended", "the members have suspended {name}"
     STORE_KEY_LENGTH = "bad_key", "a key is 1..{bytes_max} bytes"
     STORE_VALUE_LENGTH = "bad_value", "a value is at most {bytes_max} bytes"
     STORE_FULL = "no_space", "the store is full: delete something, or raise its limit in the policy"
@@ -169,6 +170,12 @@ class RefusalKind(_Template):
     UPGRADE_MALFORMED = "bad_version", 'an upgrade names two versions, such as "1.2", and the digest of the code'
     UPGRADE_NOT_NEXT = "wrong_version", "from {current} there is no step to {wanted}"
     UPGRADE_PENDING = "wrong_version", "the upgrade to {versions} came first"
+    UPGRADE_NEEDS_RELEASE = "bad_upgrade", "this service is upgraded by approving a release"
+    RELEASE_MALFORMED = "bad_release", "this is not a valid release"
+    RELEASE_NOT_BOUND = "bad_release", "this cluster has no release to replace"
+    RELEASE_NOT_PUBLISHED = "bad_release", "the release {code} has not been published"
+    RELEASE_IN_FORCE = "bad_release", "the release {code} is already in force"
+    RELEASE_VERSIONS = "bad_release", "a release cannot lead from version {current} to {wanted}"
     SETTINGS_MALFORMED = "bad_setting", "settings are written as key=number, each key once and in order"
     SETTINGS_EMPTY = "bad_setting", "the command names no setting"
     SETTING_UNKNOWN = "bad_setting", "{key} cannot be changed: name {choices}"
@@ -192,6 +199,7 @@ class RefusalKind(_Template):
             "prefix"
         ),
     )
+    RULE_SUSPENSION = "bad_policy", "a suspended operation is named by 1 to 64 of A-Z a-z 0-9 _"
     RULE_QUOTA = "bad_policy", "a quota has a size, a number of keys, or both, each less than 2^63"
 
     # --- changes of the members
@@ -241,6 +249,7 @@ class TypedRefusal(_Template):
     QUERY_WRITES = BAD_OPERATION, "{name} may write, so it is no query: call it"
     VALUE_NOT_ENCODABLE = "bad_value", "an integer has at most {digits_max} digits, and a string is valid Unicode"
     KEY_NUMBER = "bad_key", "a number in a key has at most {digits_max} digits"
+    # Only the SDK of 0.1 raises this one.
     RESULT_MISMATCH = "bad_result", "{name} was executed, but the cluster's service declares another result: {error}"
 
     # --- arguments
@@ -253,6 +262,7 @@ class TypedRefusal(_Template):
     WRONG_CHOICE = BAD_ARGUMENT, "{where} must be one of {choices}"
     FIELD_UNKNOWN = BAD_ARGUMENT, "{where} has no {field}; it takes {fields}"
     FIELD_OF_EMPTY_RECORD = BAD_ARGUMENT, "{where} has no {field}; it takes nothing"
+    FIELD_RETIRED = BAD_ARGUMENT, "{where} is retired: leave it out"
     FIELDS_MISSING = BAD_ARGUMENT, "{where} needs {fields}"
     TOO_MANY_DIGITS = BAD_ARGUMENT, "{where} must have at most {digits_max} digits"
     NOT_GREATER = BAD_ARGUMENT, "{where} must be greater than {bound}"

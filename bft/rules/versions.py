@@ -19,6 +19,11 @@ class Rules:
     message_of: Callable[[ApplicationError], str]  # what a result holds of a refusal, besides the code
     opcodes: frozenset[int]  # the values of `Opcode` that the key-value service executes
     proposed_commands: frozenset[int]  # the values of `CommandKind` that a member may propose
+    binds_release: bool  # only approved code executes: see `bft.governance.releases`
+    suspends_operations: bool  # the policy may contain the rule "suspend"
+    records_queries: bool  # the result and the cost of an ordered query are part of the state and the journal
+    undoes_inner_operations: bool  # an operation that another one calls is a savepoint
+    checks_python_values: bool  # and not only their JSON
 
 
 _VERSION_1: Final = Rules(
@@ -26,8 +31,23 @@ _VERSION_1: Final = Rules(
     message_of=text_of,
     opcodes=frozenset(range(1, 21)),
     proposed_commands=frozenset({2, 3, 4, 6}),  # the policy, an upgrade, the members, the settings
+    binds_release=False,
+    suspends_operations=False,
+    records_queries=True,
+    undoes_inner_operations=False,
+    checks_python_values=False,
 )
-_VERSION_2: Final = replace(_VERSION_1, prices=prices.VERSION_2, message_of=fields_of)
+_VERSION_2: Final = replace(
+    _VERSION_1,
+    prices=prices.VERSION_2,
+    message_of=fields_of,
+    proposed_commands=_VERSION_1.proposed_commands | {7},  # a release
+    binds_release=True,
+    suspends_operations=True,
+    records_queries=False,
+    undoes_inner_operations=True,
+    checks_python_values=True,
+)
 
 RULES: Final = MappingProxyType(
     {

@@ -7,7 +7,9 @@ from bft.rules.limits import CLOCK_ERROR_NS, OPERATION_WORK_MAX
 from bft.rules.refusals import DENIED
 from bft.service.events import EventRetention, Offset, ServiceEvent
 from bft.service.grants import ROOT, Access, Grants
-from bft.service.schema import Record, since
+from bft.service.marks import retired, since
+from bft.service.newer_values import OlderClassWarning, Unknown
+from bft.service.schema import Record
 from bft.service.state_machine import Context, ReadContext, ReadStore, ReadWriteStore, StateMachine
 from bft.service.tables import Table
 from bft.service.timers import Timer, timer
@@ -27,6 +29,7 @@ __all__ = [
     "Grants",
     "Meta",
     "Offset",
+    "OlderClassWarning",
     "ReadContext",
     "ReadStore",
     "ReadWriteStore",
@@ -38,8 +41,10 @@ __all__ = [
     "Timer",
     "Topic",
     "TopicEvent",
+    "Unknown",
     "operation",
     "query",
+    "retired",
     "since",
     "tenant_of",
     "timer",

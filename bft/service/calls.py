@@ -1,8 +1,9 @@
 """A method of a typed service, and the encoding of a call to it."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from inspect import Parameter, isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
-from typing import Any, Final, get_type_hints
+from typing import Any, ClassVar, Final, get_type_hints
 
 import msgspec.json
 from msgspec import UNSET, defstruct
@@ -12,6 +13,8 @@ from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import dumps, dumps_in_order, loads, values_in, work_of
+from bft.service.marks import require_version
+from bft.service.newer_values import as_json, holds_newer
 from bft.service.schema import Mismatch, Schema, conform, summary_of, without_later_fields
 from bft.service.state_machine import ReadContext
 from bft.service.values import Codec
@@ -22,9 +25,14 @@ _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 class Method:
     """A decorated method.  Usable once the service's class is defined."""
 
-    def __init__(self, function: Callable[..., Any], *, since: int = 1) -> None:
+    has_callers: ClassVar[bool] = True  # otherwise only the service itself passes the arguments
+
+    def __init__(self, function: Callable[..., Any], *, since: int = 1, retired: int | None = None) -> None:
+        if retired is not None:
+            require_version(retired, f"`retired` of {function.__name__}")
         self.function: Final = function
         self.since: Final = since
+        self.retired: Final = retired
         self.__doc__ = function.__doc__
 
     def declare(self, name: str, where: str) -> None:
@@ -42,6 +50,7 @@ class Method:
         if not (isinstance(context, type) and issubclass(context, ReadContext)):
             raise TypeError(f"{where} takes `self`, then `ctx`, then the arguments")
         self.context_type = context
+        self.context_name = parameters[1].name
         if "return" not in hints or any(p.name not in hints or p.kind not in _NAMED for p in parameters[2:]):
             raise TypeError(f"{where} needs a name and a type for each argument, and the type of its result")
         fields: list[Any] = [
@@ -51,7 +60,7 @@ class Method:
         as_sent = defstruct(name, [(*each[:2], UNSET)[: len(each)] for each in fields], kw_only=True)  # no defaults
         self.name = name
         self.head = b'["%s"' % name.encode()
-        self.arguments: Codec[Any] = Codec(arguments, where)
+        self.arguments: Codec[Any] = Codec(arguments, where, from_callers=self.has_callers)
         self.result: Codec[Any] = Codec(hints["return"], f"the result of {where}")
         self._signature = whole.replace(parameters=parameters[2:])
         self._decode_call = msgspec.json.Decoder(tuple[str, arguments]).decode  # type: ignore[valid-type]
@@ -60,12 +69,18 @@ class Method:
     @property
     def newest(self) -> int:
         """The latest version that has changed the declaration."""
-        return max(self.since, self.arguments.newest, self.result.newest)
+        return max(self.since, self.retired or 1, self.arguments.newest, self.result.newest)
+
+    def exists_in(self, version: int) -> bool:
+        return self.since <= version and (self.retired is None or version < self.retired)
 
     def describe(self, version: int, *, documented: bool) -> Schema:
         notes = {"description": summary_of(self.function) or ""} if documented else {}
         arguments = self.arguments.schema(version, documented=documented)
         return notes | {"arguments": arguments, "result": self.result.schema(version, documented=documented)}
+
+    def declaration(self, version: int) -> Schema:
+        return {"arguments": self.arguments.declaration(version), "result": self.result.declaration(version)}
 
     def bound(self, /, *arguments: Any, **named: Any) -> Any:
         """The arguments of a Python call as a record, with the defaults.  Raises TypeError."""
@@ -76,18 +91,31 @@ class Method:
 
         The call is one of the earliest version that has it, so a client can have a newer class than the cluster.
         """
+        given = dict(self._signature.bind(*arguments, **named).arguments)
         try:
-            given = msgspec.json.decode(dumps(dict(self._signature.bind(*arguments, **named).arguments)))
+            encoded = as_json(given)
         except ValueError:
             raise TypedRefusal.ARGUMENT_NOT_ENCODABLE.error(name=self.name, digits_max=DIGITS_MAX) from None
+        if holds_newer(given):  # only the replicas can check what this class does not declare
+            call = dumps_in_order([self.name, {name: encoded[name] for name in given}])
+        else:
+            call = self._earliest_call(encoded)
+        wrong = self.arguments.wrong_type_in(given, self.name)
+        if wrong is not None:
+            types = f"{wrong.expected}, not {wrong.found}"  # only the client says this, so the words are not frozen
+            raise TypedRefusal.WRONG_TYPE.error(where=wrong.where, types=types)
+        return call
+
+    def _earliest_call(self, given: object) -> bytes:
+        """Raises ApplicationError, in the words of the newest version, if no version accepts the arguments."""
         newest = self.arguments.newest
-        call = encode_call(self.name, given, self.arguments.schema(newest))
         for version in range(1, newest):
             schema = self.arguments.schema(version)
-            earlier = encode_call(self.name, without_later_fields(given, schema), schema)
-            if dumps(self._decoded(earlier)) == dumps(self._decoded(call)):
-                return earlier
-        return call
+            with suppress(ApplicationError, Mismatch):
+                earlier = encode_call(self.name, without_later_fields(given, schema), schema)
+                if dumps(self._decoded(earlier)) == dumps(self._decoded(dumps_in_order([self.name, given]))):
+                    return earlier
+        return encode_call(self.name, given, self.arguments.schema(newest))
 
     def arguments_of(self, ctx: ReadContext, call: bytes) -> dict[str, Any]:
         """The arguments of a call that begins with `head`, which may be any bytes.  Raises ApplicationError.
@@ -100,7 +128,8 @@ class Method:
         work = work_of(call, prices)
         if work > prices.free_check:
             ctx.store.charge(prices.check_factor * work + prices.checked_value * values_in(call))
-        if len(call) <= DIGITS_MAX and b"\\" not in call and ctx.version >= self.arguments.newest:
+        is_newest = ctx.version >= self.arguments.newest and not self.arguments.has_retired
+        if len(call) <= DIGITS_MAX and b"\\" not in call and is_newest:
             try:
                 if dumps(self._decode_as_sent(call)) == call:
                     return asdict(self._decode_call(call)[1])

@@ -13,12 +13,14 @@ class ServiceNotFound(ValueError):
     """`service` names no usable service; the message says why in one line."""
 
 
-def load_service(name: str, options: Mapping[str, object] | None = None) -> StateMachine:
+def load_service(
+    name: str, options: Mapping[str, object] | None = None, *, found: type[StateMachine] | None = None
+) -> StateMachine:
     """Return a new instance of the service that `name`, as "package.module:Class", says, made with `options`.
 
-    Raises ServiceNotFound.
+    `found` is that class, if the caller has it already.  Raises ServiceNotFound.
     """
-    found = service_class(name)
+    found = found or service_class(name)
     try:
         return found(**(options or {}))
     except Exception as error:  # the class is the operator's code and may raise anything

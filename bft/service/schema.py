@@ -14,16 +14,17 @@ from inspect import cleandoc, getattr_static
 from typing import Any, Final, TypeAlias, get_origin
 
 import msgspec.json
-from msgspec import NODEFAULT, Meta, Struct
+from msgspec import NODEFAULT, Struct
 from msgspec import inspect as kinds
 
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.refusals import KEY_PLACE, LENGTH_UNITS, TYPE_WORDS, TypedRefusal, quoted_name
 from bft.service.canonical import NAME, dumps
+from bft.service.marks import Mark, marks_of, with_bounds, without_choice, without_marks
 
 Schema: TypeAlias = dict[str, Any]
 
-_SINCE: Final = "bft.since"
+_EMPTY_CONTAINERS: Final = (list, dict, tuple)  # the only factories of defaults; msgspec turns `= []` into one
 _LEVELS_MAX: Final = JSON_DEPTH_MAX - 2  # a call and its arguments are two more
 _NUMBER_END: Final = 10**DIGITS_MAX
 _UNICODE_SYNTAX: Final = re.compile(r"\\[wdsb]|\(\?[a-z-]", re.IGNORECASE)  # in a pattern; a flag may be one too
@@ -63,18 +64,11 @@ class Record(Struct):
     """
 
 
-def since(version: int) -> Meta:
-    """Marks an argument or a field that a later `version` of the service adds: ``Annotated[str, since(2)] = ""``.
-
-    Until that version is in force the field does not exist: callers cannot give it, and it is neither stored nor sent.
-    """
-    return Meta(extra={_SINCE: version})
-
-
 class Mismatch(ValueError):
     """A value does not fit its schema.  The text says where and why, and is the same at every replica."""
 
     def __init__(self, kind: TypedRefusal, **fields: int | str) -> None:
+        self.kind: Final = kind
         self.refusal: Final = kind.error(**fields)
         super().__init__(self.refusal.message)
 
@@ -85,14 +79,22 @@ class Mismatch(ValueError):
 class SchemaWriter:
     """Writes the schemas of one version of a service.
 
-    Names of classes, docstrings and defaults are only in a `documented` schema, because they may change without a new
-    version.  Raises TypeError for a type that a service may not declare.
+    Names of classes, docstrings and defaults are only in a `documented` schema.  With `with_defaults` a schema has
+    every default, and no other notes.  With `from_callers` it lacks what is retired.  Raises TypeError for a type that
+    a service may not declare.
     """
 
-    def __init__(self, version: int, *, documented: bool = False) -> None:
+    def __init__(
+        self, version: int, *, documented: bool = False, with_defaults: bool = False, from_callers: bool = False
+    ) -> None:
         self._version = version
         self._is_documented = documented
-        self.newest = 1  # the latest version that has added a field
+        self._has_defaults = with_defaults
+        self._is_from_callers = from_callers
+        self.newest = 1  # the latest version that a mark names
+        self.has_later_choices = False  # some version adds a value or a member, or widens a bound
+        self.has_retired = False
+        self.computed_defaults: list[str] = []  # the fields whose default each replica would compute for itself
 
     def of(self, declared: object, where: str) -> Schema:
         try:
@@ -101,16 +103,21 @@ class SchemaWriter:
             raise TypeError(f"{where}: {error}: define the type before the service") from None
         except (TypeError, ValueError) as error:
             raise TypeError(f"{where}: {error}") from None
-        return self._of(kind, where, 0)
+        schema = self._of(kind, where, 0)
+        _require_values(schema, where)
+        return schema
 
     def _of(self, kind: kinds.Type, where: str, level: int) -> Schema:  # noqa: PLR0911 - one case a type
         if level > _LEVELS_MAX:
             raise TypeError(f"{where} is recursive, or has more than {_LEVELS_MAX} levels: keep a tree in a Table")
         match kind:
             case kinds.Metadata():
-                if _SINCE in (kind.extra or ()):
-                    raise TypeError(f"{where}: `since` marks a whole field, as in Annotated[str | None, since(2)]")
-                return self._of(kind.type, where, level) | self._notes(kind)
+                if any(mark.is_whole for mark in marks_of(kind)):
+                    raise TypeError(
+                        f"{where}: without further arguments, `since` or `retired` marks a whole field or a member of "
+                        "a union, as in Annotated[str | None, since(2)]"
+                    )
+                return self._of_marked(kind, where, level)
             case kinds.NoneType():
                 return {"type": "null"}
             case kinds.BoolType():
@@ -129,8 +136,42 @@ class SchemaWriter:
             case kinds.EnumType():
                 return _union([_choice(value) for value in _values_of(kind.cls, where)], where)
             case kinds.UnionType():
-                return _union([self._of(each, where, level) for each in kind.types], where)
+                return _union([self._of_member(each, where, level) for each in kind.types], where)
         return self._of_container(kind, where, level + 1)
+
+    def _is_absent(self, mark: Mark) -> bool:
+        """Whether this version lacks what is marked."""
+        self.newest = max(self.newest, mark.version)
+        if mark.is_retirement:
+            self.has_retired = True
+            return self._is_from_callers and self._version >= mark.version
+        return self._version < mark.version
+
+    def _of_marked(self, kind: kinds.Type, where: str, level: int) -> Schema:
+        """The schema with the choices and bounds of this version.  The caller handles marks on the whole."""
+        present = without_marks(kind)
+        schema = self._of(present, where, level)  # also checks the parts that only other versions have
+        for mark in marks_of(kind):
+            if mark.is_whole:
+                continue
+            self.has_later_choices |= not mark.is_retirement
+            without = present
+            for choice in mark.choices:
+                without = without_choice(without, choice, where)
+            if mark.before is not None:
+                without = with_bounds(without, mark.before, where)
+            if self._is_absent(mark):
+                present = without
+                schema = self._of(present, where, level)
+        return schema | self._notes(kind)
+
+    def _of_member(self, kind: kinds.Type, where: str, level: int) -> Schema:
+        """The schema of a union's member, which has no alternatives if this version lacks the member."""
+        schema = self._of_marked(kind, where, level)
+        whole = [mark for mark in marks_of(kind) if mark.is_whole]
+        self.has_later_choices |= any(not mark.is_retirement for mark in whole)
+        absences = [self._is_absent(mark) for mark in whole]
+        return {"anyOf": []} if any(absences) else schema
 
     def _of_container(self, kind: kinds.Type, where: str, level: int) -> Schema:
         match kind:
@@ -155,26 +196,66 @@ class SchemaWriter:
             properties[kind.tag_field] = _choice(kind.tag)
         required = list(properties)
         for field in kind.fields:
-            place = f"{where}.{field.name}"
-            marked = field.type if isinstance(field.type, kinds.Metadata) else kinds.Metadata(field.type)
-            schema = self._of(marked.type, place, level) | self._notes(marked)
-            added = (marked.extra or {}).get(_SINCE, 1)
-            if added > 1 and field.required:
-                raise TypeError(f"{place} is new in version {added}: give it a default, for older callers and records")
-            if not NAME.fullmatch(field.encode_name):
-                raise TypeError(f"{place}: a name has up to 64 of A-Z a-z 0-9 _")
-            self.newest = max(self.newest, added)
-            if added <= self._version:
-                if self._is_documented and field.default is not NODEFAULT:
-                    schema["default"] = without_later_fields(msgspec.json.decode(dumps(field.default)), schema)
-                properties[field.encode_name] = schema
-                required += [field.encode_name] * field.required
+            schema = self._of_field(field, f"{where}.{field.name}", level)
+            if schema is None:
+                continue
+            properties[field.encode_name] = schema
+            if field.required:
+                required.append(field.encode_name)
         notes = _given(title=kind.cls.__name__, description=summary_of(kind.cls)) if self._is_documented else {}
+        if self._has_defaults and isinstance(kind, kinds.StructType) and kind.tag_field is not None:
+            notes["x-tag"] = kind.tag
         return {"type": "object", **notes, "properties": properties, "required": required}
 
-    def _notes(self, kind: kinds.Metadata) -> Schema:
-        notes = (kind.extra_json_schema or {}) if self._is_documented else {}
+    def _of_field(self, field: kinds.Field, place: str, level: int) -> Schema | None:
+        """None if a later version adds the field."""
+        schema = self._of_marked(field.type, place, level)
+        whole = [mark for mark in marks_of(field.type) if mark.is_whole]
+        for mark in whole:
+            if field.required and mark.is_retirement:
+                raise TypeError(f"{place} has no default, so it cannot be retired: retire the operation instead")
+            if field.required and mark.version > 1:
+                raise TypeError(
+                    f"{place} is new in version {mark.version}: give it a default, for older callers and records"
+                )
+        if not NAME.fullmatch(field.encode_name):
+            raise TypeError(f"{place}: a name has up to 64 of A-Z a-z 0-9 _")
+        if field.default_factory not in (NODEFAULT, *_EMPTY_CONTAINERS):
+            self.computed_defaults.append(place)
+        absences = [mark for mark in whole if self._is_absent(mark)]
+        if any(not mark.is_retirement for mark in absences):
+            return None
+        if self._is_documented and field.default is not NODEFAULT:
+            schema["default"] = _default_of(field, schema)
+        if self._has_defaults and not field.required:
+            schema["default"] = _default_of(field, schema)
+        if absences:
+            schema["const"] = _default_of(field, schema)
+        return schema
+
+    def _notes(self, kind: kinds.Type) -> Schema:
+        notes = (getattr(kind, "extra_json_schema", None) or {}) if self._is_documented else {}
         return {keyword: notes[keyword] for keyword in ("description", "examples") if keyword in notes}
+
+
+def _default_of(field: kinds.Field, schema: Schema) -> Any:
+    """The default as decoded JSON; None if it is computed."""
+    if field.default_factory in _EMPTY_CONTAINERS:
+        return {} if field.default_factory is dict else []
+    if field.default is NODEFAULT:
+        return None
+    return without_later_fields(msgspec.json.decode(dumps(field.default)), schema)
+
+
+def _require_values(schema: Any, where: str) -> None:
+    """Raise TypeError if the schema, or a part of it, allows no value at all."""
+    if schema.get("anyOf") == []:
+        raise TypeError(f"{where} has no values that are a str or an int, or none in some version")
+    parts = [schema[keyword] for keyword in ("items", "additionalProperties", "propertyNames") if keyword in schema]
+    for part in (*parts, *schema.get("anyOf", ()), *schema.get("prefixItems", ())):
+        _require_values(part, where)
+    for name, part in schema.get("properties", {}).items():
+        _require_values(part, f"{where}.{name}")
 
 
 def _checked_pattern(pattern: str | None, where: str) -> str | None:
@@ -192,7 +273,7 @@ def _values_of(choices: type[Enum], where: str) -> list[object]:
 
 def _is_str(kind: kinds.Type, schema: Schema) -> bool:
     """Whether the values are instances of str, which alone msgspec can sort as keys."""
-    kind = kind.type if isinstance(kind, kinds.Metadata) else kind
+    kind = without_marks(kind)
     if isinstance(kind, kinds.EnumType):
         return issubclass(kind.cls, str)
     return schema.get("type") == "string" and "contentEncoding" not in schema
@@ -238,8 +319,6 @@ def _union(members: list[Schema], where: str) -> Schema:
             merged += sorted(same, key=_tag)
         else:
             raise TypeError(f"{where} is a union in which two members are {TYPE_WORDS[name]}")
-    if not merged:
-        raise TypeError(f"{where} has no values that are a str or an int")
     return merged[0] if len(merged) == 1 else {"anyOf": merged}
 
 
@@ -255,6 +334,8 @@ def conform(value: Any, schema: Schema, where: str) -> Any:
 
     An unknown field is a mismatch: otherwise a receipt could show an argument that the service never saw.
     """
+    if "const" in schema and value != schema["const"]:
+        raise Mismatch(TypedRefusal.FIELD_RETIRED, where=where)
     schema = _alternative(value, schema, where)
     if type(value) is list:
         _check_length(len(value), schema, "Items", where)

@@ -6,6 +6,7 @@ keeps nothing between calls except in the store, and reads no clock, randomness 
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from operator import attrgetter
 from typing import Any, Final, Protocol
 
@@ -139,6 +140,9 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     grants: Grants | None  #: on keys; None while access control is disabled, when every client may use every key
     is_full: bool  #: the store has refused a write with `no_space`, and has no more space than it had then
     version: int  #: of the service's rules, in force at every replica: see `StateMachine.version`
+    #: The names that the policy suspends.  A typed service refuses such operations and queries, and postpones such
+    #: timers.  A service in bytes decides for itself what a name stands for.
+    suspended: frozenset[str] = frozenset()
 
     @property
     def tenant(self) -> str:
@@ -164,6 +168,10 @@ class ReadContext(Struct, frozen=True, kw_only=True):
             raise RefusalKind.ROLE_MISSING.error(name=self.client_name, role=f"{role}")
 
 
+def _no_savepoint() -> AbstractContextManager[None]:
+    raise RuntimeError("this context was not created by a replica or by ServiceHarness, so it has no savepoints")
+
+
 class Context(ReadContext, frozen=True, kw_only=True):
     """Everything that an ordered operation may depend on besides its own bytes.  Valid during `apply` only."""
 
@@ -173,6 +181,9 @@ class Context(ReadContext, frozen=True, kw_only=True):
     offset: int
     emit: Emit  #: `emit(topic, data)`: an event for subscribers, which is rolled back with the operation
     grants_of: Callable[[str], Grants | None]  #: as `grants`, of any certified name: `on_due` has no client
+    #: ``with ctx.atomic():`` is a savepoint.  If an exception leaves the block, the block's writes, events and timers
+    #: are undone, and the operation may catch the exception and continue.  The block's work still counts.
+    atomic: Callable[[], AbstractContextManager[None]] = _no_savepoint
 
     def read_only(self) -> ReadContext:
         """The context of a query in the same state."""
@@ -230,7 +241,7 @@ class StateMachine(ABC):
         """Answer a read; nothing can be written.
 
         A read is ordered for a receipt, or when the replicas do not agree in time.  It then runs between the operations
-        of a batch, before `end_batch`, and an exception counts as in `apply`.
+        of a batch, before `end_batch`, and the client gets an exception as it does from `apply`.
         """
         raise RefusalKind.NO_QUERIES.error()
 

@@ -7,6 +7,7 @@ from msgspec import inspect as kinds
 
 from bft.rules.limits import KEY_DIGITS_MAX
 from bft.rules.refusals import TypedRefusal
+from bft.service.marks import require_version
 from bft.service.state_machine import Context, ReadContext
 from bft.service.values import Codec
 
@@ -24,12 +25,19 @@ class Table(Generic[K, V]):
     A key is a str, an int, or a tuple of them.  In the store a row has the key ``balances/north``, or
     ``payments/north/invoice-17`` for a tuple, so the policy's quotas can bound a table or a part of it.  Every read
     returns a new object: a change to it lasts only if you `put` it.
+
+    From the version `retired` on, rows can still be read and deleted, but `put` raises TypeError.
     """
 
     _prefix: bytes
     _parts: tuple[_Part, ...]
     _is_tuple: bool
     rows: Codec[V]
+
+    def __init__(self, *, retired: int | None = None) -> None:
+        if retired is not None:
+            require_version(retired, "`retired` of a table")
+        self.retired: Final = retired
 
     def declare(self, name: str, where: str) -> None:
         """Called when the service's class is defined.  Raises TypeError."""
@@ -40,6 +48,7 @@ class Table(Generic[K, V]):
         self._prefix, self._is_tuple = name.encode() + b"/", get_origin(declared[0]) is tuple
         parts = get_args(declared[0]) if self._is_tuple else declared[:1]
         self._parts = tuple([_part(each, where, is_last=at == len(parts)) for at, each in enumerate(parts, 1)])
+        self.key_types = ["integer" if encode is _number_key else "string" for encode, _ in self._parts]
         self._single = None if self._is_tuple else self._parts[0][0]
         self.rows = Codec(declared[1], f"a row of {where}")
 
@@ -63,6 +72,8 @@ class Table(Generic[K, V]):
 
     def put(self, ctx: Context, key: K, row: V) -> None:
         """Write a row.  Raises TypeError if the key or the row has another type than declared."""
+        if self.retired is not None and ctx.version >= self.retired:
+            raise TypeError(f"the table {self.name} is retired since version {self.retired}")
         ctx.store.put(self._key(key), self.rows.encode(ctx, row))
         self._charge_key(ctx)
 

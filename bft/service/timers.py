@@ -41,6 +41,8 @@ _read: Final = typed_reader(Scheduled)
 class Timer(Method, Generic[P]):
     """A method that no client can call; see `timer`."""
 
+    has_callers = False
+
     def schedule(self, ctx: Context, at_ns: int, /, *arguments: P.args, **named: P.kwargs) -> None:
         """Have the method called once the agreed clock (`ctx.time_ns`) has reached `at_ns`.
 
@@ -79,9 +81,8 @@ def take_first(ctx: Context) -> Scheduled:
     return _read(record)
 
 
-def postpone_first(ctx: Context) -> None:
-    """The first call has failed: let the others go first."""
-    failed = take_first(ctx)
+def postpone(ctx: Context, failed: Scheduled) -> None:
+    """A call that was taken has failed, or is suspended: let the others go first."""
     pause_ns = TIMER_RETRY_NS << min(failed.failures, TIMER_RETRY_DOUBLINGS_MAX)
     _put(ctx, ctx.time_ns + pause_ns, failed._replace(failures=failed.failures + 1))
 

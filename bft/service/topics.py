@@ -1,9 +1,11 @@
 """A typed service's events: `Topic`."""
 
 from collections.abc import AsyncIterator, Iterator
-from typing import TYPE_CHECKING, Generic, NamedTuple, Protocol, TypeVar, get_args, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar, get_args, overload
 
 from bft.service.events import Offset, ServiceEvent
+from bft.service.marks import require_version
+from bft.service.newer_values import Unknown
 from bft.service.state_machine import Context
 from bft.service.tables import escaped, unescaped
 from bft.service.values import Codec
@@ -33,11 +35,17 @@ class BlockingTopic(Protocol[T]):
 class Topic(Generic[T]):
     """Events of the type T, declared in a service's class: ``entries = Topic[Entry]()``.
 
-    Each event has a key, such as the account that it is about.  A subscriber follows one key, or all.
+    Each event has a key, such as the account that it is about.  A subscriber follows one key, or all.  From the
+    version `retired` on, `emit` raises TypeError.
     """
 
     _prefix: bytes
     values: Codec[T]
+
+    def __init__(self, *, retired: int | None = None) -> None:
+        if retired is not None:
+            require_version(retired, "`retired` of a topic")
+        self.retired: Final = retired
 
     def declare(self, name: str, where: str) -> None:
         """Called when the service's class is defined.  Raises TypeError."""
@@ -49,6 +57,8 @@ class Topic(Generic[T]):
 
     def emit(self, ctx: Context, key: str, value: T) -> None:
         """Tell the subscribers, if the operation returns.  Raises as `Context.emit` does."""
+        if self.retired is not None and ctx.version >= self.retired:
+            raise TypeError(f"the topic {self.name} is retired since version {self.retired}")
         ctx.emit(self.prefix(key), self.values.encode(ctx, value), tenant=ctx.tenant)
 
     def prefix(self, key: str | None = None) -> bytes:
@@ -56,8 +66,16 @@ class Topic(Generic[T]):
         return self._prefix if key is None else self._prefix + escaped(key) + b"/"
 
     def decode(self, event: ServiceEvent) -> TopicEvent[T]:
-        """The typed form of one of this topic's events.  Raises ValueError."""
-        return TopicEvent(event.offset, unescaped(event.topic[len(self._prefix) : -1]), self.values.decode(event.data))
+        """The typed form of one of this topic's events, which a newer version may have emitted.
+
+        A value that this class cannot read at all is `Unknown`, so that no event ends a subscription.
+        """
+        value: Any
+        try:
+            value = self.values.receive(event.data)
+        except (ValueError, TypeError, RecursionError):
+            value = Unknown(event.data.decode(errors="replace"))
+        return TopicEvent(event.offset, unescaped(event.topic[len(self._prefix) : -1]), value)
 
     if TYPE_CHECKING:  # the types of `client.service(...)`: see `bft.service.typed.Operation`
 

@@ -1,18 +1,21 @@
 """`Service`: a replicated service as a Python class with typed methods, on top of `StateMachine`."""
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping
-from functools import cache
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from functools import cache, wraps
 from inspect import getattr_static
+from sys import getrecursionlimit, setrecursionlimit
 from types import FrameType, MethodType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from msgspec.structs import asdict, replace
 
+from bft.errors import UnreadableResult
 from bft.rules.limits import TIMERS_PER_BATCH
-from bft.rules.refusals import TypedRefusal
+from bft.rules.refusals import RefusalKind, TypedRefusal
 from bft.service import timers
 from bft.service.calls import Method, malformed_call
 from bft.service.canonical import NAME, dumps_in_order
+from bft.service.declarations import Declarations
 from bft.service.schema import summary_of
 from bft.service.state_machine import Context, ReadContext, ReadStore, StateMachine
 from bft.service.tables import Table
@@ -62,10 +65,13 @@ class Operation(Method, Generic[C, P, R]):
     instance of Ledger and the blocking form as the class itself, and `__get__` gives each the right signature.
     """
 
-    def __init__(self, function: Callable[..., R], *, is_query: bool, role: str | None, since: int) -> None:
-        super().__init__(function, since=since)
+    def __init__(
+        self, function: Callable[..., R], *, is_query: bool, role: str | None, since: int, retired: int | None
+    ) -> None:
+        super().__init__(function, since=since, retired=retired)
         self.is_query: Final = is_query
         self.role: Final = role
+        self._inner: Final = function if is_query else _as_savepoint(self)
 
     @overload
     def __get__(self, instance: None, owner: type) -> BlockingOperation[P, R]: ...
@@ -74,18 +80,40 @@ class Operation(Method, Generic[C, P, R]):
     def __get__(self, instance: object, owner: type) -> BoundOperation[C, P, R]: ...
 
     def __get__(self, instance: object, owner: type) -> object:
-        return self if instance is None else MethodType(self.function, instance)
+        return self if instance is None else MethodType(self._inner, instance)
 
     def __call__(self, *_: object, **__: object) -> None:
         raise TypeError(f"call {self.name} through client.service(...) or harness.service(...), not on the class")
 
     def decode(self, result: bytes) -> R:
-        """The value in a call's result.  Raises ApplicationError `bad_result`."""
+        """The value in a call's result, which a newer version may have sent.  Raises UnreadableResult."""
         try:
-            value: R = self.result.decode(result)
-        except (ValueError, RecursionError) as error:
-            raise TypedRefusal.RESULT_MISMATCH.error(name=self.name, error=str(error)) from None
+            value: R = self.result.receive(result)
+        except (ValueError, TypeError, RecursionError) as error:
+            raise UnreadableResult(self.name, result, error) from None
         return value
+
+
+def _as_savepoint(called: Operation[Any, ..., Any]) -> Callable[..., Any]:
+    """The method as the service itself calls it: if it raises, it leaves no write, event or timer behind."""
+    function = called.function
+
+    @wraps(function)
+    def inner(service: object, /, *arguments: Any, **named: Any) -> Any:
+        ctx = arguments[0] if arguments else named.get(called.context_name)
+        if isinstance(ctx, Context) and ctx.store.rules.undoes_inner_operations:
+            if called.name in ctx.suspended:
+                raise RefusalKind.SUSPENDED.error(name=called.name)
+            with ctx.atomic():
+                return function(service, *arguments, **named)
+        limit = getrecursionlimit()
+        setrecursionlimit(limit + 1)  # 0.1.0 has no such frame, and a service has to reach the same depth as there
+        try:
+            return function(service, *arguments, **named)
+        finally:
+            setrecursionlimit(limit)
+
+    return inner
 
 
 class _Decorator(Protocol[C]):
@@ -97,17 +125,20 @@ def operation(method: Callable[Concatenate[Any, Context, P], R], /) -> Operation
 
 
 @overload
-def operation(*, role: str | None = None, since: int = 1) -> _Decorator[Context]: ...
+def operation(*, role: str | None = None, since: int = 1, retired: int | None = None) -> _Decorator[Context]: ...
 
 
-def operation(method: Callable[..., Any] | None = None, /, *, role: str | None = None, since: int = 1) -> Any:
+def operation(
+    method: Callable[..., Any] | None = None, /, *, role: str | None = None, since: int = 1, retired: int | None = None
+) -> Any:
     """Marks a method that clients call, and that may write.  Raise ApplicationError in it to refuse and roll back.
 
-    With `role` only clients with that role may call it.  With `since` it exists from that version of the service on.
+    With `role` only clients with that role may call it.  With `since` it exists from that version of the service on,
+    and with `retired` only before that version.  An operation that another one calls is undone if it raises.
     """
 
     def declare(function: Callable[..., Any]) -> object:
-        return Operation(function, is_query=False, role=role, since=since)
+        return Operation(function, is_query=False, role=role, since=since, retired=retired)
 
     return declare if method is None else declare(method)
 
@@ -117,14 +148,16 @@ def query(method: Callable[Concatenate[Any, ReadContext, P], R], /) -> Operation
 
 
 @overload
-def query(*, role: str | None = None, since: int = 1) -> _Decorator[ReadContext]: ...
+def query(*, role: str | None = None, since: int = 1, retired: int | None = None) -> _Decorator[ReadContext]: ...
 
 
-def query(method: Callable[..., Any] | None = None, /, *, role: str | None = None, since: int = 1) -> Any:
+def query(
+    method: Callable[..., Any] | None = None, /, *, role: str | None = None, since: int = 1, retired: int | None = None
+) -> Any:
     """As `operation`, for a method that only reads.  It cannot write, and is usually answered without being ordered."""
 
     def declare(function: Callable[..., Any]) -> object:
-        return Operation(function, is_query=True, role=role, since=since)
+        return Operation(function, is_query=True, role=role, since=since, retired=retired)
 
     return declare if method is None else declare(method)
 
@@ -143,6 +176,7 @@ class Service(StateMachine):
     due_calls_max = TIMERS_PER_BATCH
     _operations: ClassVar[Mapping[bytes, _AnyOperation]] = {}  # by the bytes before a call's first comma
     _timers: ClassVar[Mapping[bytes, Timer[...]]] = {}
+    _tables: ClassVar[Mapping[str, Table[Any, Any]]] = {}
     _topics: ClassVar[Mapping[str, Topic[Any]]] = {}
 
     def __init_subclass__(cls) -> None:
@@ -155,6 +189,7 @@ class Service(StateMachine):
                 raise TypeError(f"{where}: a Service has methods with @timer instead")
         cls._operations = {each.head: each for each in members.values() if isinstance(each, Operation)}
         cls._timers = {each.head: each for each in members.values() if isinstance(each, Timer)}
+        cls._tables = {name: each for name, each in members.items() if isinstance(each, Table)}
         cls._topics = {name: each for name, each in members.items() if isinstance(each, Topic)}
 
     # --- calls
@@ -176,16 +211,18 @@ class Service(StateMachine):
     def _called(self, ctx: ReadContext, call: bytes) -> _AnyOperation:
         ctx.store.surcharge(ctx.store.rules.prices.call)
         called = self._operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0])
-        if called is None or called.since > ctx.version:
+        if called is None or not called.exists_in(ctx.version):
             if not call.startswith(b'["'):
                 raise malformed_call()
-            names = sorted([each.name for each in self._operations.values() if each.since <= ctx.version])
+            names = sorted([each.name for each in self._operations.values() if each.exists_in(ctx.version)])
             raise TypedRefusal.OPERATION_UNKNOWN.error(names=", ".join(names))
         return called
 
     def _execute(self, called: _AnyOperation, ctx: ReadContext, call: bytes) -> bytes:
         if called.role is not None:
             ctx.require(called.role)
+        if called.name in ctx.suspended:
+            raise RefusalKind.SUSPENDED.error(name=called.name)
         return called.result.encode(ctx, called.function(self, ctx, **called.arguments_of(ctx, call)))
 
     @classmethod
@@ -195,7 +232,7 @@ class Service(StateMachine):
         operations = {
             each.name: {"query": each.is_query, "role": each.role, **each.describe(version, documented=documented)}
             for each in sorted(cls._operations.values(), key=lambda each: each.name)
-            if each.since <= version
+            if each.exists_in(version)
         }
         if not documented:  # this answer may be ordered, so all code that knows the version has to give the same
             return dumps_in_order({"version": version, "operations": operations})
@@ -203,21 +240,82 @@ class Service(StateMachine):
         notes = {"title": cls.__name__, "description": summary_of(cls) or "", "topics": topics}
         return dumps_in_order({"version": version, "operations": operations, **notes})
 
+    @classmethod
+    def _declarations(cls, version: int) -> Declarations:
+        """See `declarations_of`."""
+        operations = {
+            each.name: {"query": each.is_query, "role": each.role, **each.declaration(version)}
+            for each in cls._operations.values()
+            if each.exists_in(version)
+        }
+        tables = {
+            name: {"key": each.key_types, "row": each.rows.declaration(version), **_retirement(each, version)}
+            for name, each in cls._tables.items()
+        }
+        topics = {
+            name: {"event": each.values.declaration(version), **_retirement(each, version)}
+            for name, each in cls._topics.items()
+        }
+        scheduled = {each.name: each.declaration(version) for each in cls._timers.values()}
+        parts = {"operations": operations, "tables": tables, "topics": topics, "timers": scheduled}
+        return {kind: dict(sorted(named.items())) for kind, named in parts.items()}
+
     # --- timers
 
     def due_ns(self, store: ReadStore) -> int | None:
         return timers.next_due_ns(store) if self._timers else None
 
     def on_due(self, ctx: Context) -> None:
-        call, name, _ = timers.take_first(ctx)
-        head, _, arguments = call.removesuffix(b"]").partition(b",")
+        first = timers.take_first(ctx)
+        head, _, arguments = first.call.removesuffix(b"]").partition(b",")
         called = self._timers[head]
-        ctx = replace(ctx, client_name=name, grants=ctx.grants_of(name))
+        if called.name in ctx.suspended:
+            timers.postpone(ctx, first)
+            return
+        ctx = replace(ctx, client_name=first.client_name, grants=ctx.grants_of(first.client_name))
         called.function(self, ctx, **asdict(called.arguments.read(ctx, arguments)))
 
     def postpone_due(self, ctx: Context) -> bool:
-        timers.postpone_first(ctx)
+        timers.postpone(ctx, timers.take_first(ctx))
         return True
+
+
+def _retirement(declared: Table[Any, Any] | Topic[Any], version: int) -> dict[str, bool]:
+    return {"retired": declared.retired is not None and version >= declared.retired}
+
+
+def declarations_of(service: StateMachine | type[StateMachine], version: int) -> Declarations:
+    """Return what a service declares for one of its versions.  A service in bytes declares nothing."""
+    made = service if isinstance(service, type) else type(service)
+    return (made if issubclass(made, Service) else Service)._declarations(version)  # noqa: SLF001 (this module's)
+
+
+def objections_to(service: StateMachine | type[StateMachine]) -> list[str]:
+    """Return the reasons, one line each, why version 2 of execution refuses a class that version 1 accepts."""
+    made = service if isinstance(service, type) else type(service)
+    if not issubclass(made, Service):
+        return []
+    methods = (*made._operations.values(), *made._timers.values())  # noqa: SLF001 (this module's)
+    codecs = [
+        *[codec for method in methods for codec in (method.arguments, method.result)],
+        *[table.rows for table in made._tables.values()],  # noqa: SLF001
+        *[topic.values for topic in made._topics.values()],  # noqa: SLF001
+    ]
+    places = dict.fromkeys([place for codec in codecs for place in codec.computed_defaults])
+    return [
+        f"{place} has a `default_factory`, which each replica would run for itself: use a constant or an empty "
+        "container as the default, or remove the default and let the client pass the value"
+        for place in places
+    ]
+
+
+def queries_among(service: StateMachine, version: int, calls: Sequence[bytes]) -> list[bool]:
+    """Return for each call whether it names a query of this version of a typed service; nothing for another service."""
+    if not isinstance(service, Service):
+        return []
+    operations = service._operations  # noqa: SLF001 (this module's)
+    named = [operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0]) for call in calls]
+    return [called is not None and called.is_query and called.exists_in(version) for called in named]
 
 
 def timer_in(frames: Iterable[FrameType]) -> str:
@@ -236,8 +334,9 @@ def _declare(member: Method | Table[Any, Any] | Topic[Any], name: str, where: st
     if isinstance(member, Operation) and member.is_query and member.context_type is not ReadContext:
         raise TypeError(f"{where} is a query, so its `ctx` is a ReadContext; an @operation may write")
     declared = member.rows if isinstance(member, Table) else member.values if isinstance(member, Topic) else member
-    if declared.newest > version:
-        raise TypeError(f"{where} has something of version {declared.newest}: set `version = {declared.newest}`")
+    newest = max(declared.newest, member.retired or 1)
+    if newest > version:
+        raise TypeError(f"{where} has something of version {newest}: set `version = {newest}`")
 
 
 class _StandIn(SimpleNamespace):

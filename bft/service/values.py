@@ -1,28 +1,40 @@
 """The encoding of one declared type: a result, a row of a table, an event, or the arguments of a method."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
 import msgspec.json
+from msgspec import inspect as kinds
 
 from bft.rules.limits import DIGITS_MAX
 from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import dumps, dumps_in_order, has_long_number, work_of
-from bft.service.schema import Schema, SchemaWriter, without_later_fields
+from bft.service.newer_values import from_newer
+from bft.service.python_values import WrongType, wrong_type_in
+from bft.service.schema import Mismatch, Schema, SchemaWriter, conform, without_later_fields
 from bft.service.state_machine import ReadContext
 
 T = TypeVar("T")
 
 
 class Codec(Generic[T]):
-    """Raises TypeError for a type that a service may not declare; `where` names the declaration."""
+    """Raises TypeError for a type that a service may not declare; `where` names the declaration.
 
-    def __init__(self, declared: object, where: str) -> None:
+    `from_callers` is for the arguments of an operation, which may not contain what is retired.
+    """
+
+    def __init__(self, declared: object, where: str, *, from_callers: bool = False) -> None:
         self._declared = declared
         self._where = where
-        writer = SchemaWriter(1)
+        self._is_from_callers = from_callers
+        writer = SchemaWriter(1, from_callers=from_callers)
         self._schemas = {1: writer.of(declared, where)}
-        self.newest: Final = writer.newest  # the latest version that has added a field
+        self._kind: Final = kinds.type_info(declared)
+        self._has_later_choices: Final = writer.has_later_choices
+        self.newest: Final = writer.newest  # the latest version that has changed the declaration
+        self.has_retired: Final = writer.has_retired
+        self.computed_defaults: Final = writer.computed_defaults
         try:
             decoder = msgspec.json.Decoder(declared)
             dumps_in_order(self.schema(self.newest, documented=True))  # a wrong default fails now, and not in a query
@@ -33,10 +45,17 @@ class Codec(Generic[T]):
 
     def schema(self, version: int, *, documented: bool = False) -> Schema:
         if documented:
-            return SchemaWriter(version, documented=True).of(self._declared, self._where)
+            return self._written(version, documented=True)
         if version not in self._schemas:
-            self._schemas[version] = SchemaWriter(version).of(self._declared, self._where)
+            self._schemas[version] = self._written(version)
         return self._schemas[version]
+
+    def declaration(self, version: int) -> Schema:
+        """The schema with the defaults: everything about the type that results depend on."""
+        return self._written(version, with_defaults=True)
+
+    def _written(self, version: int, **options: bool) -> Schema:
+        return SchemaWriter(version, from_callers=self._is_from_callers, **options).of(self._declared, self._where)
 
     def encode(self, ctx: ReadContext, value: T) -> bytes:
         """The bytes that the version in force has for `value`.
@@ -50,15 +69,50 @@ class Codec(Generic[T]):
         if len(data) > DIGITS_MAX and has_long_number(data):
             raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX)
         try:
-            data = dumps(self.decode(data))  # as the declared type: without the further fields of a subclass
+            decoded = self.decode(data)
+            data = dumps(decoded)  # as the declared type: without the further fields of a subclass
         except ValueError as error:
             raise TypeError(f"{self._where} has another type than declared: {error}") from None
+        rules = ctx.store.rules
+        if rules.checks_python_values and decoded != value:
+            self._require_type(value)
         if ctx.version < self.newest:
+            if self._has_later_choices:
+                self._require_version(msgspec.json.decode(data), ctx.version)
             data = dumps_in_order(without_later_fields(msgspec.json.decode(data), self.schema(ctx.version)))
-        prices = ctx.store.rules.prices
+        prices = rules.prices
         if len(data) > prices.free_json_bytes:
             ctx.store.charge(prices.encoding + prices.encoding_factor * work_of(data, prices))
         return data
+
+    def wrong_type_in(self, value: object, where: str) -> WrongType | None:
+        """See `bft.service.python_values.wrong_type_in`."""
+        return wrong_type_in(value, self._kind, where)
+
+    def _require_type(self, value: object) -> None:
+        wrong = self.wrong_type_in(value, self._where)
+        if wrong is not None:
+            raise TypeError(
+                f"{wrong.where} has another type than declared: expected {wrong.expected}, got {wrong.found}"
+            )
+
+    def _require_version(self, value: object, version: int) -> None:
+        """Raise TypeError for a value that only a later version allows, as the code of this version would have."""
+        try:
+            conform(without_later_fields(value, self.schema(version)), self.schema(version), self._where)
+        except Mismatch as mismatch:
+            # Msgspec allows a line feed after a pattern's `$`, so the earlier code has accepted such a value too.
+            if mismatch.kind is not TypedRefusal.PATTERN_MISMATCH or _conforms(value, self.schema(self.newest)):
+                raise TypeError(f"not allowed in version {version} of the service: {mismatch}") from None
+
+    def receive(self, data: bytes) -> T:
+        """As `decode`, for a client whose class may be older than the service.  Raises ValueError or TypeError."""
+        with suppress(ValueError):
+            value = self.decode(data)
+            if dumps(value) == data:
+                return value
+        converted: T = from_newer(msgspec.json.decode(data), self._kind)
+        return converted
 
     def read(self, ctx: ReadContext, data: bytes) -> T:
         """As `decode`, at the client's cost."""
@@ -66,3 +120,11 @@ class Codec(Generic[T]):
         if len(data) > prices.free_json_bytes:
             ctx.store.charge(prices.decoding + work_of(data, prices))
         return self.decode(data)
+
+
+def _conforms(value: object, schema: Schema) -> bool:
+    try:
+        conform(value, schema, "a value")
+    except Mismatch:
+        return False
+    return True

@@ -17,6 +17,7 @@ SENTENCES: Final = {
     RefusalKind.TOO_MUCH_WORK: "the operation reads or writes too much: divide it into smaller operations",
     RefusalKind.RESULT_TOO_LARGE: "a result must be at most {bytes_max} bytes",
     RefusalKind.NO_QUERIES: "this service does not answer queries",
+    RefusalKind.SUSPENDED: "the members have suspended {name} in the policy",
     RefusalKind.STORE_KEY_LENGTH: "a key must be 1 to {bytes_max} bytes long",
     RefusalKind.STORE_VALUE_LENGTH: "a value must be at most {bytes_max} bytes",
     RefusalKind.STORE_FULL: "the store is full: delete something, or raise its limit in the policy",
@@ -102,6 +103,12 @@ SENTENCES: Final = {
     RefusalKind.UPGRADE_MALFORMED: 'an upgrade must specify two versions, such as "2.1", and the digest of the code',
     RefusalKind.UPGRADE_NOT_NEXT: "cannot upgrade from version {current} to {wanted}: a number rises by one at a time",
     RefusalKind.UPGRADE_PENDING: "the upgrade to {versions} was ordered first",
+    RefusalKind.UPGRADE_NEEDS_RELEASE: "this service is upgraded by approving a release: use a newer `bft`",
+    RefusalKind.RELEASE_MALFORMED: "not a valid release, or not a valid proposal of one",
+    RefusalKind.RELEASE_NOT_BOUND: "this cluster has no release to replace: its service is built in",
+    RefusalKind.RELEASE_NOT_PUBLISHED: "the release {code} must be published in the journal before it is proposed",
+    RefusalKind.RELEASE_IN_FORCE: "the release {code} is already in force",
+    RefusalKind.RELEASE_VERSIONS: "a release cannot lead from version {current} to {wanted}",
     RefusalKind.SETTINGS_MALFORMED: "settings must be written as key=number, each key once and in order",
     RefusalKind.SETTINGS_EMPTY: "the command specifies no setting",
     RefusalKind.SETTING_UNKNOWN: "{key} cannot be changed: expected {choices}",
@@ -121,6 +128,7 @@ SENTENCES: Final = {
         'a grant is to a client, as "north/alice", or to all of north, as "north/*"; the clients of owner have no '
         "prefix"
     ),
+    RefusalKind.RULE_SUSPENSION: "the name of a suspended operation must be 1 to 64 of A-Z a-z 0-9 _",
     RefusalKind.RULE_QUOTA: "a quota must have a size, a number of keys, or both, each less than 2^63",
     # --- changes of the members
     RefusalKind.CHANGE_MALFORMED: "not a valid change of the members",

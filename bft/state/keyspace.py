@@ -6,7 +6,7 @@ from copy import copy
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 from bft.rules.limits import STORE_KEY_BYTES_MAX, STORE_KEY_OVERHEAD_BYTES, STORE_VALUE_BYTES_MAX
 from bft.rules.refusals import RefusalKind
@@ -26,6 +26,17 @@ _REMEMBERED_BYTES_MAX: Final = 1024
 _Record = tuple[bytes, int] | tuple[None, None]  # the value, and the bytes that key and value count as
 _Run = tuple[TreeNode, range]
 _NONE: Final = (None, None)
+
+
+class Savepoint(NamedTuple):
+    """The place in an operation to which `KeySpace.return_to` goes back."""
+
+    writes: int
+    size: int
+    key_credit: int
+    notes: int
+    deferred_bytes: int
+    usage: dict[bytes, Usage]
 
 
 class KeySpace:
@@ -66,6 +77,8 @@ class KeySpace:
         self._changed: dict[bytes, _Record] = {}  # not in the tree yet
         self._ordered: list[bytes] = []  # the keys that were changed first, sorted when a range needed them
         self._read_records: dict[bytes, _Record] = {}  # short ones, in this operation: a write often follows a read
+        # From the operation's first savepoint on: each written key, with the change that the write has replaced.
+        self._undo: list[tuple[bytes, _Record | None]] | None = None
         self._is_open = False  # outside an operation, a service may write nothing
 
     # --- work -----------------------------------------------------------------------------------------------------
@@ -173,7 +186,8 @@ class KeySpace:
             if key == previous:
                 continue
             previous = key
-            value = changed[key][0] if leaf is None or key in changed else tree.value_at(leaf, at)
+            # A return to a savepoint may have taken a write back since the first step.
+            value = changed.get(key, _NONE)[0] if leaf is None or key in changed else tree.value_at(leaf, at)
             self.charge(prices.range_key + (len(key) + len(value or b"")) // prices.bytes_per_unit)
             if value is not None:
                 yield key[strip:], value
@@ -213,6 +227,8 @@ class KeySpace:
                 self.size += grown
                 if self._quotas is not None:
                     self._quotas.count(key, grown, old is None)
+        if self._undo is not None:
+            self._undo.append((key, self._changed.get(key)))
         self._changed[key] = value, size
 
     def delete(self, key: bytes) -> bool:
@@ -231,6 +247,8 @@ class KeySpace:
             self.key_credit += len(key) + _KEY_CREDIT
             if self._quotas is not None:
                 self._quotas.count(key, -size, -1)
+        if self._undo is not None:
+            self._undo.append((key, self._changed.get(key)))
         self._changed[key] = _NONE
         return True
 
@@ -280,12 +298,41 @@ class KeySpace:
             self._quotas.rollback()
         self._close()
 
+    def savepoint(self) -> Savepoint:
+        """Return the present place in the operation.  Savepoints may be nested, and need not be released."""
+        if not self._is_open:
+            raise RuntimeError("a savepoint is possible during `apply` only")
+        self.surcharge(self.rules.prices.savepoint)
+        if self._undo is None:
+            self._undo = []
+        usage = {} if self._quotas is None else self._quotas.savepoint()
+        return Savepoint(len(self._undo), self.size, self.key_credit, len(self.deferred), self.deferred_bytes, usage)
+
+    def return_to(self, savepoint: Savepoint) -> None:
+        """Forget the writes since the savepoint.  Their work stays counted."""
+        undo = self._undo or []
+        while len(undo) > savepoint.writes:
+            key, replaced = undo.pop()
+            if replaced is not None:
+                self._changed[key] = replaced
+                continue
+            if len(self._ordered) == len(self._changed):  # the key is the latest, so it is sorted in only then
+                del self._ordered[bisect_left(self._ordered, key)]
+            del self._changed[key]
+        self.size = savepoint.size
+        self.key_credit = savepoint.key_credit
+        self.deferred_bytes = savepoint.deferred_bytes
+        del self.deferred[savepoint.notes :]
+        if self._quotas is not None:
+            self._quotas.return_to(savepoint.usage)
+
     def changes(self) -> list[tuple[bytes, bytes | None]]:
         """Return the writes that the tree does not have yet, in the order of the prefixed keys."""
         return [(key, value) for key, (value, _) in sorted(self._changed.items())]
 
     def _close(self) -> None:
         self._changed, self._ordered, self._read_records, self._is_open = {}, [], {}, False
+        self._undo = None
 
     # --- quotas -------------------------------------------------------------------------------------------------------
 

@@ -43,6 +43,15 @@ class Quotas:
         """Undo the changes of the current operation."""
         self._used.update(self._before)
 
+    def savepoint(self) -> dict[bytes, Usage]:
+        """Return the usage that the current operation has changed so far, for `return_to`."""
+        return {prefix: self._used[prefix] for prefix in self._before}
+
+    def return_to(self, savepoint: Mapping[bytes, Usage]) -> None:
+        """Undo the changes since the savepoint."""
+        self._used.update(self._before)
+        self._used.update(savepoint)
+
     def count(self, key: bytes, grown: int, keys: int) -> None:
         """Note that an entry became `grown` bytes larger, and that there are `keys` more."""
         for length in self._lengths:

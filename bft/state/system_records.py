@@ -40,7 +40,8 @@ class SystemRecord(Enum):
     POLICY = b"policy", _KEPT
     SETTINGS = b"settings", _KEPT  # that admin commands have changed
     PENDING_COMMAND = b"proposal/", _DROPPED  # an approval is signed for one cluster
-    APPROVED_CODE = b"approved-code", _KEPT  # the digest in the latest upgrade
+    APPROVED_CODE = b"approved-code", _KEPT  # the digest of the release in force
+    RELEASES = b"releases", _DROPPED  # its approved successors, and what this cluster's journal contains
     AUDIT_TRAIL = b"audit/", _KEPT
     REVOCATIONS = b"revocations/", _KEPT  # a member may keep its CA
     NEXT_EPOCH = b"next-epoch", _DROPPED  # the new cluster begins with epoch 0

@@ -1,6 +1,7 @@
 """Tools for testing a service without a cluster."""
 
+from bft.testing.declarations import DeclarationsDiffer, check_declarations
 from bft.testing.determinism import NotDeterministic, check_determinism
 from bft.testing.harness import ServiceHarness
 
-__all__ = ["NotDeterministic", "ServiceHarness", "check_determinism"]
+__all__ = ["DeclarationsDiffer", "NotDeterministic", "ServiceHarness", "check_declarations", "check_determinism"]

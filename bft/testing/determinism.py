@@ -5,7 +5,6 @@ A replica with a nondeterministic service stops at the next checkpoint.  The che
 
 from __future__ import annotations
 
-import importlib
 import multiprocessing
 import os
 import shutil
@@ -15,18 +14,21 @@ import sys
 import sysconfig
 import tempfile
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from pathlib import Path
 from traceback import format_exception
 from typing import Any
 
+from bft.config.release_import import LoadedService
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.replicated_state import ReplicatedState
 from bft.messagepack import pack_strict, unpack
 from bft.service import StateMachine
-from bft.service.loader import load_service, parts_of
+from bft.service.loader import load_service
 from bft.service.results import Ok, decode_result
+from bft.service.typed import objections_to
 from bft.state.store import application_key
 from bft.testing.harness import grant
 
@@ -52,12 +54,14 @@ class Condition:
     time_zone: str = "UTC"
     restart_every: int = 0  # operations; 0: never
     python: str = sys.executable
+    is_cached: bool = False  # Python orders a set literal differently once the module has been through a `.pyc` file
 
 
 CONDITIONS = (
     Condition("hash seed 0", "0"),
     Condition("hash seed 1, another time zone", "1", time_zone="Pacific/Kiritimati"),
     Condition("a random hash seed", "random"),
+    Condition("cached byte code", "0", is_cached=True),
     Condition("a restart after every third operation", "0", restart_every=3),
     Condition("a restart after every operation", "2", restart_every=1),
 )
@@ -73,8 +77,8 @@ def check_determinism(
 ) -> bytes:
     """The state's Merkle root after ``operations``, if the root and every result are the same under all conditions.
 
-    The conditions differ in the hash seed, the time zone, and restarts of the service between operations.  After the
-    last operation, years pass in 30 batches, so that the timers run.
+    The conditions differ in the hash seed, the time zone, fresh or cached byte code, and restarts of the service
+    between operations.  After the last operation, years pass in 30 batches, so that the timers run.
 
     Each condition runs in a separate process and empty directory.  ``service`` is a class that can be imported, or the
     name "package.module:Class".  The ``clients`` send the operations in turn, and have the given ``roles``; for a typed
@@ -92,11 +96,16 @@ def check_determinism(
     reference, *others = (*CONDITIONS, *map(_under, pythons))
     steps: list[_Step] = [*operations, *[1 << wait for wait in range(_WAITS)]]
     expected = _execute(name, steps, senders, reference)
-    if all(refusals := [refusal for _, _, refusal in expected[: len(operations)]]):
+    if all(refusals := [refusal for _, _, refusal, _ in expected[: len(operations)]]):
         why = f"every operation is refused, the first with {refusals[0]}" if refusals else "there is no operation"
         raise ValueError(f"nothing of {name} was checked: {why}; if the operations need roles, name them in `roles`")
     for condition in others:
         found = _execute(name, steps, senders, condition)
+        if found[0][3] != expected[0][3]:
+            raise NotDeterministic(
+                f"{name} declares something else with {condition.name} than with {reference.name}: a default or a "
+                "bound is computed when the module is imported"
+            )
         for number, (first, second) in enumerate(zip(expected, found, strict=True)):
             if first != second:
                 raise NotDeterministic(_difference(name, steps[: number + 1], senders, reference, condition))
@@ -131,8 +140,11 @@ def _name_of(service: object) -> str:
 
 
 def _execute(name: str, steps: Sequence[_Step], senders: _Senders, condition: Condition, *, items: bool = False) -> Any:
-    """One (result's hash, root, refusal) a step; with `items` the last result and the whole state instead."""
-    task = pack_strict([name, list(steps), senders, condition.restart_every, items])
+    """One (result's hash, root, refusal, declarations' hash) a step.
+
+    Or, with `items` the last result and the whole state instead.
+    """
+    task = pack_strict([name, list(steps), senders, condition.restart_every, condition.is_cached, items])
     environment = os.environ | {
         "PYTHONHASHSEED": condition.hash_seed,
         "TZ": condition.time_zone,
@@ -185,7 +197,6 @@ def _short(value: bytes | None) -> str:
 
 
 def _run(name: str, steps: Sequence[_Step], senders: _Senders, restart_every: int, *, items: bool) -> Any:
-    importlib.import_module(parts_of(name)[0])  # once: each incarnation below begins with the freshly imported module
     length = restart_every or len(steps)
     count = sum(isinstance(step, bytes) for step in steps)
     trail: list[Any] = []
@@ -225,6 +236,7 @@ def _run_incarnation(
         for client, roles in senders.items():
             for role in roles:
                 grant(state, client, role)
+    declared = state.in_force.encoded_declarations(state.in_force.versions.service)
     trail = []
     result = b""
     for number, step in steps:
@@ -240,7 +252,7 @@ def _run_incarnation(
         if bugs:
             sys.exit(f"{_named(number, step)}, fails with `internal`:\n{''.join(format_exception(bugs[0]))}")
         trail.append(
-            (sha256(result).digest(), state.checkpoints.take(0), refusal)
+            (sha256(result).digest(), state.checkpoints.take(0), refusal, sha256(declared).digest())
         )  # any step may be the last before a restart
     snapshot = state.checkpoints.snapshot_at(0)
     if snapshot is None:
@@ -251,6 +263,10 @@ def _run_incarnation(
 def main() -> None:
     """Execute the task on standard input; the answer goes to standard output, whatever the service prints."""
     answer, sys.stdout = sys.stdout.buffer, sys.stderr
-    name, steps, senders, restart_every, items = unpack(sys.stdin.buffer.read())
-    answer.write(pack_strict(_run(name, steps, senders, restart_every, items=items)))
+    name, steps, senders, restart_every, is_cached, items = unpack(sys.stdin.buffer.read())
+    # Once, so that each incarnation begins with the freshly imported module.
+    with closing(LoadedService(name, as_cached=is_cached)) as code:
+        if objections := objections_to(code.cls):
+            sys.exit(objections[0])
+        answer.write(pack_strict(_run(name, steps, senders, restart_every, items=items)))
     answer.flush()

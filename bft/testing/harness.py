@@ -14,7 +14,7 @@ from bft.kv import as_bytes
 from bft.service import ROOT, Service, ServiceEvent, StateMachine, Topic
 from bft.service.events import EventsGone, Subscription, decode_answer
 from bft.service.results import Ok, decode_result
-from bft.service.typed import Operation, stand_in
+from bft.service.typed import Operation, objections_to, stand_in
 
 S = TypeVar("S", bound=Service)
 
@@ -39,6 +39,9 @@ class ServiceHarness:
             raise TypeError(
                 f"the harness takes an instance of a service, as in ServiceHarness(Counter()), not {given!r}"
             )
+        objections = objections_to(service)
+        if objections:
+            raise TypeError(objections[0])
         self._state: Final = ReplicatedState(service)
         self._bugs: Final[list[BaseException]] = []  # the service's exceptions, which no client sees
         self._state.calls.on_bug = self._bugs.append
@@ -114,6 +117,11 @@ class ServiceHarness:
     def grant(self, client: str, role: str) -> None:
         """Give a client a role, and enable access control."""
         grant(self._state, client, role)
+
+    def suspend(self, *names: str) -> None:
+        """Suspend exactly these operations, queries and timers, as the policy's `suspended` does."""
+        rules = [rule for rule in self._state.in_force.policy.rules if rule[0] != "suspend"]
+        self._state.set_policy(Policy([*rules, *[("suspend", name) for name in names]]))
 
     def _raise_bug(self) -> None:
         if self._bugs:  # also in `on_due`, before an operation that succeeded

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from bft.governance.versions import FIRST
 from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import Cluster, make, make_patient, stop
 from tests.e2e.shop import SERVICE, ShopCode, make_shop
@@ -52,15 +53,15 @@ def code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ShopCode:
 
 @pytest.fixture
 def shop(tmp_path: Path, code: ShopCode) -> Iterator[Cluster]:
-    """As `cluster`, with the service `Shop`."""
-    cluster = make_shop(tmp_path / "c")
+    """As `cluster`, with the service `Shop` under version 1 of execution, where replicas run whatever is installed."""
+    cluster = make_shop(tmp_path / "c", FIRST)
     yield cluster
     stop(cluster)
 
 
 @pytest.fixture
 def members(tmp_path: Path, code: ShopCode) -> Iterator[list[Cluster]]:
-    """The directories of four members, each with a replica of `Shop` that does not run yet.  East may read all."""
+    """The directories of four members, each with a replica as in `shop` that does not run yet.  East may read all."""
     base = free_base_port(4)
     members = [Cluster(tmp_path / name) for name in ("east", "north", "south", "west")]
     for port, member in enumerate(members, base):
@@ -70,7 +71,7 @@ def members(tmp_path: Path, code: ShopCode) -> Iterator[list[Cluster]]:
         'access_control = true\n[roles]\nauditor = {read = ["*"]}\n[grants]\n"east/admin" = ["auditor"]\n'
     )
     for member in members:
-        options = ("--name", "trade", "--service", SERVICE, "--policy", policy, "--anyway")
+        options = ("--name", "trade", "--service", SERVICE, "--policy", policy, "--execution", "1.1", "--anyway")
         member.bft("cluster", "found", member.directory, *cards, *options)
     yield members
     for member in members:

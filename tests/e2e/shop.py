@@ -4,7 +4,10 @@ import os
 from pathlib import Path
 
 from bft.errors import ExitCode
+from bft.governance.versions import Versions
+from bft.ops.founding import Terms, create_cluster
 from bft.ops.free_addresses import free_base_port
+from bft.ops.provisioning import MemberPlan
 from tests.e2e.harness import Cluster
 
 SERVICE = "shop:Shop"
@@ -63,11 +66,11 @@ class ShopCode:
         os.utime(path, (self._installed, self._installed))  # Python keeps what it compiled for equal size and second
 
 
-def make_shop(directory: Path) -> Cluster:
-    """A cluster of four that does not run yet."""
-    cluster = Cluster(directory)
-    cluster.bft("cluster", "init", directory, "--service", SERVICE, "--base-port", str(free_base_port(7)))
-    return cluster
+def make_shop(directory: Path, versions: Versions | None = None) -> Cluster:
+    """A cluster of four that does not run yet; by default with the newest versions."""
+    plan = MemberPlan(replicas=4, base_port=free_base_port(7))
+    create_cluster(directory, plan, Terms(service=SERVICE, versions=versions))
+    return Cluster(directory)
 
 
 def call(cluster: Cluster, *words: str, code: int = 0) -> str:

@@ -1,4 +1,4 @@
-"""Real replicas get version 2 of a service one at a time, and all switch to version 2 at the same batch."""
+"""Replicas under version 1 of execution get version 2 of a service one at a time, and all switch at the same batch."""
 
 import io
 import subprocess
@@ -7,16 +7,16 @@ from unittest import mock
 
 import pytest
 
-from bft.config.runtime import code_digest
 from bft.errors import ExitCode
 from bft.ops import launcher
 from tests.e2e.harness import Cluster, wait_until
 from tests.e2e.shop import SERVICE, ShopCode, call
+from tests.releases import code_digest
 
 pytestmark = pytest.mark.e2e
 
 
-def test_a_replica_without_the_new_version_stops_after_the_upgrade_and_goes_on_with_new_code(
+def test_a_replica_without_the_new_version_executes_nothing_after_the_upgrade_and_goes_on_with_new_code(
     shop: Cluster, code: ShopCode
 ) -> None:
     upgrade = ("cluster", "upgrade", shop.directory)
@@ -35,12 +35,10 @@ def test_a_replica_without_the_new_version_stops_after_the_upgrade_and_goes_on_w
 
     assert f"version 2.2, with the code {digest}" in shop.bft(*upgrade, "--without", "3")
     assert call(shop, "rules") == "2"
-    wait_until(lambda: launcher.find(shop.replica(3)) is None)
-    told = "the cluster executes by version 2.2, this replica knows 2.1: install a newer service"
-    assert told in (shop.replica(3) / "replica.log").read_text()
+    wait_until(lambda: "at replica 3, nothing is executed" in "".join(shop.status()["findings"]))
 
     code.install(version=2)
-    shop.up("--replica", "3")
+    shop.bft("cluster", "restart", shop.directory, "--replica", "3")
     shop.bft("cluster", "down", shop.directory, "--replica", "1")  # now every quorum needs replica 3
     assert call(shop, "rules") == "2"
 
@@ -57,7 +55,7 @@ def approve(member: Cluster) -> str:
 
 
 @pytest.mark.slow
-def test_an_approver_sees_whether_the_code_is_its_own_and_status_names_who_runs_other_code_afterwards(
+def test_an_approver_sees_whether_the_code_is_its_own_and_other_code_is_refused_afterwards(
     members: list[Cluster], code: ShopCode
 ) -> None:
     east, north, south, west = members
@@ -76,14 +74,7 @@ def test_an_approver_sees_whether_the_code_is_its_own_and_status_names_who_runs_
             assert proposing.wait() == 0
         finally:
             proposing.kill()
-    assert "nothing to do" in east.bft("cluster", "upgrade", east.directory)
-
-    west.bft("cluster", "restart", west.directory)
-    finding = f'replica 3 runs other code than the members approved, which is "{approved}"'
-    assert finding in east.bft("cluster", "status", east.directory)
-    code.install()
-    west.bft("cluster", "restart", west.directory)
-    assert "other code" not in east.bft("cluster", "status", east.directory)
+    assert "is not approved" in west.bft("cluster", "restart", west.directory, code=ExitCode.SERVICE)
 
 
 @pytest.mark.slow
@@ -91,10 +82,7 @@ def test_a_patch_that_keeps_the_version_is_installed_by_a_rolling_restart_and_th
     shop: Cluster, code: ShopCode
 ) -> None:
     shop.up()
-    shop.bft("cluster", "upgrade", shop.directory)
     code.install(refund="pass  # a patch")
-    assert f"`bft cluster restart {shop.directory}` starts it" in shop.bft("cluster", "upgrade", shop.directory)
     assert shop.bft("cluster", "restart", shop.directory).count("warning: the service's code has changed") == 1
-    assert "replicas 0, 1, 2, 3 run other code than the members approved" in shop.bft("doctor", shop.directory)
     assert f"version 2.1, with the code {code_digest(SERVICE)}" in shop.bft("cluster", "upgrade", shop.directory)
     assert "other code" not in shop.bft("doctor", shop.directory)

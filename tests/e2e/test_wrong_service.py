@@ -227,10 +227,10 @@ def test_the_doctor_names_the_request_that_ended_the_replicas_and_advises_no_sta
     told = doctor(shop)
     assert len(re.findall(f"{finding}.* first let the service refuse it", told)) >= 2
     assert "starts it" not in told
-    assert f"`bft cluster restart {shop.directory} --together`" in told
+    assert f"`bft cluster restart {shop.directory} --together --override`" in told
 
     code.install(refund=REFUSING)
-    shop.bft("cluster", "restart", shop.directory, "--together")
+    shop.bft("cluster", "restart", shop.directory, "--together", "--override")
     assert call(shop, "sell", "item=vase") == "200"
 
 
@@ -248,7 +248,7 @@ def test_the_doctor_names_the_request_and_the_line_where_the_replicas_hang(
     told = doctor(shop)
     assert len(re.findall(f"hangs in the service at shop.py:{REFUND_LINE + 1}, in {REFUND}: first", told)) >= 2
     assert all(told.count(f"replica {hanging} ") == 1 for hanging in re.findall(r"replica (\d) hangs", told))
-    assert f"`bft cluster restart {shop.directory} --together`" in told
+    assert f"`bft cluster restart {shop.directory} --together --override`" in told
 
     code.install(refund=REFUSING)
     assert "is killed after 0 s" in shop.bft("cluster", "restart", shop.directory, "--together", "--grace", "0")

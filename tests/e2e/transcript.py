@@ -3,16 +3,19 @@
 In a block, `north$ COMMAND` is typed by north.  The following lines must be among the output, and `...` in a line
 stands for any text.  A command that is shown to wait for other members runs until the end of its block.  A command that
 ends with `&` runs until `kill %1`, which stops the oldest such command, and then all must end well.  A block of TOML
-that begins with `# PATH` is that file.  Only the ports differ from the page.
+or Python that begins with `# PATH` is that file.  `export` lasts for the party's later commands.  Only
+the ports differ from the page.
 """
 
 import contextlib
 import glob
 import io
+import os
 import re
 import shlex
 import subprocess
 import sys
+from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
@@ -43,6 +46,7 @@ class Transcript:
         self.typed: list[Typed] = []
         self.travelled: set[bytes] = set()  # every version of every file that was ever in `public`
         self._waiting: list[subprocess.Popen[str]] = []
+        self._exported: dict[str, dict[str, str]] = {}  # by party
         self._jobs: list[subprocess.Popen[str]] = []
 
     def with_own_ports(self, text: str) -> str:
@@ -54,8 +58,10 @@ class Transcript:
 
     def follow(self, heading: str) -> None:
         for language, block in re.findall(r"^```(\w*)\n(.*?)^```$", self.sections[heading], re.MULTILINE | re.DOTALL):
-            if language == "toml":
-                (self.public / block.split()[1]).write_text(block)
+            if language == "toml" or block.startswith("# ../public/"):
+                file = self.public / block.split()[1]
+                file.parent.mkdir(exist_ok=True)
+                file.write_text(block)
             elif not language:
                 self.run(block)
 
@@ -64,7 +70,12 @@ class Transcript:
         assert not before
         for party, command, shown in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
             (self.root / party).mkdir(exist_ok=True)
-            with contextlib.chdir(self.root / party):
+            exported = self._exported.setdefault(party, {})
+            if command.startswith("export "):
+                words = command.replace("$PWD", str(self.root / party)).split()[1:]
+                exported.update([word.partition("=")[::2] for word in words])
+                continue
+            with contextlib.chdir(self.root / party), _with_variables(exported):
                 code, output = self._type(command, shown)
             context = f"{party}$ {command}\n{output}"
             assert bool(code) == (shown.startswith("error: ") or "makes no progress" in shown), context
@@ -112,6 +123,18 @@ class Transcript:
         output = "".join(process.communicate()[0] for process in self._jobs)
         ended, self._jobs = self._jobs, []
         return any(process.returncode for process in ended), output
+
+
+@contextlib.contextmanager
+def _with_variables(exported: dict[str, str]) -> Iterator[None]:
+    """For commands in a shell, and for those in this process."""
+    import_path = [exported["PYTHONPATH"], *sys.path] if "PYTHONPATH" in exported else sys.path
+    with (
+        mock.patch.dict(os.environ, exported),
+        mock.patch.dict(ENVIRONMENT, exported),
+        mock.patch("sys.path", import_path),
+    ):
+        yield
 
 
 def _in_a_shell(command: str) -> subprocess.Popen[str]:

@@ -7,6 +7,7 @@ belongs to the recording machine; `unpack` derives the keys again, and moves the
 import os
 import re
 import shutil
+import sys
 import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +16,7 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 from bft import kv, sync
+from bft.config.release import Release
 from bft.ops import founding, provisioning
 from bft.ops.free_addresses import free_base_port
 from bft.ops.provisioning import MemberPlan
@@ -104,9 +106,11 @@ def record_key_value(archive: Path) -> None:
 
 def record_own_service(archive: Path) -> None:
     """One replica of a user's service after a planned stop; the archive has the service's source."""
-    with _recorded(archive, "tally:Tally", replicas=1) as cluster:
+    digest = Release.of_files("tally", {b"": TALLY.encode()}).digest
+    with _recorded(archive, f"tally:Tally@{digest}", replicas=1) as cluster:
         (cluster.directory / "tally.py").write_text(TALLY)
-        with patch.dict(os.environ, finding_service_in(cluster.directory)):
+        installed = patch("sys.path", [str(cluster.directory), *sys.path])
+        with patch.dict(os.environ, finding_service_in(cluster.directory)), installed:
             cluster.up()
         for number in ("40", "2"):
             cluster.bft("call", number, "--cluster", cluster.directory)

@@ -25,6 +25,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.audit_trail import Restore
 from bft.governance.pending_commands import CommandKind, decode_decision, encode_decision
 from bft.governance.policy import PolicyChange
+from bft.governance.releases import ReleaseCommand, decode_files, encode_files
 from bft.governance.settings import decode_settings
 from bft.governance.versions import FIRST, UpgradeCommand, Versions
 from bft.journal.entries import JournalEnd, JournalEntry
@@ -405,6 +406,7 @@ def _of_an_own_service() -> Snapshot:
     state = ReplicatedState(_FailingTimer())
     state.pass_time(seq=1, time_ns=START_NS)
     state.in_force.upgrade(UpgradeCommand(FIRST, "c0de" * 10))
+    state.in_force.releases.publish("c0de" * 10, member="north", in_force="c0de" * 10)
     state.finish_batch()
     state.checkpoints.take(1)
     snapshot = state.checkpoints.snapshot_at(1)
@@ -432,6 +434,10 @@ def _admin(h: History) -> Named:
         yield kind.name, _of_bytes(command, *readers[kind])
     restore = Restore("trade", "0123 4567", 64, START_NS)
     yield "RESTORE", _of_bytes(pack_strict(list(restore)), lambda data: Restore(*unpack(data)), restore)
+    release = ReleaseCommand(Versions(2, 2), "ab" * 20, bytes(32), b"declarations")
+    yield "RELEASE", _of_bytes(release.encode(), ReleaseCommand.decode, release)
+    files = {b"__init__.py": b"", b"rates.csv": b"19"}
+    yield "release-files", _of_bytes(encode_files(files), decode_files, files)
     for verb, words in h.decisions.items():
         yield f"requests/{verb}", _of_bytes(encode_decision(*words), decode_decision, list(words))
 

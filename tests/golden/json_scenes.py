@@ -186,6 +186,7 @@ def own_service(fields: Fields, directory: Path) -> None:
         cluster.bft("cluster", "init", cluster.directory, "--service", "bell:Bell", "-p", str(free_base_port(4)))
         make_patient(cluster)
         cluster.up("--timeout", _WAIT_S)
+        fields.run("release", "bell:Bell")
     keys = "--cluster", cluster.directory
     at = *keys, "--timeout", _WAIT_S
     pressed = fields.run("call", "press", "times=2", *at)
@@ -203,6 +204,7 @@ def own_service(fields: Fields, directory: Path) -> None:
     wait_until(lambda: cluster.status()["replicas"][0]["journal"]["signed"] > 0)
     cluster.bft("journal", "sync", archive, "--from", cluster.replica(0))
     fields.run("journal show", archive, *keys, varying=("arguments", "result"))
+    fields.run("journal releases", archive, *keys, "--out", directory / "releases")
     fields.run("journal replay", archive, "--service", KEY_VALUE, *keys, case="differs", code=ExitCode.DIVERGED)
 
 

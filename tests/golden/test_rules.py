@@ -1,6 +1,7 @@
 """All that a result depends on is in `bft.rules`, and none of it changes after its release."""
 
 import ast
+import re
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 
 import bft
 from bft.rules.refusals import RefusalKind, TypedRefusal
+from bft.rules.versions import RULES
 from tests.golden import rules
 from tests.golden.executions.compare import path_of
 from tests.golden.files import RELEASES
@@ -31,10 +33,12 @@ NOT_RULES = {
     "execution/call_stack.py": "_STORE_DEPTH",
     "execution/event_log.py": "_MATCHED_BYTES",
     "execution/executor.py": "_REFUSAL_BYTES",
+    "execution/query_answers.py": "_KEPT_BYTES_MAX _OVERHEAD_BYTES _REPEATS _SMALL_QUERY",
     "execution/reads.py": "_NEARLY_FULL_MAX",
     "execution/sessions.py": "_STORED_BYTES",
     "execution/trace.py": "OPERATION_BYTES _DIGEST_BYTES _LISTED_BYTES_MAX _KEY_OVERHEAD_BYTES _DELETED",
     "governance/policy.py": "_GRANTS_MAX",
+    "governance/releases.py": "_DIGEST_BYTES",  # of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
     "service/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
     "service/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next two do
@@ -73,11 +77,12 @@ def test_every_refusal_price_and_limit_is_recorded() -> None:
 
 
 def test_a_recorded_request_provokes_every_refusal() -> None:
-    recorded = path_of("refusals.txt", 1).read_text().replace("\\'", "'")
+    recorded = "".join([path_of("refusals.txt", version).read_text() for version in RULES]).replace("\\'", "'")
 
     def is_provoked(kind: RefusalKind | TypedRefusal) -> bool:
         words = max([text for text, *_ in Formatter().parse(kind.template)], key=len)
-        return any(f": {kind.code}: " in line and words in line for line in recorded.splitlines())
+        lines = [line for line in recorded.splitlines() if f": {kind.code}: " in line]
+        return any(words in line or re.search(rf"bft:{kind.lower_name}\b", line) for line in lines)
 
     assert {kind for kind in (*RefusalKind, *TypedRefusal) if not is_provoked(kind)} - UNREACHED == set()
 

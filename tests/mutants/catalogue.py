@@ -633,9 +633,9 @@ MUTANTS = (
     Mutant("revoked clients register again", _EXECUTOR, "if self._is_revoked(admitted):", "if False:"),
     Mutant(
         "batches are executed after the end of an epoch",
-        _REPLICA,
-        "if committed is None or self._repair.under_way or self._execution.is_over:",
-        "if committed is None or self._repair.under_way:",
+        "bft/core/execution.py",
+        "return self.executor.may_execute and not self.is_over",
+        "return self.executor.may_execute",
     ),
     Mutant(
         "an epoch ends with two changes of replicas",
@@ -688,8 +688,8 @@ MUTANTS = (
     Mutant(
         "a replica answers reads after the end of its epoch",
         _REPLICA,
-        "        if self._execution.is_over:\n            return False\n        return self.knows_admitted",
-        "        return self.knows_admitted",
+        "        if not self._execution.can_continue:\n            return False\n        return self.knows",
+        "        if not self._executor.may_execute:\n            return False\n        return self.knows",
     ),
     Mutant(
         "a new replica inherits its predecessor's conviction",
@@ -1170,7 +1170,7 @@ MUTANTS = (
     Mutant(
         "access control: a proof shows its neighbours to everybody",
         _READS,
-        "if not self.may_read_all_state(client_name):",
+        "if not (self._in_force.may_execute and self.may_read_all_state(client_name)):",
         'if (grants := self._in_force.policy.of(client_name)) and not grants.may("read", key[1:], key[1:] + b"\\0"):',
     ),
     Mutant(
@@ -1180,7 +1180,10 @@ MUTANTS = (
         "self._quotas.count(key, -2 * size, -2)",
     ),
     Mutant(
-        "quotas: an undone operation stays counted", _QUOTAS, "self._used.update(self._before)", "self._before = {}"
+        "quotas: an undone operation stays counted",
+        _QUOTAS,
+        'operation."""\n        self._used.update(self._before)',
+        'operation."""\n        self._before = {}',
     ),
     Mutant(
         "quotas: a short key counts for a longer prefix",
@@ -1666,7 +1669,12 @@ MUTANTS = (
         "self._pending_versions = command.versions\n",
         "self.versions = command.versions\n",
     ),
-    Mutant("code: a replica votes for an upgrade to other code", _IN_FORCE, " and code == self.code", ""),
+    Mutant(
+        "code: a replica votes for an upgrade to other code",
+        _IN_FORCE,
+        "return code == self.own.source_code",
+        "return True",
+    ),
     Mutant("code: a patch lowers the version", _ADMIN_COMMANDS, "is_patch = wanted.versions == now and", "is_patch ="),
     Mutant(
         "an upgrade skips a version",
@@ -1677,7 +1685,7 @@ MUTANTS = (
     Mutant(
         "a replica goes on by rules that it does not know",
         _IN_FORCE,
-        "if not self.known_versions.includes(versions):",
+        "if versions.service > self.known_versions.service and not self.is_bound:",
         "if False:",
     ),
     Mutant("a certificate may have any shape", _CERTIFICATES, "if self.body != expected:", "if False:"),
@@ -2000,14 +2008,14 @@ MUTANTS = (
     Mutant(
         "early replies: a service that is not deterministic goes unnoticed",
         _EARLY_REPLIES,
-        "if is_same_batch and executed",
-        "if False and executed",
+        "if told != foretold:",
+        "if False:",
     ),
     Mutant(
         "early replies: another batch counts against the service",
         _EARLY_REPLIES,
-        "if is_same_batch and executed",
-        "if executed",
+        "if not is_same_batch:",
+        "if False:",
     ),
     Mutant(
         "early replies: a backup does not time a stalled batch",
@@ -2048,9 +2056,7 @@ MUTANTS = (
         " or exchange.vouchers is not None:",
         ":",
     ),
-    Mutant(
-        "dry run: ignores what is due", _EXECUTOR, "if self.due_ns is not None and self.due_ns <= time_ns:", "if False:"
-    ),
+    Mutant("dry run: ignores what is due", _EXECUTOR, " or (self.due_ns is not None and self.due_ns <= time_ns):", ":"),
     Mutant("dry run: executes a request twice", _EXECUTOR, "            session.mark(m.number, m.acked)\n", ""),
     Mutant("dry run: marks the real session", _EXECUTOR, "replace(session, outcomes={})", "session"),
     Mutant("dry run: a result of any size", _EXECUTOR, " or size > EARLY_RESULT_BYTES_MAX", ""),
@@ -2717,7 +2723,10 @@ MUTANTS = (
     ),
     Mutant("typed: a role is not required", "bft/service/typed.py", "if called.role is not None:", "if False:"),
     Mutant(
-        "typed: an operation exists before its version", "bft/service/typed.py", " or called.since > ctx.version", ""
+        "typed: an operation exists before its version",
+        "bft/service/typed.py",
+        " or not called.exists_in(ctx.version):",
+        ":",
     ),
     Mutant(
         "typed: the description is written for each query",
@@ -2735,7 +2744,7 @@ MUTANTS = (
     Mutant(
         "typed: the fast path takes a later version's argument",
         "bft/service/calls.py",
-        " and ctx.version >= self.arguments.newest",
+        "ctx.version >= self.arguments.newest and ",
         "",
     ),
     Mutant(
@@ -2781,8 +2790,8 @@ MUTANTS = (
     Mutant(
         "typed: a subclass's fields are stored",
         "bft/service/values.py",
-        "data = dumps(self.decode(data))",
-        "self.decode(data)",
+        "data = dumps(decoded)",
+        "dumps(decoded)",
     ),
     Mutant(
         "typed: a stored number has any length", "bft/service/values.py", " and has_long_number(data)", " and False"
@@ -2877,4 +2886,49 @@ MUTANTS = (
         "file.is_committing() or not copy.is_complete",
         "not copy.is_complete or file.is_committing()",
     ),
+    Mutant(
+        "release: code that is not approved executes",
+        "bft/execution/in_force.py",
+        "is_approved or own.overridden_since is not None",
+        "True",
+    ),
+    Mutant(
+        "release: a restart forgets the approval",
+        "bft/execution/in_force.py",
+        " or self._position.seq < own.approved_at",
+        "",
+    ),
+    Mutant(
+        "release: a replica is ready with other declarations",
+        "bft/execution/in_force.py",
+        " or self.obstacle_to(successor)",
+        "",
+    ),
+    Mutant(
+        "release: anybody can state an override", "bft/governance/releases.py", "statement.client in replicas and ", ""
+    ),
+    Mutant(
+        "release: a proposal needs no published bytes",
+        "bft/governance/admin_commands.py",
+        "self._require_published(self._next_release(proposal.command).code)",
+        "self._next_release(proposal.command)",
+    ),
+    Mutant(
+        "release: one replica puts it in force",
+        "bft/governance/admin_commands.py",
+        "if not call.is_complete:",
+        "if False:",
+    ),
+    Mutant("release: hidden files count", "bft/config/release.py", ' and not part.startswith(b".")', ""),
+    Mutant("savepoint: events stay", "bft/execution/workspace.py", "self._events.return_to(self._emitted)", "pass"),
+    Mutant(
+        "savepoint: the quota stays used", "bft/state/keyspace.py", "self._quotas.return_to(savepoint.usage)", "pass"
+    ),
+    Mutant(
+        "query: a query that is sent as a call enters the state",
+        "bft/execution/executor.py",
+        "if not any(are_queries):",
+        "if True:",
+    ),
+    Mutant("typed: a later value is stored", "bft/service/values.py", "if self._has_later_choices:", "if False:"),
 )

@@ -46,6 +46,8 @@ class PendingRequests:
 
     def refusal(self, request: Authenticated[Request]) -> Rejection | None:
         """Why the request need not be ordered, by the replica's present state."""
+        if not self._executor.may_execute:  # the request would time out here, however good the primary
+            return Rejection.NOT_WANTED
         if self._repair.under_way:  # while the state is wrong, so are the sessions in the state
             return None if declared(request) <= SESSIONLESS_MAX else Rejection.OVERLOADED
         message = request.message
@@ -134,6 +136,9 @@ class PendingRequests:
             request_id = request.message.id
             if outcome.seq == seq or self.pool.get(request_id):
                 indexes.setdefault(request_id, index)
+        for answer in executed.answers:  # signed singly, because replicas may differ on them
+            del indexes[answer.client, answer.session, answer.number]
+            send_replies(self._context, (answer,), (0,), view=self._current.view, seq=seq)
         send_replies(self._context, executed.outcomes, indexes.values(), view=self._current.view, seq=seq)
 
     def longest_wait_ns(self, executed: BatchOutcomes) -> int:

@@ -124,7 +124,7 @@ class Replay:
 
     def _execute(self) -> None:
         execution = self._execution
-        while not execution.is_over and (following := self._committed.pop(execution.last_executed + 1, None)):
+        while execution.can_continue and (following := self._committed.pop(execution.last_executed + 1, None)):
             execution.execute(following)
             seq = execution.last_executed
             if seq % self._context.parameters.checkpoint_interval == 0:

@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from bft.ops.interface import Interface, Signature
+from bft.service.declarations import BOUND_KEYWORDS
 from bft.service.schema import Schema
 
 _JSON: Final = "application/json"
@@ -47,17 +48,15 @@ _TICKET: Final = {"Bft-Receipt": {"description": "The path of the call's receipt
 def document_of(interface: Interface) -> dict[str, Any]:
     """A path for each operation.  Records become components, so that generators give them their names."""
     components = _Components()
-    bodies = {
-        name: components.extracted(each.arguments | {"title": f"{_camel_case(name)}Arguments"}, is_closed=True)
-        for name, each in interface.operations.items()
-    }
-    paths = {
-        f"/{name}": {"post": _operation(name, each, bodies[name], components.extracted(each.result))}
-        for name, each in interface.operations.items()
-    }
-    paths.setdefault("/receipt", {})["get"] = _receipt()
+    results = {name: components.extracted(each.result) for name, each in interface.operations.items()}
     for schema in interface.topics.values():
         components.extracted(schema)
+    components.end_results()
+    paths = {}
+    for name, each in interface.operations.items():
+        body = components.extracted(each.arguments | {"title": f"{_camel_case(name)}Arguments"})
+        paths[f"/{name}"] = {"post": _operation(name, each, body, results[name])}
+    paths.setdefault("/receipt", {})["get"] = _receipt()
     return {
         "openapi": "3.1.0",
         "info": {"title": interface.title, "description": interface.description, "version": str(interface.version)},
@@ -71,32 +70,52 @@ class _Components:
 
     def __init__(self) -> None:
         self.schemas: dict[str, Schema] = {"Failure": _FAILURE}
+        self._of_results: frozenset[str] | None = None  # their names, once the arguments follow
 
-    def extracted(self, schema: Schema, *, is_closed: bool = False) -> Schema:
+    def end_results(self) -> None:
+        """The further schemas are those of arguments."""
+        self._of_results = frozenset(self.schemas)
+
+    def extracted(self, schema: Schema) -> Schema:
         """The schema with a reference in place of each record.
 
-        Arguments are closed: they take no unknown field.  They are extracted first, and a result has the same
-        component, so that a generated client can pass on a record that it got.
+        Arguments are closed: they take no unknown field.  Results and events are open to what a newer version may add.
+        So a record that is used in both has two components, such as Booking and BookingInput.
         """
-        schema = dict(schema)
+        schema = _opened(schema) if self._of_results is None else dict(schema)
         if schema.get("type") == "integer":
             schema["format"] = "int64"  # otherwise generators take 32 bits
         for keyword in schema.keys() & {"items", "additionalProperties"}:
-            schema[keyword] = self.extracted(schema[keyword], is_closed=is_closed)
+            schema[keyword] = self.extracted(schema[keyword])
         for keyword in schema.keys() & {"anyOf", "prefixItems"}:
-            schema[keyword] = [self.extracted(each, is_closed=is_closed) for each in schema[keyword]]
+            schema[keyword] = [self.extracted(each) for each in schema[keyword]]
         if "properties" not in schema:
             return schema
-        schema["properties"] = {
-            k: self.extracted(each, is_closed=is_closed) for k, each in schema["properties"].items()
-        }
+        schema["properties"] = {name: self.extracted(each) for name, each in schema["properties"].items()}
         schema.pop("default", None)
         title = "".join([c for c in schema.pop("title", "") if c.isascii() and c.isalnum()]) or "Record"
-        closed = schema | {"additionalProperties": False}
+        if self._of_results is not None:
+            schema["additionalProperties"] = False
+            if title in self._of_results:
+                title += "Input"
         name, number = title, 1
-        while self.schemas.setdefault(name, closed if is_closed else schema) not in (closed, schema):
-            name = f"{title}{(number := number + 1)}"
+        while self.schemas.setdefault(name, schema) != schema:
+            number += 1
+            name = f"{title}{number}"
         return {"$ref": f"#/components/schemas/{name}"}
+
+
+def _opened(schema: Schema) -> Schema:
+    """The schema of a result without its bounds, and with its values only as documentation, because both may grow.
+
+    A single value stays binding: it is the tag by which a client tells the members of a union apart.
+    """
+    is_tuple = "prefixItems" in schema
+    opened = {keyword: value for keyword, value in schema.items() if keyword not in BOUND_KEYWORDS or is_tuple}
+    opened.pop("propertyNames", None)
+    if len(opened.get("enum", ())) > 1:
+        opened["x-extensible-enum"] = opened["examples"] = opened.pop("enum")
+    return opened
 
 
 def _camel_case(name: str) -> str:

@@ -21,6 +21,7 @@ from bft.config.status import (
     OpenProposal,
     QuotaUse,
     Refusals,
+    Software,
     StatusDocument,
 )
 from bft.core.replica import Replica
@@ -29,6 +30,7 @@ from bft.journal.segments import NotKept
 from bft.net.network import Network
 from bft.node.disk_keeper import DiskKeeper
 from bft.node.monitoring.observations import Observations
+from bft.node.release_keeper import ReleaseKeeper
 from bft.node.scrub import Scrubber
 from bft.node.service_watch import ServiceWatch
 from bft.protocol.messages import DiskRoom
@@ -70,6 +72,7 @@ class StatusReport:
 
     config: ReplicaConfig
     runtime: Runtime | None
+    releases: ReleaseKeeper
     core: Replica
     executor: BatchExecutor
     data: DataDirectory
@@ -82,6 +85,14 @@ class StatusReport:
     observations: Observations
     watch: ServiceWatch
     started_ns: int = field(default_factory=time.monotonic_ns)
+
+    def _software(self) -> Software | None:
+        """Version 1 of execution names code by its source alone, as the replicas of 0.1 do."""
+        if self.runtime is None:
+            return None
+        in_force = self.executor.state.in_force
+        code = self.runtime.code if in_force.rules.binds_release else in_force.own.source_code
+        return {"python": self.runtime.python, "code": code}
 
     def document(self) -> StatusDocument:
         """The status as JSON: numbers, texts, lists and objects."""
@@ -97,7 +108,8 @@ class StatusReport:
             "epoch": config.cluster.epoch,
             "version": __version__,
             "execution": {"active": str(state.in_force.versions), "known": str(state.in_force.known_versions)},
-            "runtime": None if self.runtime is None else {"python": self.runtime.python, "code": self.runtime.code},
+            "runtime": self._software(),
+            "release": self.releases.status(),
             "approved_code": state.in_force.approved_code,
             "service_failures": self.watch.failures(),
             "pid": os.getpid(),

@@ -9,6 +9,7 @@ const KINDS = {
   policy: "Change the policy",
   settings: "Change the settings",
   upgrade: "Upgrade",
+  release: "Release",
   members: "Change members or replicas",
 };
 let before = null; // the last answer

@@ -22,6 +22,7 @@ from bft.ops.governance.upgrade import NotYet, next_versions, older_bft_advice
 from bft.ops.journal.reach import journal_notes
 from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge, stuck
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
+from bft.ops.status.releases import approved_releases
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256
@@ -66,6 +67,9 @@ def _newer_version(cluster: ClusterDirectory, observations: Sequence[Observation
     """A note that names the next step of an upgrade, which is easily forgotten."""
     if advice := older_bft_advice(cluster.directory, observations, quorums):
         return [advice]
+    approved = approved_releases(observations, quorums)
+    if approved is not None and approved.successors:  # a finding says what is left to do
+        return []
     try:
         wanted = next_versions(observations, quorums)
     except NotYet:

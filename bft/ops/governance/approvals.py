@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +18,7 @@ from bft.ops.descriptions import identifier, state, summary
 from bft.ops.directory import ADMINISTRATOR_KEY, NEXT_ADMINISTRATOR_KEY
 from bft.ops.progress import Report, ignore
 from bft.proofs.changes import MemberChange
+from bft.service.declarations import Declarations
 from bft.service.results import NotOk, decode_result, encode_error, encode_ok
 from bft_crypto.key_files import SigningKey, open_key
 
@@ -98,8 +99,14 @@ class Administrator:
         )
         proposal = await self._after_roll_call(proposal, _ROLL_CALL_S)
         if len(cluster.members) > 1 or not proposal.outcome:
-            self.report(summary(proposal, time_ns, cluster, in_force))
+            self.report(summary(proposal, time_ns, cluster, in_force, await self.declarations_for([proposal])))
         return await self._taken(proposal, cluster)
+
+    async def declarations_for(self, proposals: Sequence[PendingCommand]) -> Declarations | None:
+        """The declarations in force, if one of the proposals is an open one of a release."""
+        if any(each.kind is CommandKind.RELEASE and not each.outcome for each in proposals):
+            return await self.admin.declarations()
+        return None
 
     async def _second_one_of(self, equal: list[PendingCommand]) -> PendingCommand | None:
         """None if all are withdrawn by now.

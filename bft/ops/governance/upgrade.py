@@ -8,17 +8,18 @@ from pathlib import Path
 from shlex import quote
 from typing import Final, TypeVar
 
-from bft.config.runtime import code_digest
 from bft.core.quorum import Quorums
-from bft.errors import BftError, ExitCode
+from bft.errors import BftError, ExitCode, ServiceError
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import FIRST, UpgradeCommand, Versions, is_code_digest
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.progress import Report, ignore
+from bft.ops.releases import installed_release
 from bft.ops.status.health import approved_code
 from bft.ops.status.observation import Observation, observe
-from bft.rules.versions import NEWEST
+from bft.ops.status.releases import approved_releases
+from bft.rules.versions import NEWEST, RULES
 
 _POLL_S: Final = 0.2
 T = TypeVar("T", int, Versions)
@@ -46,9 +47,11 @@ def upgrade_cluster(
     """
     quorums = Quorums.of(len(cluster.config.replicas))
     running = {claimed_code(o) for o in observations} - {""}
-    if running and (installed := code_digest(cluster.config.service)) and installed not in running:
+    installed = installed_release(cluster.config.service)
+    if running and installed is not None and running.isdisjoint((installed.digest, installed.source_digest)):
         restart = f"bft cluster restart {quote(str(cluster.directory))}"
-        report(f"note: no replica runs the code that is installed here, {installed[:12]}: `{restart}` starts it")
+        digest = installed.source_digest[:12]
+        report(f"note: no replica runs the code that is installed here, {digest}: `{restart}` starts it")
     wanted = next_upgrade(observations, quorums, without=without)
     if wanted is None:
         if advice := older_bft_advice(cluster.directory, observations, quorums):
@@ -63,7 +66,8 @@ def upgrade_cluster(
             report(f"replica {replica} was not waited for: it counts as faulty until it has the new version")
         switched = "the other" if behind else "all"
         report(f"{switched} replicas that answer execute by version {wanted.versions}{with_code}")
-        wanted = next_upgrade(observations, quorums, without=without)
+        is_bound = approved_releases(observations, quorums) is not None  # further steps then need a release
+        wanted = None if is_bound else next_upgrade(observations, quorums, without=without)
     if advice := older_bft_advice(cluster.directory, observations, quorums):  # only the service was upgraded
         report(f"note: {advice}")
     for o in observations:
@@ -92,6 +96,16 @@ def next_upgrade(
     versions = next_versions(observations, quorums, without=without)
     excused = {*without, *[proof.accused for o in observations for proof in o.proofs]}
     codes = {o.id: claimed_code(o) for o in observations if o.reachable}
+    target = versions or versions_in_force(observations, quorums)
+    if RULES[min(target.bft, NEWEST)].binds_release:
+        releases = {o.id: o.get("release") for o in observations if o.get("release")}
+        codes |= {replica: each["code"] for replica, each in releases.items() if is_code_digest(each["code"])}
+        for replica in sorted(releases.keys() - excused):
+            if releases[replica]["objection"]:
+                raise ServiceError(
+                    f"nothing was changed: version {target.bft} of execution refuses the service, as replica {replica} "
+                    f"reports: {releases[replica]['objection']}"
+                )
     code, count = Counter(codes.values()).most_common(1)[0]
     if count < quorums.quorum or any(codes[replica] != code for replica in codes.keys() - excused):
         raise NotYet(
@@ -100,7 +114,7 @@ def next_upgrade(
         )
     if versions is None and code == approved_code(observations, quorums):
         return None
-    return UpgradeCommand(versions or versions_in_force(observations, quorums), code)
+    return UpgradeCommand(target, code)
 
 
 def claimed_code(observation: Observation) -> str:

@@ -7,7 +7,9 @@ say what differs.
 
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from datetime import datetime
+from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 from traceback import extract_tb
@@ -22,7 +24,9 @@ from bft.journal.entries import JournalEntry
 from bft.journal.tree import edge_in
 from bft.ops.descriptions import moment
 from bft.ops.escaping import plain
+from bft.ops.journal.releases import Correction, ReleaseHistory, history_of
 from bft.ops.journal.selection import Moment, last_before
+from bft.ops.journal.stretches import ReleaseChoice, Stretch
 from bft.ops.journal.words import describe, event_line, operation_lines
 from bft.ops.progress import ignore
 from bft.ops.reexecution import Reexecution
@@ -30,6 +34,7 @@ from bft.proofs.evidence import open_evidence
 from bft.proofs.journal import JournalBatch, read_batch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
 from bft.protocol.messages import Outcome, ReplyStatus, Seq
+from bft.service.loader import KEY_VALUE
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.storage import backup as backups
@@ -66,6 +71,7 @@ class Replayed(NamedTuple):
     runtime: Runtime | None  #: None: the built-in service
     in_force: Versions  #: after the last batch
     known: Versions  #: by the code
+    stretches: tuple[Stretch, ...] = ()  #: which code executed which batches; none for the built-in service
 
 
 def replay_archive(
@@ -74,27 +80,34 @@ def replay_archive(
     backup: Path | None = None,
     genesis: Path | None = None,
     service: str = "",
+    releases: Path | None = None,
     until: Moment | None = None,
     progress: Callable[[int, int], None] = ignore,
 ) -> Replayed:
     """Execute the archive from the beginning, or from the checkpoint in `backup`, on a state in TMPDIR.
 
-    `progress` gets the batches done and wanted.  Raises JournalDiffers, or another BftError.
+    Each stretch is executed by its approved release if that is installed or in the folder `releases`, and otherwise by
+    the installed code.  No code is ever taken from the archive.  `progress` gets the batches done and wanted.  Raises
+    JournalDiffers, or another BftError.
     """
     last = last_before(archive, until) if isinstance(until, datetime) else until
     last = archive.checkpoint.size if last is None else min(last, archive.checkpoint.size)
     with scratch_blocks(Path(tempfile.gettempdir())) as blocks:
         first, base = _beginning(archive, blocks, backup, genesis)
         _require_batches(archive, first + 1, last)
-        run = Reexecution(archive.epochs, blocks, base, first, service)
-        requests, compared, time_ns = 0, first, 0
-        for batch in archive.batches(first + 1, last):
-            execute_checked(run, batch)
-            requests, time_ns = requests + len(batch.batch.requests), batch.entry.time_ns
-            compared = batch.entry.seq - 1 if batch.entry.state else compared
-            progress(run.seq - first, last - first)
-        versions = run.state.in_force.versions, run.state.in_force.known_versions
-        return Replayed(first, last, time_ns, requests, compared, runtime_of(run.service), *versions)
+        with closing(Reexecution(archive.epochs, blocks, base, first, service)) as run:
+            history = ReleaseHistory() if run.service == KEY_VALUE else history_of(archive)
+            choice = ReleaseChoice(run.service, history, releases, is_trial=bool(service))
+            requests, compared, time_ns = 0, first, 0
+            for batch in archive.batches(first + 1, last):
+                choice.prepare(run)
+                execute_checked(run, batch, choice)
+                requests, time_ns = requests + len(batch.batch.requests), batch.entry.time_ns
+                compared = batch.entry.seq - 1 if batch.entry.state else compared
+                progress(run.seq - first, last - first)
+            runtime = runtime_of(None if run.code is None else run.code.release)
+            versions = run.state.in_force.versions, run.known_versions
+            return Replayed(first, last, time_ns, requests, compared, runtime, *versions, tuple(choice.stretches))
 
 
 def _beginning(
@@ -159,7 +172,7 @@ def _require_batches(archive: Archive, first: Seq, last: Seq) -> None:
 # --- one batch
 
 
-def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
+def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseChoice | None = None) -> None:
     """Execute the next batch.  Raises JournalDiffers unless it is signed, and gives the entry that the archive has."""
     entry, config = recorded.entry, run.epochs.config_at(run.seq + 1)
     where = f"batch {entry.seq}, of {moment(entry.time_ns)}"
@@ -168,18 +181,20 @@ def execute_checked(run: Reexecution, recorded: JournalBatch) -> None:
         raise JournalDiffers(text, entry.seq, [])
     if forged := list(_forgeries(recorded, config)):
         raise JournalDiffers(f"the replicas executed a forgery in {where}", entry.seq, forged)
-    approved = run.state.in_force.approved_code
+    approved = run.state.in_force.approved_codes
+    correction = None if choice is None else choice.correction_at(entry.seq, approved[0])
+    about_code = partial(_about_code, run, approved, correction)
     leaf, record = run.execute(recorded.batch)
     if leaf != entry.encode():
         recomputed = read_batch(JournalEntry.decode(leaf), record, Limits.of(config.parameters))
         if entry.state != recomputed.entry.state and recomputed.entry.state and entry.seq > run.first + 1:
             roots = entry.state, recomputed.entry.state
-            raise _state_differs(run, entry.seq - 1, roots, approved)
-        details = [*_first_difference(recorded, recomputed, config), *_about_bug(run.bug), _about_code(run, approved)]
+            raise _state_differs(run, entry.seq - 1, roots, about_code())
+        details = [*_first_difference(recorded, recomputed, config), *_about_bug(run.bug), *about_code()]
         raise JournalDiffers(f"the replay differs from the journal in {where}", entry.seq, details)
     if run.misses_certified_state:
         certified = run.epochs.config_at(run.seq + 1).parameters.begins.root
-        raise _state_differs(run, run.seq, (certified, run.state.checkpoints.root_at(run.seq) or b""), approved)
+        raise _state_differs(run, run.seq, (certified, run.state.checkpoints.root_at(run.seq) or b""), about_code())
 
 
 def _forgeries(recorded: JournalBatch, config: ClusterConfig) -> Iterator[str]:
@@ -198,13 +213,13 @@ def _forgeries(recorded: JournalBatch, config: ClusterConfig) -> Iterator[str]:
             yield f"the evidence against replica {evidence.accused} proves nothing: {error}"
 
 
-def _state_differs(run: Reexecution, seq: Seq, roots: tuple[bytes, bytes], approved: str) -> JournalDiffers:
+def _state_differs(run: Reexecution, seq: Seq, roots: tuple[bytes, bytes], about_code: list[str]) -> JournalDiffers:
     first = max(run.first, seq - run.config.parameters.checkpoint_interval) + 1
     details = [
         f"recorded    root {roots[0].hex() or 'none'}",
         f"recomputed  root {roots[1].hex() or 'none'}",
         f"all results and events are equal; `bft journal show --since {first} --until {seq}` lists the operations",
-        _about_code(run, approved),
+        *about_code,
     ]
     text = f"the replay differs from the journal in the state, which went wrong in the batches {first} to {seq}"
     return JournalDiffers(text, min(first, run.seq), details)
@@ -276,13 +291,36 @@ def _about_bug(bug: BaseException | None) -> list[str]:
     return [plain(f"in this batch the service raised {bug!r}{where}")]
 
 
-def _about_code(run: Reexecution, approved: str) -> str:
-    """A difference convicts the replicas only if this is the code that they had to run."""
-    if (runtime := runtime_of(run.service)) is None:
-        return "the replay ran the built-in service, so more than f replicas were faulty"
+def _about_code(run: Reexecution, approved: tuple[str, ...], correction: Correction | None) -> list[str]:
+    """The possible causes of a difference.  `approved` are the release in force and its successors.
+
+    Only the built-in service gives the same results on every machine, so only there no other cause is left.
+    """
+    runtime = runtime_of(None if run.code is None else run.code.release)
+    if runtime is None:
+        return ["the replay ran the built-in service, so more than f replicas were faulty"]
+    in_force, *successors = approved
     ran = f"the replay ran {run.service}, the code {runtime.code} on {runtime.python}"
-    if not approved:
-        return f"{ran}: if the members agreed on that code, more than f replicas were faulty"
-    if approved == runtime.code:
-        return f"{ran}, which the members approved: so more than f replicas were faulty"
-    return f"{ran}, but the members had approved {approved}: only that code can convict the replicas"
+    causes = []
+    if not in_force:
+        ran += "; the members had not approved any release"
+        causes.append("the replicas ran other code")
+    elif in_force == runtime.code:
+        ran += ", which is the approved release"
+    else:
+        ran += f", but the members had approved {in_force}"
+        causes.append(
+            "the replay ran other code: `bft journal releases --out DIR` extracts the approved, for --releases"
+        )
+    if correction is not None and correction.code != runtime.code:
+        causes.append(
+            f"operators had overridden the release with {correction.code}, as batch {correction.stated_at} records: "
+            "add it to --releases"
+        )
+    causes += [f"the replicas already ran the approved successor {code}" for code in successors if code != runtime.code]
+    causes += [
+        "this machine has another Python, or other releases of the service's libraries, than the replicas had",
+        "the service is not deterministic",
+        "if none of that is so: more than f replicas were faulty",
+    ]
+    return [ran, "possible causes:", *[f"- {cause}" for cause in causes]]

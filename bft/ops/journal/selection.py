@@ -15,6 +15,7 @@ from bft.journal.entries import JournalEntry
 from bft.journal.records import JournalEvent
 from bft.kv.summaries import Keys
 from bft.kv.types import prefix_end
+from bft.ops.journal.releases import overrides_in
 from bft.ops.journal.words import Described, describe
 from bft.proofs.journal import JournalBatch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
@@ -54,7 +55,7 @@ class Note(NamedTuple):
     """Something that happened to the cluster itself."""
 
     entry: JournalEntry
-    kind: str  #: restore, epoch or evidence
+    kind: str  #: restore, epoch, override or evidence
     text: str
 
 
@@ -93,6 +94,12 @@ def items_of(batch: JournalBatch, config: ClusterConfig) -> Iterator[SelectedOpe
         yield TimerEvent(entry, event)
     for done in operations_of(batch):
         yield SelectedOperation(done, describe(done, config))
+    for replica, override in overrides_in(batch, config):
+        text = (
+            f"replica {replica} of {config.replicas[replica].member} states that its operator has it execute with the "
+            f"release {override.code} from batch {override.since + 1} on, without an approval"
+        )
+        yield Note(entry, "override", text)
     for evidence in batch.batch.evidence:
         member = config.replicas[evidence.accused].member
         yield Note(entry, "evidence", f"evidence against replica {evidence.accused} of {member}")

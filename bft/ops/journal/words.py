@@ -15,6 +15,7 @@ from msgspec import Struct
 from bft.config import ClusterConfig
 from bft.errors import ApplicationError, InvalidMessage
 from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
+from bft.governance.releases import Published
 from bft.journal.records import JournalEvent
 from bft.kv.summaries import KeyChange, Keys, name_of, summary_of
 from bft.messagepack import bytes_of, pack_strict
@@ -65,6 +66,9 @@ def _about_governance(done: JournalOperation, value: bytes | None, config: Clust
     word = next(iter(decode_decision(done.operation)), None) if kind is RequestKind.PROPOSAL else None
     # `Admin.end_epoch` fills the batches with empty lists, and no administrator has tried to revoke anything then.
     is_revocation = kind is RequestKind.REVOKE and bool(done.operation)
+    if word == "publish" and value is not None:
+        with suppress(*_UNREADABLE):
+            return Described("admin", "publish", {"release": Published.decode(value).code}, "applied")
     if not is_revocation and word not in _VOTES:
         return Described("other", kind.name.lower(), {}, None)
     name = word or "revoke"

@@ -13,6 +13,7 @@ from typing import Any, Final
 from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.observation import Observation, check_certificate, denial, observe
+from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings
 from bft.ops.status.waits import Overdue, find_overdue, request_timeout_ms
 from bft.protocol.parameters import Parameters
 
@@ -92,6 +93,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         *_behind(reachable, quorums),
         *_runtimes(reachable),
         *_unapproved(reachable, quorums),
+        *release_findings(reachable, quorums),
         *_failures(reachable, quorums),
         *_states(reachable, quorums),
         *_convicted(reachable),
@@ -118,7 +120,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
 
 
 def _may_vote(observation: Observation) -> bool:
-    return not (observation.get("recovery_state") or observation.disk_hangs)
+    return not (observation.get("recovery_state") or observation.disk_hangs or is_idle_for_release(observation))
 
 
 def _hanging_disks(reachable: Sequence[Observation]) -> list[str]:
@@ -169,6 +171,8 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
     quorums = Quorums.of(parameters.n)
     if len(reachable) < quorums.quorum:
         return f"makes no progress: {len(reachable)} of {quorums.n} replicas answer, {quorums.quorum} are needed"
+    if len(idle := [o.id for o in reachable if is_idle_for_release(o)]) > quorums.n - quorums.quorum:
+        return f"makes no progress: replicas {_listed(idle)} run a release that is not approved"
     if len(in_view) < quorums.quorum:
         if len(lost := _with_amnesia(reachable)) > quorums.f:
             return (
@@ -294,7 +298,8 @@ def _runtimes(reachable: Sequence[Observation]) -> list[str]:
     for part, what in (("python", "under different Pythons"), ("code", "with different code")):
         holders: dict[str, list[int]] = {}
         for o in reachable:
-            if runtime := o.get("runtime"):
+            is_judged = part == "code" and (o.get("release") or {}).get("is_bound")  # by `release_findings`
+            if (runtime := o.get("runtime")) and not is_judged:
                 holders.setdefault(runtime[part], []).append(o.id)
         if len(holders) > 1:
             told = "; ".join(f"{_quoted(said)} at {_listed(held)}" for said, held in holders.items())
@@ -311,7 +316,7 @@ def approved_code(observations: Sequence[Observation], quorums: Quorums) -> str:
 def _unapproved(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
     approved = approved_code(reachable, quorums)
     others = [o.id for o in reachable if approved and (o.get("runtime") or {}).get("code") != approved]
-    if not others:
+    if not others or approved_releases(reachable, quorums) is not None:
         return []
     who = f"replicas {_listed(others)} run" if len(others) > 1 else f"replica {others[0]} runs"
     way_out = "install that code, or approve theirs with `bft cluster upgrade`"

@@ -85,6 +85,7 @@ class Observation:
             "stable_root": stable.get("root"),
             "state_root": self.get("state_root"),
             "runtime": self.get("runtime"),
+            "release": self.get("release"),
             "service_failures": self.get("service_failures"),
             "store": self.get("store"),
             "journal": self.get("journal"),

@@ -58,6 +58,7 @@ from bft.protocol.messages import (
     ReplyStatus,
     Request,
     RequestId,
+    RequestKind,
     Seq,
 )
 from bft.protocol.parameters import Beginning
@@ -338,11 +339,12 @@ class Checker(HostObserver):
         if self.delays is not None:
             self.delays.on_accepted(request)
         is_revoked = request.client in self._members.authority_of(request.client).revoked
-        if outcome.status is ReplyStatus.RESULT_DISCARDED and self._options.limits and not is_revoked:
+        is_query = request.kind is RequestKind.QUERY  # no state keeps its answer, and the SDK asks again
+        if outcome.status is ReplyStatus.RESULT_DISCARDED and (self._options.limits or is_query) and not is_revoked:
             return
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
             self._fail(f"a correct client's {describe(request)} ended in {outcome.status.name}")
-        self.journal.on_accepted(outcome)
+        self.journal.on_accepted(outcome, is_query=is_query)
         executed = self._outcomes.get(_place(request.id, outcome.seq))
         if not accepted.replies:
             self.coverage.note("accepted early")

@@ -451,6 +451,13 @@ class Host:
         self._members.ready[proposal.digest].add(key)
         return self._registry.mint(ready_statement(key, proposal.digest, self.time_ns()))
 
+    @property
+    def key(self) -> bytes:
+        return symbolic_replica(self.id).key
+
+    def sign_statement(self, subject: bytes) -> Authenticated[Request]:
+        return self._registry.mint(ready_statement(self.key, subject, self.time_ns()))
+
     def ask_newcomers(self, proposal: PendingCommand) -> None:
         """A simulated newcomer exists only from its epoch on."""
 

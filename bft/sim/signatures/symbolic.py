@@ -337,6 +337,10 @@ class SymbolicMemberKeys:
     def change_error(self, command: bytes, proposer: str) -> ApplicationError | None:
         return None if command.startswith(symbolic_change(self._begun)) else RefusalKind.CHANGE_MALFORMED.error()
 
+    @property
+    def replicas(self) -> tuple[tuple[bytes, ...], int]:
+        return self.next_replicas(b"")  # a simulated change keeps the keys
+
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
         keys = tuple([symbolic_replica(replica).key for replica in range(self._n)])
         return keys, Quorums.of(self._n).quorum if keys else 0

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any
+from typing import Annotated, Any
 
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgpack import packb, unpackb
@@ -15,13 +15,15 @@ from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
 from bft.governance.policy import PolicyChange, Rule
+from bft.governance.releases import ReleaseCommand, digest_of, encode_files
 from bft.governance.roll_call import ready_statement
-from bft.governance.versions import Versions
+from bft.governance.versions import UpgradeCommand, Versions
 from bft.kv import Compare, Get, Opcode, Put, Txn
 from bft.proofs.changes import MemberChange
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import SECOND
-from bft.service import ApplicationError, Context, EventRetention, StateMachine
+from bft.service import ApplicationError, Context, EventRetention, Service, StateMachine, retired
+from bft.service import operation as typed_operation
 from bft.service.events import Subscription
 from bft_crypto.ca import _self_signed
 from bft_crypto.certificates import read_authority
@@ -67,8 +69,8 @@ class _Probe(StateMachine):
 
 
 class _Scene(Script):
-    def __init__(self, service: StateMachine, version: int) -> None:
-        super().__init__(service, version)
+    def __init__(self, service: StateMachine, version: int, release: str = "") -> None:
+        super().__init__(service, version, release)
         self.batch("", *map(self.register, NAMES))
 
     def result(self, *requests: Request, wait_s: float = 0.01) -> bytes:
@@ -93,7 +95,7 @@ class _Scene(Script):
 def lines(version: int) -> Iterator[str]:
     """A line for each case: the subject, the code and the message."""
     groups = _of_any_service, _of_typed_services, _of_the_store, _of_rights, _of_imports, _of_restores, _of_proposals
-    for group in (*groups, _of_policies, _of_changes):
+    for group in (*groups, _of_policies, _of_changes, _of_releases):
         for subject, result in group(version):
             assert result[:1] == b"\x01", f"{subject} is not refused"
             code, message = unpackb(result[1:])
@@ -393,3 +395,37 @@ def _of_changes(version: int) -> Cases:
     for subject, command in commands.items():
         words = cluster.proposing(cluster.draft("north", CommandKind.MEMBERS, command))
         yield subject, cluster.order("north/admin", encode_decision(*words), kind=RequestKind.PROPOSAL).results[0]
+
+
+class _Till(Service):
+    version = 2
+
+    @typed_operation
+    def sell(self, ctx: Context, note: Annotated[str, retired(2)] = "") -> None: ...
+
+
+def _of_releases(version: int) -> Cases:
+    """The refusals that version 2 has added."""
+    if version < 2:
+        return
+    files = {b"": b"pass"}
+    code = digest_of(files)
+
+    def proposed(scene: _Scene, digest: str, versions: Versions) -> bytes:
+        return scene.outcome(
+            *scene.agreed(CommandKind.RELEASE, ReleaseCommand(versions, digest, bytes(32), b"").encode())
+        )
+
+    yield "a release of the built-in service", proposed(_Scene(_Till(), version), code, Versions(version, 2))
+    scene = _Scene(_Till(), version, code)
+    yield "a release that is not published", proposed(scene, code, Versions(version, 2))
+    yield "malformed files", scene.result(scene.decide("admin", "publish", b"x"))
+    scene.result(scene.decide("admin", "publish", encode_files(files)))
+    yield "the release in force", proposed(scene, code, Versions(version, 1))
+    yield "a release for an earlier version", proposed(scene, code, Versions(1, 1))
+    upgrade = UpgradeCommand(Versions(version, 2), code).encode()
+    yield "an upgrade in place of a release", scene.outcome(*scene.agreed(CommandKind.UPGRADE, upgrade))
+    scene.state.in_force.use_versions(Versions(version, 2))
+    yield from scene.each("ada", {"a retired argument": b'["sell",{"note":"x"}]'})
+    scene.batch("", *scene.policy(("suspend", "sell")))
+    yield from scene.each("ada", {"a suspended operation": b'["sell",{}]'})

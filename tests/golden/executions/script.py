@@ -48,6 +48,10 @@ class Authority:
     def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
         return signature == member.encode()
 
+    @property
+    def replicas(self) -> tuple[tuple[bytes, ...], int]:
+        return self.next_replicas(b"")
+
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
         return (KEYS["ada"].public.raw, KEYS["bob"].public.raw), 2
 
@@ -58,9 +62,9 @@ class Authority:
 class Script:
     """Executes one batch after the other, by `version` of bft's rules."""
 
-    def __init__(self, service: StateMachine, version: int) -> None:
+    def __init__(self, service: StateMachine, version: int, release: str = "") -> None:
         self.state = ReplicatedState(service)
-        self.state.set_initial_versions(Versions(version, 1))
+        self.state.set_initial_versions(Versions(version, 1), release)
         limits = Parameters(
             n=4,
             checkpoint_interval=CHECKPOINT_INTERVAL,
@@ -119,7 +123,9 @@ class Script:
         batch = Batch(self.now_ns, signed, evidence, self.now_ns - 5)
         seq = self.execution.last_executed + 1
         executed = self.execution.execute(batch)
-        self.outcomes = outcomes = executed.outcomes
+        outcomes = executed.outcomes
+        answers = {answer.request_digest: answer for answer in executed.answers}
+        self.outcomes = tuple([answers.get(outcome.request_digest, outcome) for outcome in outcomes])
         self.surplus = sum([surplus for _, surplus in executed.surpluses])
         for name in NAMES:
             for outcome in outcomes:
@@ -127,5 +133,5 @@ class Script:
                     self.sessions[name] = int.from_bytes(outcome.results[0], "big")
         if seq % CHECKPOINT_INTERVAL == 0:
             self.execution.checkpoint()
-        told = sha256(b"".join([outcome.leaf for outcome in outcomes])).hex()[:16]
+        told = sha256(b"".join([outcome.leaf for outcome in self.outcomes])).hex()[:16]
         return f"{seq} {subject}: {self.execution.root().hex()[:16]} {told}"

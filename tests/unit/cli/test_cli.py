@@ -71,7 +71,8 @@ def test_every_command_that_asks_a_cluster_takes_an_identity():
 
 WITHOUT_A_CLUSTER = {
     *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # take replicas' directories
-    *("member card", "receipt page"),
+    "replica override",  # likewise
+    *("release", "member card", "receipt page"),
     *("sim", "bench compare", "bench gateway", "bench scale", "bench suite"),  # make their own clusters
 }
 

@@ -75,12 +75,15 @@ def test_the_founders_file_depends_on_the_first_values_and_not_on_their_order(bf
 
 
 @pytest.mark.parametrize("execution", [(), ("--execution", "2.2")])
-def test_a_founder_that_lacks_the_services_newest_version_gets_the_same_file(
+def test_a_founder_that_lacks_the_service_gets_the_same_file_with_the_digest_of_its_release(
     bft, cards, tmp_path, monkeypatch, execution
 ):
-    found(bft, "south", *cards, *OF_ORDERS, *execution)
-    install_orders(tmp_path, monkeypatch)
-    told = found(bft, "north", *cards, *OF_ORDERS, *execution)
+    with monkeypatch.context() as installed:
+        install_orders(tmp_path, installed)
+        told = found(bft, "north", *cards, *OF_ORDERS, *execution)
+    assert "@DIGEST" in bft("cluster", "found", "south", *cards, *OF_ORDERS).err
+    service = load_cluster(Path("north")).service_with_release
+    found(bft, "south", *cards, *OF_ORDERS, "--service", service, *execution)
     assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()
     assert load_cluster(Path("north")).versions == Versions(2, 2 if execution else 1)
     assert ("give the command again with --execution 2.2" in told) == (not execution)

@@ -1,13 +1,17 @@
-"""An ordered query goes to the service's `query`, changes nothing, and costs what a call costs."""
+"""An ordered query goes to the service's `query`, has the limits of a call, and leaves no trace in the state."""
 
 import pytest
 
 from bft import kv
+from bft.core.ports import BatchOutcomes
 from bft.execution.executor import BatchExecutor
+from bft.execution.query_answers import QueryBudget
 from bft.execution.replicated_state import ReplicatedState
-from bft.protocol.messages import Authenticated, Batch, Request, RequestKind
+from bft.governance.versions import FIRST
+from bft.protocol.messages import Authenticated, Batch, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.service import OPERATION_WORK_MAX, Context, ReadContext, StateMachine
+from bft.rules.prices import SMALL
+from bft.service import OPERATION_WORK_MAX, Context, ReadContext, Service, StateMachine, typed
 from bft.service.results import Ok, decode_result
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
 from tests.unit.core.requests import operation, register
@@ -47,11 +51,16 @@ def query(number: int, *operations: bytes) -> Authenticated[Request]:
     return operation(number, *operations, kind=RequestKind.QUERY)
 
 
+def sent(executed: BatchOutcomes) -> tuple[Outcome, ...]:
+    """What the clients get."""
+    answers = {answer.request_digest: answer for answer in executed.answers}
+    return tuple([answers.get(outcome.request_digest, outcome) for outcome in executed.outcomes])
+
+
 def told(executor: BatchExecutor, *requests: Authenticated[Request]) -> list[bytes | str]:
     """Of each operation: the value, or the code of the refusal."""
-    results = [
-        decode_result(each) for outcome in executor.execute(batch(*requests)).outcomes for each in outcome.results
-    ]
+    outcomes = sent(executor.execute(batch(*requests)))
+    results = [decode_result(each) for outcome in outcomes for each in outcome.results]
     return [result.value if isinstance(result, Ok) else result.code for result in results]
 
 
@@ -75,7 +84,7 @@ def test_an_ordered_query_and_its_dry_run_see_the_earlier_writes_of_the_batch():
     executor = executor_of(kv.KeyValue())
     get, others = kv.encode_get(b"a"), (kv.encode_status(), kv.encode_events(1))
     ordered = batch(operation(1, kv.encode_put(b"a", b"new")), query(2, get), query(3, *others), operation(4, *others))
-    foretold, outcomes = executor.dry_run(ordered), executor.execute(ordered).outcomes
+    foretold, outcomes = executor.dry_run(ordered), sent(executor.execute(ordered))
     assert len(foretold) >= 2
     assert foretold == outcomes[: len(foretold)]
     assert outcomes[2].results == outcomes[3].results
@@ -88,7 +97,7 @@ def test_an_ordered_query_and_its_dry_run_see_the_earlier_writes_of_the_batch():
 )
 def test_an_ordered_query_has_the_limits_and_the_cost_of_a_call(expensive):
     asked, called = [executor_of(Evaluating()).execute(batch(make(1, *[expensive] * 9))) for make in (query, operation)]
-    assert asked.outcomes[0].results == called.outcomes[0].results
+    assert asked.answers[0].results == called.outcomes[0].results
     assert asked.surpluses == called.surpluses
 
 
@@ -100,9 +109,65 @@ def test_the_work_of_an_ordered_query_does_not_depend_on_earlier_fast_reads():
     assert reading.root() == idle.root()
 
 
-def test_an_ordered_query_that_runs_out_of_memory_stops_the_replica_because_its_result_is_part_of_the_state():
+def test_under_version_1_a_query_that_runs_out_of_memory_stops_the_replica_because_its_result_is_part_of_the_state():
+    executor = executor_of(Evaluating())
+    executor.state.in_force.use_versions(FIRST)
     with pytest.raises(MemoryError):
-        told(executor_of(Evaluating()), query(1, b"run out of memory"))
+        told(executor, query(1, b"run out of memory"))
+
+
+class Moody(Service):
+    """Its query's result and work depend on the replica."""
+
+    def __init__(self, mood: int) -> None:
+        self.mood = mood
+
+    @typed.query
+    def feel(self, ctx: ReadContext) -> str:
+        if self.mood < 0:
+            raise MemoryError
+        ctx.store.charge(min(self.mood * 1000, OPERATION_WORK_MAX - 100_000))
+        return "x" * self.mood
+
+    @typed.operation
+    def count(self, ctx: Context) -> int:
+        ctx.store.charge(2 * SMALL * 4)  # not small, so a batch whose budget is spent leaves it out
+        return ctx.offset
+
+
+FEEL, COUNT = Moody.feel.encode(), Moody.count.encode()
+
+
+@pytest.mark.parametrize("ask", [query, operation], ids=["as a query", "as a call"])
+def test_neither_the_result_nor_the_cost_of_a_query_enters_the_state_or_the_journal(ask):
+    executors = [executor_of(Moody(mood)) for mood in (-1, 1, 2, 1_000_000)]
+    ordered = batch(ask(1, FEEL, FEEL), ask(2, FEEL), operation(3, COUNT, FEEL, COUNT), operation(4, FEEL, COUNT))
+    executed = [executor.execute(ordered) for executor in executors]
+    assert len({each.answers[0].results for each in executed}) == len(executors)
+    assert len({each.outcomes for each in executed}) == len({executor.checkpoint() for executor in executors}) == 1
+
+
+def test_a_request_ends_where_calls_and_queries_alternate():
+    executor = executor_of(Moody(1))
+    assert told(executor, operation(1, COUNT, COUNT, FEEL, COUNT)) == [b"1", b"2"]
+    assert told(executor, operation(2, FEEL, FEEL, COUNT)) == [b'"x"', b'"x"']
+
+
+def test_the_queries_of_a_batch_take_a_bounded_time_and_a_small_one_is_still_answered():
+    executor = executor_of(Evaluating())
+    expensive = b"ctx.store.charge(%d)" % (OPERATION_WORK_MAX - 1000)
+    executed = executor.execute(batch(*[query(number, expensive) for number in range(1, 9)]))
+    assert [answer.status for answer in executed.answers] == [ReplyStatus.EXECUTED] + [ReplyStatus.RESULT_DISCARDED] * 7
+    budget = QueryBudget(0)
+    budget.spend("north/", 10 * SMALL)
+    assert (budget.admits("north/"), budget.admits("south/")) == (False, True)
+
+
+def test_an_answer_is_repeated_only_a_few_times_so_that_a_client_stops_asking_replicas_that_differ():
+    executor, asked = executor_of(Moody(1)), query(1, FEEL)
+    executor.execute(batch(asked))
+    repeated = [executor.last_reply(asked).results for _ in range(10)]
+    assert (repeated[0], repeated[-1]) == ((b'\0"x"',), ())
 
 
 def test_a_no_op_uses_up_its_number_and_reaches_no_service():

@@ -7,6 +7,7 @@ import pytest
 from bft import ApplicationError, kv
 from bft.core.effects import Executed, Rejection, Send
 from bft.core.events import ClientRequest
+from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.versions import FIRST, UnknownVersion, UpgradeCommand, Versions
@@ -208,13 +209,13 @@ def with_code(number: int, versions: Versions, digest: str) -> Authenticated[Req
 
 @pytest.mark.parametrize("named", [OTHER_CODE, ""])
 def test_no_replica_helps_to_an_upgrade_that_does_not_name_its_code(old: Stage, named: str) -> None:
-    state_of(old).in_force.code = CODE
+    state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
     assert rejections(old.step(ClientRequest(with_code(1, NEXT, named), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert sent(old.order(2, with_code(1, NEXT, named)), Prepare) == []
 
 
 def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
-    state_of(old).in_force.code = CODE
+    state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
     assert sent(old.order(2, with_code(1, NEXT, CODE)), Prepare)
     state_of(old).checkpoints.take(8)
     other = ReplicatedState(Teller())
@@ -223,7 +224,7 @@ def test_the_approved_code_is_part_of_the_state(old: Stage) -> None:
 
 
 def test_other_code_is_approved_for_the_versions_in_force_once(old: Stage) -> None:
-    state_of(old).in_force.code = CODE
+    state_of(old).in_force.use_release(OwnRelease(CODE, CODE))
     found = [codes(outcomes(old.order(seq, with_code(seq, FIRST, CODE)))) for seq in (2, 3)]
     assert found == [[""], ["wrong_version"]]
     assert (state_of(old).in_force.versions, state_of(old).in_force.approved_code) == (FIRST, CODE)
@@ -231,7 +232,7 @@ def test_other_code_is_approved_for_the_versions_in_force_once(old: Stage) -> No
 
 def test_a_patch_lowers_no_version() -> None:
     stage = stage_at(NEXT)
-    state_of(stage).in_force.code = CODE
+    state_of(stage).in_force.use_release(OwnRelease(CODE, CODE))
     assert codes(outcomes(stage.order(2, with_code(1, FIRST, CODE)))) == ["wrong_version"]
 
 

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from bft import kv
-from bft.config.runtime import code_digest
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import UpgradeCommand, Versions
@@ -22,6 +21,7 @@ from bft.protocol import messages as m
 from bft_crypto.digests import sha256
 from bft_crypto.merkle import Edge
 from tests.checkpoints import blocks_at
+from tests.releases import code_digest
 from tests.unit.governance.test_retired_keys import certified
 from tests.unit.ops.journaled import Journaled, Patch, bft, paying, putting, typed
 from tests.unit.storage.test_backup_batches import CONFIG, signer
@@ -161,13 +161,13 @@ def test_code_that_is_too_old_or_missing_is_no_conviction(patched: Patch, tmp_pa
     assert "put its directory on PYTHONPATH" in bft("journal", "replay", archive, "--service", "absent:L", code=3)
 
 
-def test_only_the_approved_code_convicts(patched: Patch, tmp_path):
+def test_a_difference_names_other_code_as_its_first_possible_cause(patched: Patch, tmp_path):
     honest, other = patched(), patched('"issued"', '"issued" if amount == 100 else "minted"')
     cluster = paying(honest)
     cluster.agree(CommandKind.UPGRADE, UpgradeCommand(Versions(1, 1), code_digest(honest)).encode())
     cluster.call("east/ada", typed("issue", to="north", amount=1))
     said = bft("journal", "replay", cluster.archive(tmp_path / "a"), "--service", other, code=CONVICTED)
-    assert f"but the members had approved {code_digest(honest)}: only that code can convict" in said
+    assert f"but the members had approved {code_digest(honest)}\npossible causes:\n- the replay ran other code" in said
 
 
 # --- where it begins and ends

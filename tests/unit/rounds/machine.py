@@ -192,6 +192,13 @@ class Machine:
         is_wanted = proposal.roll_call is not None and key in proposal.roll_call.missing
         return self.registry.mint(ready_statement(key, proposal.digest, self.time_ns())) if is_wanted else None
 
+    @property
+    def key(self) -> bytes:
+        return symbolic_replica(self.core.id).key
+
+    def sign_statement(self, subject: bytes) -> Authenticated[Request]:
+        return self.registry.mint(ready_statement(self.key, subject, self.time_ns()))
+
     def ask_newcomers(self, proposal: PendingCommand) -> None:
         self.asked.append(proposal)
 

@@ -47,7 +47,7 @@ class NewWithoutDefault(Record):
 
 
 class NewInside(Record):
-    note: Annotated[str, since(2)] | None = None
+    notes: tuple[Annotated[str, since(2)], ...] = ()
 
 
 class WrongDefault(Record):

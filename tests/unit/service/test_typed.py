@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from bft.errors import UnreadableResult
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import Versions
 from bft.service import (
@@ -167,8 +168,10 @@ def test_the_client_refuses_a_string_that_has_no_encoding():
 
 
 def test_a_result_that_does_not_fit_the_clients_class_is_told_from_a_refusal():
-    operation_of: Any = Registry.names
-    assert refusal(operation_of.decode, b"[1]")[0] == "bad_result"
+    operation_of: Any = Registry.find
+    with pytest.raises(UnreadableResult) as unreadable:
+        operation_of.decode(b"{}")
+    assert (unreadable.value.executed, unreadable.value.value) == ("yes", b"{}")
 
 
 def test_an_operation_with_a_role_is_for_the_clients_that_have_it(harness):

@@ -42,11 +42,19 @@ def test_every_reference_has_its_component(documented):
     }
 
 
-def test_a_record_is_one_component_as_an_argument_and_as_a_result():
+def test_a_record_is_closed_as_an_argument_and_open_as_a_result():
     schemas = document_for(Registry)["components"]["schemas"]
-    records = {name for name in schemas if not name.endswith("Arguments")}
+    records = {name.removesuffix("Input") for name in schemas if not name.endswith("Arguments")}
     assert records == {"Circle", "Failure", "Item", "Place", "Square"}
-    assert schemas["Item"]["additionalProperties"] is False
+    assert schemas["ItemInput"]["additionalProperties"] is False
+    assert "additionalProperties" not in schemas["Item"]
+
+
+def test_a_result_may_get_further_values_and_wider_bounds():
+    schemas = document_for(Registry)["components"]["schemas"]
+    taken, given = json.dumps(schemas["ItemInput"]), json.dumps(schemas["Item"])
+    assert ('"enum"' in taken, '"pattern"' in taken) == (True, True)
+    assert ('"enum"' in given, '"pattern"' in given, '"x-extensible-enum"' in given) == (False, False, True)
 
 
 def test_different_records_with_one_name_are_two_components_and_a_result_may_grow():

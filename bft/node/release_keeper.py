@@ -1,0 +1,116 @@
+"""Tells the replicated state which release this process runs, and keeps the replica's `ReleaseNote` up to date."""
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from bft.config.release_import import COPY_PREFIX, LoadedService
+from bft.config.status import ReleaseStatus
+from bft.errors import ServiceError
+from bft.execution.own_release import OwnRelease
+from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.messages import Seq
+from bft.service.typed import declarations_of
+from bft.storage.release_note import Declared, ReleaseNote, refusal_for
+
+_log = structlog.get_logger()
+
+
+class ReleaseKeeper:
+    """For a service of one's own.  `data` is the locked data directory, and `saved` the checkpoint that is on disk.
+
+    Raises ServiceError if the code contradicts the declarations in force.  No file changes before `start`.
+    """
+
+    def __init__(self, code: LoadedService, state: ReplicatedState, data: Path, *, saved: Seq) -> None:
+        self._code: Final = code
+        self._state: Final = state
+        self._data: Final = data
+        self._note = ReleaseNote.read(data)
+        self._could_execute = True
+        if code.release is None:
+            return
+        self._check_declarations()
+        digest = code.release.digest
+        own = OwnRelease(digest, code.release.source_digest, tuple(code.objections))
+        if digest in self._note.approved:
+            own = own._replace(approved_at=self._note.seq)
+        elif digest and digest == self._note.override:
+            own = own._replace(overridden_since=saved)
+        state.in_force.use_release(own)
+
+    def _check_declarations(self) -> None:
+        declared = self._note.declared
+        conflicts = [] if declared is None else declared.conflicts_with(self._code.cls)
+        if declared is None or not conflicts:
+            return
+        refusal = refusal_for(conflicts, declared.version)
+        if declared.is_binding:
+            raise ServiceError(f"the start is refused, and nothing was changed: {refusal}")
+        _log.warning("version 2 of execution would refuse this start", reason=refusal)
+
+    def start(self) -> None:
+        """The replica has recovered, and is going to serve."""
+        if self._code.release is None:
+            return
+        for objection in self._code.objections:
+            _log.warning("version 2 of execution refuses this service", reason=objection)
+        for copy in self._data.glob(f"{COPY_PREFIX}*"):  # of processes that were killed
+            if copy != self._code.copy:
+                shutil.rmtree(copy, ignore_errors=True)
+        self._state.in_force.on_release_change = self._on_change
+        self._on_change()
+
+    def _on_change(self) -> None:
+        in_force = self._state.in_force
+        if self._state.position.seq >= self._note.seq:
+            self._update_note()
+        if in_force.may_execute != self._could_execute:
+            self._could_execute = in_force.may_execute
+            releases = {"installed": in_force.own.code, "in_force": in_force.approved_code}
+            if in_force.may_execute:
+                _log.info("the installed release is approved: the replica executes", **releases)
+            else:
+                _log.error("the installed release is not approved: the replica executes nothing", **releases)
+
+    def _update_note(self) -> None:
+        in_force, note = self._state.in_force, self._note
+        approved = in_force.approved_codes if in_force.is_bound else ()
+        is_replaced = bool(note.approved) and approved[:1] != note.approved[:1]
+        if is_replaced or note.override in approved:
+            note = replace(note, override="")
+        if not in_force.is_bound or (in_force.may_execute and in_force.own.code == in_force.approved_code):
+            version = in_force.versions.service
+            note = replace(
+                note, declared=Declared(version, in_force.is_bound, declarations_of(self._code.cls, version))
+            )
+        note = replace(note, seq=self._state.position.seq, approved=approved)
+        if note != self._note:
+            self._note = note
+            try:
+                note.write(self._data)
+            except OSError as error:
+                _log.warning("the approved releases are not noted, so the next start may wait", error=str(error))
+        if in_force.own.overridden_since is not None and not note.override:
+            in_force.use_release(in_force.own._replace(overridden_since=None))
+
+    def status(self) -> ReleaseStatus | None:
+        """For the replica's status; None for the built-in service."""
+        in_force = self._state.in_force
+        if self._code.release is None:
+            return None
+        own = in_force.own
+        successor = in_force.releases.successor(own.code)
+        obstacle = "" if successor is None else in_force.obstacle_to(successor)
+        return {
+            "code": own.code,
+            "is_bound": in_force.is_bound,
+            "may_execute": in_force.may_execute,
+            "is_overridden": own.overridden_since is not None,
+            "is_published": in_force.releases.is_published,
+            "successors": [each.release.code for each in in_force.releases.successors],
+            "objection": next(iter(own.objections), obstacle),
+        }

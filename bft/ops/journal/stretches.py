@@ -1,0 +1,116 @@
+"""Chooses the release with which a replay executes each stretch of batches, and says whether it was approved."""
+
+from enum import StrEnum
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bft.config.release import Release, find_release
+from bft.errors import ConfigurationError
+from bft.ops.journal.releases import Correction, ReleaseHistory
+from bft.ops.reexecution import Reexecution
+from bft.ops.releases import installed_release
+from bft.protocol.messages import Seq
+
+
+class Standing(StrEnum):
+    """How the code that a replay ran relates to what the members approved."""
+
+    IN_FORCE = "in force"
+    APPROVED = "approved for other batches"
+    CORRECTION = "an override that was approved afterwards"
+    OVERRIDE = "an override that was never approved"
+    UNAPPROVED = "never approved"
+    UNBOUND = "no release was in force"
+
+
+class Stretch(NamedTuple):
+    """Consecutive batches with one release in force, which a replay executed with one release."""
+
+    first: Seq
+    last: Seq
+    in_force: str  #: "" if neither the founding nor an upgrade has named a release
+    code: str
+    standing: Standing
+
+    def describe(self) -> str:
+        batches = f"batches {self.first} to {self.last}: executed by the code {self.code}"
+        match self.standing:
+            case Standing.IN_FORCE:
+                return f"{batches}, which is the approved release"
+            case Standing.UNBOUND:
+                return f"{batches}; the members had not approved any release"
+            case Standing.APPROVED:
+                return f"{batches}, which the members approved, but the release in force was {self.in_force}"
+            case Standing.CORRECTION:
+                return f"{batches}, with which operators overrode {self.in_force}; the members approved it afterwards"
+            case Standing.OVERRIDE:
+                return f"{batches}, with which operators overrode {self.in_force}, and which was NEVER APPROVED"
+        return f"{batches}, which was NEVER APPROVED; the approved release was {self.in_force}"
+
+
+class ReleaseChoice:
+    """Prefers the release that was to run, from `folder` or as installed, and otherwise takes the installed code.
+
+    With `is_trial` it always takes the installed code.
+    """
+
+    def __init__(self, service: str, history: ReleaseHistory, folder: Path | None, *, is_trial: bool) -> None:
+        self._service: Final = service
+        self._history: Final = history
+        self._is_trial: Final = is_trial
+        self._folder: Final = None if is_trial else folder
+        self._installed: Final = installed_release(service)
+        self._found: dict[str, Release | None] = {}
+        self._overridden: dict[Correction, str] = {}  # the release that was in force when the correction began
+        self.stretches: Final[list[Stretch]] = []
+
+    def prepare(self, run: Reexecution) -> None:
+        """Give `run` the code for its next batch.  Raises ConfigurationError if there is none."""
+        seq = run.seq + 1
+        in_force = run.state.in_force.approved_code
+        correction = self.correction_at(seq, in_force)
+        wanted = in_force if correction is None else correction.code
+        release = self._find(wanted) or self._find(in_force) or self._installed
+        if release is None and wanted and not self._is_trial:
+            raise ConfigurationError(
+                f"batch {seq} requires the release {wanted}, and {self._service} is not installed: extract the "
+                "releases with `bft journal releases --out DIR`, review them, and give --releases DIR"
+            )
+        run.use_release(None if release is self._installed else release)
+        if release is not None:
+            self._note(seq, in_force, release, correction, is_bound=run.state.in_force.rules.binds_release)
+
+    def correction_at(self, seq: Seq, in_force: str) -> Correction | None:
+        """The latest override that had begun before this batch, and that no change of the release has ended."""
+        for correction in reversed(self._history.corrections):
+            if correction.since < seq and self._overridden.setdefault(correction, in_force) == in_force:
+                return correction
+        return None
+
+    def _find(self, code: str) -> Release | None:
+        if code not in self._found:
+            candidates = [self._installed]
+            if code and self._folder is not None:
+                candidates.append(find_release(self._service, self._folder / f"{code}.zip"))
+            self._found[code] = next((each for each in candidates if code and each and each.digest == code), None)
+        return self._found[code]
+
+    def _note(
+        self, seq: Seq, in_force: str, release: Release, correction: Correction | None, *, is_bound: bool
+    ) -> None:
+        """Unless `is_bound`, the release in force is named by its source alone."""
+        code = release.digest or release.source_digest
+        is_approved = code in self._history.approved_at
+        if not in_force:
+            standing = Standing.UNBOUND
+        elif in_force == code or (in_force == release.source_digest and not is_bound):
+            standing = Standing.IN_FORCE
+        elif correction is not None and correction.code == code:
+            standing = Standing.CORRECTION if is_approved else Standing.OVERRIDE
+        else:
+            standing = Standing.APPROVED if is_approved else Standing.UNAPPROVED
+        last = self.stretches[-1] if self.stretches else None
+        if last is not None and (last.in_force, last.code, last.standing) == (in_force, code, standing):
+            self.stretches[-1] = last._replace(last=seq)
+        else:
+            self.stretches.append(Stretch(seq, seq, in_force, code, standing))

@@ -1,0 +1,215 @@
+"""Replaces the release of a service, from version 2 of execution on: first it is approved, and then it is installed."""
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from shlex import quote
+from typing import Final
+
+from bft.config.release import Release
+from bft.config.release_import import loaded
+from bft.core.quorum import Quorums
+from bft.errors import BftError, ConfigurationError, ServiceError
+from bft.governance.pending_commands import CommandKind
+from bft.governance.releases import ReleaseCommand
+from bft.governance.versions import Versions
+from bft.ops import launcher, releases
+from bft.ops.directory import ClusterDirectory
+from bft.ops.governance.approvals import Administrator
+from bft.ops.governance.upgrade import NotYet, versions_in_force
+from bft.ops.lifecycle import bring_up, shut_down
+from bft.ops.progress import Report
+from bft.ops.rolling_restart import restart_rolling, restart_together
+from bft.ops.status.health import judge
+from bft.ops.status.observation import Observation, observe
+from bft.ops.status.releases import Approved, approved_releases, is_idle_for_release
+from bft.rules.versions import NEWEST
+from bft.service.declarations import Declarations, conflicts_between
+from bft.service.loader import KEY_VALUE, ServiceNotFound
+from bft.service.typed import declarations_of
+from bft.storage.release_note import refusal_for
+
+_POLL_S: Final = 0.1
+_GRACE_S: Final = 20.0
+_SETTLING_S: Final = 3.0  # for replicas that have just started to connect to each other
+
+
+class ReleaseUpgrade:
+    """Makes the installed release the one in force.  Every step can be repeated after an interruption."""
+
+    def __init__(
+        self, cluster: ClusterDirectory, *, identity: str, timeout_s: float, report: Report, reason: str = ""
+    ) -> None:
+        self._cluster: Final = cluster
+        self._quorums: Final = Quorums.of(len(cluster.config.replicas))
+        self._identity: Final = identity
+        self._timeout_s: Final = timeout_s
+        self._report: Final = report
+        self._reason: Final = reason
+        self._directory: Final = quote(str(cluster.directory))
+
+    def run(self, approved: Approved, observations: Sequence[Observation]) -> None:
+        """Raises ServiceError for a release that cannot follow the one in force, NotYet, or another BftError."""
+        self.publish_in_force(approved)
+        service = self._cluster.config.service
+        release = releases.installed_release(service)
+        if release is None:
+            raise ConfigurationError(f"{service} is not installed: put the release that you propose on PYTHONPATH")
+        in_force = versions_in_force(observations, self._quorums)
+        command = self._checked_command(release, in_force)
+        if (command.code, command.versions) == (approved.in_force, in_force):
+            if not approved.successors:
+                self._report(f"nothing to do: the installed release is in force, with the digest {release.digest}")
+                return
+            self._report("the installed release is the one in force, so this withdraws the approval of its successors")
+        if command.code not in approved.successors:
+            self._have_approved(release, command)
+        self._install(command)
+
+    def _checked_command(self, release: Release, in_force: Versions) -> ReleaseCommand:
+        async def ask() -> Declarations:
+            async with self._administrator() as own:
+                return await own.admin.declarations()
+
+        declared = asyncio.run(ask())
+        try:
+            with loaded(self._cluster.config.service, None if release.objection else release) as code:
+                code.create(self._cluster.config.service_options)
+                if code.objections:
+                    raise ServiceError(f"nothing was changed: {code.objections[0]}")
+                if code.cls.version < in_force.service:
+                    raise ServiceError(
+                        f"nothing was changed: the installed code has `version = {code.cls.version}`, and version "
+                        f"{in_force.service} is in force: undo a change with a new version"
+                    )
+                conflicts = conflicts_between(declared, declarations_of(code.cls, in_force.service), in_force.service)
+                if conflicts:
+                    raise ServiceError(f"nothing was changed: {refusal_for(conflicts, in_force.service)}")
+                versions = Versions(min(NEWEST, in_force.bft + 1), code.cls.version)
+                return releases.command_for(release, code.cls, versions)
+        except ServiceNotFound as error:
+            raise ConfigurationError(f"nothing was changed: {error}") from error
+
+    def _have_approved(self, release: Release, command: ReleaseCommand) -> None:
+        async def propose() -> None:
+            async with self._administrator() as own:
+                await own.admin.publish(release.encode())
+                await own.enact(CommandKind.RELEASE, command.encode())
+
+        releases.keep(self._cluster.directory, release)
+        asyncio.run(propose())
+        self._report(f"the release {release.digest[:12]} is approved")
+
+    def _install(self, command: ReleaseCommand) -> None:
+        """The members of a consortium restart their replicas themselves, because they must not do so all at once."""
+        cluster = self._cluster
+
+        def knows(o: Observation) -> bool:
+            return o.get("approved_code") == command.code or command.code in o.get("release")["successors"]
+
+        seen = self._await(knows, "learn of the approval")
+        outdated = [o.id for o in seen if (o.get("release") or {}).get("code") != command.code]
+        if outdated and self._owns_all_replicas():
+            restart = restart_rolling if self._quorums.f else restart_together
+            restart(cluster, grace_s=_GRACE_S, timeout_s=self._timeout_s, report=self._report)
+        elif self._quorums.n - len(outdated) < self._quorums.quorum:
+            self._report(
+                f"it takes effect once {self._quorums.quorum} replicas run it: install it, and restart each replica, "
+                f"one after another, as with `bft cluster restart {self._directory}`"
+            )
+            return
+
+        def has_switched(o: Observation) -> bool:
+            is_in_force = (o.get("approved_code"), o.get("execution")["active"]) == (command.code, command.versions)
+            return is_in_force and not o.get("release")["successors"]
+
+        self._await(has_switched, "switch to the release")
+        self._report(f"the replicas execute by version {command.versions}, with the code {command.code}")
+
+    def _owns_all_replicas(self) -> bool:
+        cluster = self._cluster
+        return len(cluster.local) == self._quorums.n and all(
+            launcher.find(cluster.replica(replica)) for replica in cluster.local
+        )
+
+    def _await(self, is_done: Callable[[Observation], bool], what: str) -> Sequence[Observation]:
+        """Wait for a quorum, and for every local replica that executes."""
+        until = time.monotonic() + self._timeout_s
+        while True:
+            observations = observe(self._cluster)
+            working = [o for o in observations if o.get("release") and o.get("execution")]
+            done = {o.id for o in working if is_done(o)}
+            local = {o.id for o in working if o.id in self._cluster.local and not is_idle_for_release(o)}
+            if len(done) >= self._quorums.quorum and local <= done:
+                return observations
+            if time.monotonic() > until:
+                raise NotYet(f"too few replicas {what} in time: `bft doctor {self._directory}` says why")
+            time.sleep(_POLL_S)
+
+    # --- the release in force
+
+    def publish_in_force(self, approved: Approved) -> None:
+        """Put the release in force into the journal, if the founding or a restore has only named it."""
+        if approved.is_published:
+            return
+        release = releases.release_with(approved.in_force, self._cluster)
+        if release is None:
+            self._report(f"warning: the journal lacks the release {approved.in_force[:12]}, and so does this machine")
+            return
+
+        async def publish() -> None:
+            async with self._administrator() as own:
+                await own.admin.publish(release.encode())
+
+        releases.keep(self._cluster.directory, release)
+        asyncio.run(publish())
+
+    def publish_once_working(self) -> None:
+        """After a start: `publish_in_force` if enough replicas run by now.  A failure is only reported."""
+        if self._cluster.config.service == KEY_VALUE:
+            return
+        until = time.monotonic() + _SETTLING_S
+        try:
+            while time.monotonic() < until:
+                observations = observe(self._cluster)
+                approved = approved_releases(observations, self._quorums)
+                if approved is None or approved.is_published:
+                    return
+                if sum(o.reachable for o in observations) < self._quorums.quorum:
+                    return
+                if judge(observations, self._cluster.config.parameters).progress:
+                    self.publish_in_force(approved)
+                    return
+                time.sleep(_POLL_S)
+        except BftError as error:
+            self._report(f"warning: the release is not in the journal yet ({error}): `bft cluster upgrade` adds it")
+
+    def start_in_force(self) -> None:
+        """Start a cluster that is all here with the kept release in force, because only that can execute an approval.
+
+        Does nothing if the cluster works, if it is not all here, or if that release is not kept.
+        """
+        cluster = self._cluster
+        if cluster.config.service == KEY_VALUE or len(cluster.local) < self._quorums.n:
+            return
+        for o in observe(cluster):
+            if not is_idle_for_release(o) and (o.reachable or launcher.find(cluster.replica(o.id))):
+                return
+        kept = releases.kept_at(cluster.directory, releases.last_in_force(cluster))
+        if not kept.exists():
+            return
+        self._report(f"the replicas start with the release in force, {kept}, in order to execute the approval")
+        shut_down(cluster)
+        import_path = os.pathsep.join(filter(None, [str(kept.absolute()), os.environ.get("PYTHONPATH")]))
+        bring_up(cluster, timeout_s=self._timeout_s, environment={"PYTHONPATH": import_path})
+
+    def _administrator(self) -> AbstractAsyncContextManager[Administrator]:
+        return Administrator.open(
+            self._cluster.directory,
+            identity=self._identity,
+            timeout_s=self._timeout_s,
+            report=self._report,
+            reason=self._reason,
+        )

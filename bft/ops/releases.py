@@ -1,0 +1,146 @@
+"""The releases of a cluster's service, as the commands see them: installed, approved, published and overridden."""
+
+import zlib
+from collections.abc import Sequence
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+import msgspec.json
+from msgspec.structs import replace
+
+from bft.config import load_replica
+from bft.config.release import Release, find_release
+from bft.config.release_import import loaded
+from bft.errors import ConfigurationError, ServiceError, StorageFailure
+from bft.execution.own_release import encode_declarations
+from bft.governance.releases import ReleaseCommand
+from bft.governance.versions import Versions
+from bft.ops.directory import ClusterDirectory
+from bft.ops.launcher import replica_environment
+from bft.ops.status.releases import Approved
+from bft.service import StateMachine
+from bft.service.declarations import Declarations, changes_between
+from bft.service.loader import KEY_VALUE, ServiceNotFound
+from bft.service.typed import declarations_of
+from bft.storage.directory import DirectoryLock
+from bft.storage.release_note import ReleaseNote, refusal_for
+from bft_crypto import files
+
+KEPT_RELEASES: Final = "releases"  # in a cluster's directory: DIGEST.zip of each release that was founded or proposed
+_DECLARATIONS_BYTES_MAX: Final = 16 << 20
+
+
+def installed_release(service: str) -> Release | None:
+    """The release on this machine's import path; None for the built-in service, or if it is not installed."""
+    try:
+        return None if service == KEY_VALUE else find_release(service)
+    except ServiceNotFound as error:
+        raise ConfigurationError(str(error)) from error
+
+
+# --- the copies in a cluster's directory
+
+
+def keep(directory: Path, release: Release) -> None:
+    """Save the release in a cluster's directory, so that it is there after other code was installed."""
+    (directory / KEPT_RELEASES).mkdir(exist_ok=True)
+    files.replace(kept_at(directory, release.digest), release.as_zip(), mode=0o644)
+
+
+def kept_at(directory: Path, digest: str) -> Path:
+    """The path at which `keep` saves the release with this digest."""
+    return directory / KEPT_RELEASES / f"{digest}.zip"
+
+
+def last_in_force(cluster: ClusterDirectory) -> str:
+    """The digest of the release in force, as far as the local replicas' files tell."""
+    notes = [ReleaseNote.read(_data_of(cluster.replica(replica))) for replica in cluster.local]
+    latest = max(notes, key=lambda note: note.seq, default=ReleaseNote())
+    return latest.approved[0] if latest.approved else cluster.config.release
+
+
+def release_with(digest: str, cluster: ClusterDirectory) -> Release | None:
+    """The release with this digest, if it is installed or kept in the cluster's directory."""
+    service = cluster.config.service
+    for release in (installed_release(service), find_release(service, kept_at(cluster.directory, digest))):
+        if release is not None and release.digest == digest:
+            return release
+    return None
+
+
+# --- before a restart
+
+
+def check_installed(cluster: ClusterDirectory, replicas: Sequence[int], approved: Approved | None) -> Release | None:
+    """Return the installed release if these local replicas would not execute with it, and otherwise None.
+
+    Raises ServiceError if they would not even start with it.
+    """
+    release = installed_release(cluster.config.service)
+    notes = [ReleaseNote.read(_data_of(cluster.replica(replica))) for replica in replicas]
+    if release is None or not (approved or any(note.approved for note in notes)):
+        return None
+    try:
+        with loaded(cluster.config.service) as code:
+            for note in notes:
+                if note.declared and note.declared.is_binding and (found := note.declared.conflicts_with(code.cls)):
+                    raise ServiceError(f"nothing was changed: {refusal_for(found, note.declared.version)}")
+            if code.objections:
+                raise ServiceError(f"nothing was changed: {code.objections[0]}")
+    except ServiceNotFound as error:
+        raise ConfigurationError(f"nothing was changed: {error}") from error
+    if approved is not None:
+        is_approved = release.digest in (approved.in_force, *approved.successors)
+    else:
+        is_approved = any(release.digest in note.approved for note in notes)
+    return None if is_approved or all(note.override == release.digest for note in notes) else release
+
+
+def not_approved(cluster: ClusterDirectory, release: Release) -> ServiceError:
+    """The error for a restart with a release that the replicas would not execute with."""
+    directory = quote(str(cluster.directory))
+    return ServiceError(
+        f"nothing was changed: the installed release {release.digest[:12]} is not approved: propose it with `bft "
+        f"cluster upgrade {directory}`; if the service has crashed or hangs, use `--together --override`"
+    )
+
+
+def override(directory: Path, digest: str) -> None:
+    """Let the stopped replica in `directory` execute with a release that is not approved.  Raises BftError."""
+    data = _data_of(directory)
+    lock = DirectoryLock.acquire(data)
+    try:
+        replace(ReleaseNote.read(data), override=digest).write(data)
+    except OSError as error:
+        raise StorageFailure.of_file(data, error) from error
+    finally:
+        lock.release()
+
+
+def _data_of(directory: Path) -> Path:
+    return load_replica(directory, replica_environment()).data
+
+
+# --- proposals
+
+
+def command_for(release: Release, service: type[StateMachine], versions: Versions) -> ReleaseCommand:
+    """The command that proposes the release, whose class is `service`."""
+    declared = encode_declarations(declarations_of(service, versions.service))
+    return ReleaseCommand(versions, release.digest, sha256(declared).digest(), zlib.compress(declared))
+
+
+def describe_changes(command: ReleaseCommand, in_force: Declarations) -> list[str]:
+    """How a proposed release changes the declarations, for an approver.  The proposer may have sent any bytes.
+
+    A replica lets the release take effect only if the release has these very declarations.
+    """
+    with suppress(zlib.error, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        declared = zlib.decompressobj().decompress(command.declarations, _DECLARATIONS_BYTES_MAX)
+        if sha256(declared).digest() == command.declarations_digest:
+            changes = changes_between(in_force, msgspec.json.decode(declared, type=Declarations))
+            return [change.what for change in changes] or ["no operation, table, topic or timer changes"]
+    return ["THE DECLARATIONS IN THIS PROPOSAL CANNOT BE READ: do not approve it"]

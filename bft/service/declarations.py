@@ -1,0 +1,181 @@
+"""Compares the declarations of two releases of a typed service: its operations, tables, topics and timers.
+
+Replicas with an older and a newer release execute the same requests side by side.  So the newer release has to declare
+the version in force exactly as the older one does, and mark everything else with `since` or `retired`.  Only a new
+table, topic or timer needs no mark, because no caller can reach it.
+"""
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from bft.service.schema import Schema, alternatives
+
+Declarations: TypeAlias = dict[str, dict[str, dict[str, Any]]]  # by kind, such as "tables", and then by name
+
+DECLARATIONS: Final = b'["$declarations",{}]'  # the query for the declarations in force
+BOUND_KEYWORDS: Final = {  # of JSON Schema, with the names that `Meta` has for them
+    "exclusiveMinimum": "gt",
+    "minimum": "ge",
+    "exclusiveMaximum": "lt",
+    "maximum": "le",
+    "multipleOf": "multiple_of",
+    "minLength": "min_length",
+    "maxLength": "max_length",
+    "x-minBytes": "min_length",
+    "x-maxBytes": "max_length",
+    "minItems": "min_length",
+    "maxItems": "max_length",
+    "minProperties": "min_length",
+    "maxProperties": "max_length",
+    "pattern": "pattern",
+}
+_PARTS: Final = {"arguments": "", "result": "the result of ", "row": "a row of ", "event": "an event of "}
+_ANOTHER_FIELD: Final = "keep it as it was, and add another field with `since(NEXT)`"
+
+
+class Change(NamedTuple):
+    """One difference between two sets of declarations."""
+
+    what: str
+    advice: str  # how to write the change for version NEXT; "" if it needs no version
+
+
+def changes_between(old: Declarations, new: Declarations) -> list[Change]:
+    """Return every difference, with the place at which it is declared."""
+    return [change for kind in old for change in _of_kind(kind, old[kind], new[kind])]
+
+
+def conflicts_between(in_force: Declarations, of_code: Declarations, version: int) -> list[str]:
+    """Return a line for each way in which code declares `version` differently than the cluster, with the remedy."""
+    conflicts = [change for change in changes_between(in_force, of_code) if change.advice]
+    return [f"{what}: {advice.replace('NEXT', str(version + 1))}" for what, advice in conflicts]
+
+
+def _of_kind(kind: str, old: dict[str, dict[str, Any]], new: dict[str, dict[str, Any]]) -> Iterator[Change]:
+    noun = kind.removesuffix("s")
+    for name in sorted(old.keys() | new.keys()):
+        if name not in new and noun == "timer":
+            yield Change(f"the timer {name} is gone", "keep the timer under this name, because calls of it may wait")
+        elif name not in new:
+            yield Change(f"the {noun} {name} is gone", f"keep the {noun} under this name, and give it `retired=NEXT`")
+        elif name not in old:
+            yield Change(f"the {noun} {name} is new", "give it `since=NEXT`" if noun == "operation" else "")
+        else:
+            yield from _of_declaration(noun, name, old[name], new[name])
+
+
+def _of_declaration(noun: str, name: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator[Change]:
+    another = f"keep it as it was, and add another {noun}"
+    if old.get("query") != new.get("query"):
+        yield Change(f"{name} is now {'a query' if new['query'] else 'an operation that may write'}", another)
+    if old.get("role") != new.get("role"):
+        advice = "keep the role; to require a further one, call `ctx.require` if `ctx.version >= NEXT`"
+        yield Change(f"the role that {name} requires changes from {old['role']} to {new['role']}", advice)
+    if old.get("key") != new.get("key"):
+        yield Change(f"the key of the table {name} changes from {old['key']} to {new['key']}", another)
+    if old.get("retired") != new.get("retired"):
+        state = "retired" if new["retired"] else "no longer retired"
+        yield Change(f"the {noun} {name} is {state}", "only a later version can retire it, with `retired=NEXT`")
+    for part, words in _PARTS.items():
+        if part in old:
+            yield from _of_type(words + name, old[part], new[part])
+
+
+def _of_type(where: str, old: Schema, new: Schema) -> Iterator[Change]:
+    old_members = {_name_of(member): member for member in alternatives(old)}
+    new_members = {_name_of(member): member for member in alternatives(new)}
+    if old_members.keys().isdisjoint(new_members):
+        yield Change(f"{where} changes from {' or '.join(old_members)} to {' or '.join(new_members)}", _ANOTHER_FIELD)
+        return
+    for name in old_members | new_members:
+        if name not in old_members:
+            yield Change(f"{where} can now be {name}", "mark the new member, as in Annotated[A | B, since(NEXT, B)]")
+        elif name not in new_members:
+            advice = "keep the member and mark it, as in Annotated[A | B, retired(NEXT, B)]"
+            yield Change(f"{where} can no longer be {name}", advice)
+        else:
+            yield from _of_member(where, old_members[name], new_members[name])
+
+
+def _name_of(member: Schema) -> str:
+    """What tells the members of a union apart: the type and, for a record with a tag, the tag."""
+    if "x-tag" in member:
+        return f"the record {member['x-tag']!r}"
+    if "properties" in member:
+        return "a record"
+    if "prefixItems" in member:
+        return f"a tuple of {len(member['prefixItems'])}"
+    if "contentEncoding" in member:
+        return "bytes"
+    names = {
+        "null": "None",
+        "boolean": "bool",
+        "integer": "int",
+        "string": "str",
+        "array": "a list",
+        "object": "a dict",
+    }
+    return names[member["type"]]
+
+
+def _of_member(where: str, old: Schema, new: Schema) -> Iterator[Change]:
+    yield from _of_choices(where, old.get("enum"), new.get("enum"))
+    if _bounds_of(old) != _bounds_of(new):
+        yield Change(
+            f"the bounds of {where} change from {_bounds_of(old)} to {_bounds_of(new)}",
+            f"a bound may only become wider, and then needs `since(NEXT, before={_bounds_of(old)})`",
+        )
+    if "properties" in old:
+        yield from _of_fields(where, old, new)
+    for keyword, words in (("items", "an item"), ("propertyNames", "a key"), ("additionalProperties", "a value")):
+        if keyword in old and keyword in new:
+            yield from _of_type(f"{words} of {where}", old[keyword], new[keyword])
+    for at, pair in enumerate(zip(old.get("prefixItems", ()), new.get("prefixItems", ()), strict=True)):
+        yield from _of_type(f"{where}[{at}]", *pair)
+
+
+def _of_choices(where: str, old: list[object] | None, new: list[object] | None) -> Iterator[Change]:
+    if old is None or new is None:
+        if old != new:
+            yield Change(f"the values of {where} change from {old or 'any'} to {new or 'any'}", _ANOTHER_FIELD)
+        return
+    for value in new:
+        if value not in old:
+            advice = f"mark the value, as in Annotated[..., since(NEXT, {value!r})]"
+            yield Change(f"{where} has the new value {value!r}", advice)
+    for value in old:
+        if value not in new:
+            advice = f"keep the value and mark it, as in Annotated[..., retired(NEXT, {value!r})]"
+            yield Change(f"{where} no longer has the value {value!r}", advice)
+
+
+def _bounds_of(member: Schema) -> str:
+    bounds = [f"{name}={member[keyword]!r}" for keyword, name in BOUND_KEYWORDS.items() if keyword in member]
+    return f"Meta({', '.join(bounds)})"
+
+
+def _of_fields(where: str, old_record: Schema, new_record: Schema) -> Iterator[Change]:
+    old = old_record["properties"]
+    new = new_record["properties"]
+    for name in old | new:
+        place = f"{where}.{name}"
+        if name not in new:
+            advice = "never remove or rename a field: keep it, and add any other field with `since(NEXT)`"
+            yield Change(f"the field {name} of {where} is gone", advice)
+        elif name not in old:
+            advice = "mark it, and give it a default, as in Annotated[str, since(NEXT)] = ''"
+            yield Change(f"the field {name} of {where} is new", advice)
+        else:
+            yield from _of_field(place, old[name], new[name])
+    if [name for name in old if name in new] != [name for name in new if name in old]:
+        yield Change(f"the fields of {where} have another order", f"keep the order {', '.join(old)}")
+
+
+def _of_field(where: str, old: Schema, new: Schema) -> Iterator[Change]:
+    before, after = [repr(field["default"]) if "default" in field else "none" for field in (old, new)]
+    if before != after:
+        yield Change(f"the default of {where} changes from {before} to {after}", _ANOTHER_FIELD)
+    if ("const" in old) != ("const" in new):
+        state = "retired" if "const" in new else "no longer retired"
+        yield Change(f"{where} is {state}", "only a later version can retire it, with `retired(NEXT)`")
+    yield from _of_type(where, old, new)

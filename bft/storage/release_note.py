@@ -1,0 +1,61 @@
+"""The file `release.json` in a data directory: what the replica last knew about the service's releases.
+
+A start begins at an old checkpoint, whose state may not know yet that the installed release has been approved.  The
+note does.  It also has the declarations in force, so that code which contradicts them is refused before it executes
+anything.  Without the note a replica is still safe: at worst it waits for a newer state.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec.json
+from msgspec import Struct
+
+from bft.protocol.messages import Seq
+from bft.service import StateMachine
+from bft.service.declarations import Declarations, conflicts_between
+from bft.service.typed import declarations_of
+from bft_crypto import files
+
+FILE_NAME: Final = "release.json"
+
+
+class Declared(Struct, frozen=True):
+    """The declarations of the release in force, for the version of the service that was in force."""
+
+    version: int
+    is_binding: bool  # the cluster executes by version 2 or later
+    declarations: Declarations
+
+    def conflicts_with(self, service: type[StateMachine]) -> list[str]:
+        """See `conflicts_between`.  Code that does not know the version cannot execute by it, and has no conflict."""
+        if service.version < self.version:
+            return []
+        return conflicts_between(self.declarations, declarations_of(service, self.version), self.version)
+
+
+class ReleaseNote(Struct, frozen=True):
+    """The content of the file."""
+
+    seq: Seq = 0  # the last executed batch
+    approved: tuple[str, ...] = ()  # the release in force and its successors; none if the cluster binds no release
+    declared: Declared | None = None
+    override: str = ""  # a release that the operator lets execute, until the release in force changes
+
+    @classmethod
+    def read(cls, data: Path) -> "ReleaseNote":
+        """Return the note, or an empty one if the file is missing or cannot be read."""
+        with suppress(OSError, ValueError):
+            return msgspec.json.decode((data / FILE_NAME).read_bytes(), type=cls)
+        return cls()
+
+    def write(self, data: Path) -> None:
+        """Replace the file durably.  Raises OSError."""
+        files.replace(data / FILE_NAME, msgspec.json.encode(self), mode=0o600)
+
+
+def refusal_for(conflicts: list[str], version: int) -> str:
+    """One line about code that declares the version in force differently than the cluster."""
+    more = f" (and {len(conflicts) - 1} more: see `bft.testing.check_declarations`)" if len(conflicts) > 1 else ""
+    return f"the installed code changes version {version} of the service, which is in force: {conflicts[0]}{more}"

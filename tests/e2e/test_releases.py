@@ -1,0 +1,223 @@
+"""From version 2 of execution on, real replicas execute only the release that the members have approved."""
+
+import json
+import os
+import re
+import zipfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from bft.errors import ExitCode
+from bft.ops import launcher
+from bft.ops.free_addresses import free_base_port
+from tests.e2e.harness import Cluster, kill, set_protocol, stop, wait_until
+from tests.e2e.shop import SERVICE, WINDOW, ShopCode, call, make_shop
+from tests.releases import code_digest
+
+pytestmark = pytest.mark.e2e
+
+Found = Callable[[], Cluster]
+REFUSING = "raise ApplicationError('closed', 'no refunds')"
+
+
+@pytest.fixture
+def found(tmp_path: Path, code: ShopCode) -> Iterator[Found]:
+    """Founds a cluster of four with the release that is installed by then."""
+    yield lambda: make_shop(tmp_path / "c")
+    stop(Cluster(tmp_path / "c"))
+
+
+def upgrade(shop: Cluster, code: int = 0) -> str:
+    return shop.bft("cluster", "upgrade", shop.directory, code=code)
+
+
+def findings(shop: Cluster) -> str:
+    return "\n".join(shop.status()["findings"])
+
+
+def releases_of(shop: Cluster) -> list[dict[str, object]]:
+    return [replica.get("release") or {} for replica in shop.status()["replicas"]]
+
+
+def audited(shop: Cluster, tmp_path: Path, code: int = 0) -> str:
+    """The verdict of a replay with the releases that the journal contains."""
+    archive, at = tmp_path / "archive", ("--cluster", shop.directory)
+    shop.bft("journal", "sync", archive, "--fresh", *at)
+    shop.bft("journal", "releases", archive, "--out", tmp_path / "releases", *at)
+    return shop.bft("journal", "replay", archive, "--releases", tmp_path / "releases", *at, code=code)
+
+
+def test_a_changed_rule_that_nobody_approved_answers_no_client_even_after_a_checkpoint(
+    found: Found, code: ShopCode, tmp_path: Path
+) -> None:
+    shop = found()
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+    shop.bft("backup", shop.directory, "--fresh", "--out", tmp_path / "backup")  # so that a replay compares nothing
+    code.install(price=90)
+    for how in ((), ("--together",), ("--together", "--override")):
+        told = shop.bft("cluster", "restart", shop.directory, *how, code=ExitCode.SERVICE)
+        assert "nothing was changed" in told
+    shop.bft("cluster", "down", shop.directory)
+    assert "is not approved" in shop.bft("cluster", "up", shop.directory, code=ExitCode.SERVICE)
+    call(shop, "sell", "item=vase", code=ExitCode.UNAVAILABLE)
+    assert "run a release that is not approved" in shop.bft("doctor", shop.directory, code=ExitCode.UNAVAILABLE)
+
+    code.install(version=2)  # the owner's loop: one command, also for replicas that execute nothing
+    assert f"version 2.2, with the code {code_digest(SERVICE)}" in upgrade(shop)
+    assert (call(shop, "sell", "item=vase"), call(shop, "rules"), findings(shop)) == ("200", "2", "")
+
+    code.install(version=2, refund="pass  # never approved")
+    assert audited(shop, tmp_path).count("which is the approved release") == 2
+    told = shop.bft("journal", "replay", tmp_path / "archive", "--cluster", shop.directory, code=ExitCode.SERVICE)
+    assert ("equal: " in told, "NEVER APPROVED" in told) == (True, True)
+
+
+def test_a_replica_that_missed_an_upgrade_follows_with_either_release_and_executes_with_the_new_one(
+    found: Found, code: ShopCode, tmp_path: Path
+) -> None:
+    shop = found()
+    set_protocol(shop, checkpoint_interval=WINDOW // 2, window=WINDOW)
+    shop.up()
+    call(shop, "sell", "item=vase")
+    kill(shop, 3)
+    code.install(version=2)
+    assert "takes effect once 3 replicas run it" in upgrade(shop)
+    for replica in "012":
+        shop.bft("cluster", "restart", shop.directory, "--together", "--replica", replica)
+    wait_until(lambda: call(shop, "rules") == "2")
+
+    shop.up("--replica", "3")  # with the new release, of whose approval its state knows nothing
+    wait_until(lambda: call(shop, "sell", "item=lamp") != "" and all(each["may_execute"] for each in releases_of(shop)))
+
+    code.install(version=1)
+    kill(shop, 3)
+    shop.bft("cluster", "up", shop.directory, "--replica", "3", code=ExitCode.SERVICE)
+    before = shop.status()["replicas"][0]["last_executed"]
+    wait_until(lambda: call(shop, "sell", "item=lamp") != "" and shop.status()["replicas"][3]["last_executed"] > before)
+    assert "at replica 3, nothing is executed" in findings(shop)
+
+
+def test_code_that_renames_a_field_does_not_start_and_the_old_code_starts_again(found: Found, code: ShopCode) -> None:
+    shop = found()
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+    source = code.directory / "shop.py"
+    approved = source.read_text()
+    source.write_text(approved.replace("version = 1", "version = 2").replace("sold", "sales"))
+    assert "the table sold is gone" in upgrade(shop, ExitCode.SERVICE)
+    kill(shop, 3)
+    told = shop.bft("cluster", "up", shop.directory, "--replica", "3", code=ExitCode.SERVICE)
+    assert re.search("the start is refused.* the table sold is gone: keep the table", told)
+    source.write_text(approved)
+    shop.up()
+    kill(shop, 1)
+    assert call(shop, "sell", "item=vase") == "200"
+
+
+def test_two_programs_in_zip_files_have_two_digests(
+    found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    zipped = code.directory / "shop.zip"
+
+    def install(price: int) -> str:
+        code.install(price=price)
+        with zipfile.ZipFile(zipped, "w") as archive:
+            archive.writestr("shop/__init__.py", (code.directory / "shop.py").read_text())
+        (code.directory / "shop.py").unlink()
+        return code_digest(SERVICE)
+
+    monkeypatch.setenv("PYTHONPATH", str(zipped), prepend=os.pathsep)
+    monkeypatch.syspath_prepend(zipped)
+    first = install(100)
+    shop = found()
+    shop.up()
+    assert {each["code"] for each in releases_of(shop)} == {first} != {install(90)}
+    shop.bft("cluster", "restart", shop.directory, "--together", code=ExitCode.SERVICE)
+    assert call(shop, "sell", "item=vase") == "100"
+
+
+def test_an_override_ends_a_crash_and_shows_in_the_status_and_the_journal_until_it_is_approved(
+    found: Found, code: ShopCode, tmp_path: Path
+) -> None:
+    code.install(refund="os._exit(1)")
+    shop = found()
+    shop.up()
+    call(shop, "sell", "item=vase")
+    call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
+    wait_until(lambda: sum(launcher.find(shop.replica(replica)) is None for replica in range(4)) >= 2)
+    assert f"`bft cluster restart {shop.directory} --together --override`" in shop.bft(
+        "doctor", shop.directory, code=ExitCode.UNAVAILABLE
+    )
+    code.install(refund=REFUSING)
+    shop.bft("cluster", "restart", shop.directory, "--together", code=ExitCode.SERVICE)
+    shop.bft("cluster", "restart", shop.directory, "--together", "--override")
+    assert call(shop, "sell", "item=vase") == "200"
+    assert "at replica 0, 1, 2, 3, the operator has overridden the approval" in findings(shop)
+    assert "which was NEVER APPROVED" in audited(shop, tmp_path, ExitCode.SERVICE)
+
+    upgrade(shop)
+    assert findings(shop) == ""
+    assert "the members approved it afterwards" in audited(shop, tmp_path)
+    shown = shop.bft("journal", "show", tmp_path / "archive", "--cluster", shop.directory)
+    assert set(re.findall(rf"replica (\d) .* execute with the release {code_digest(SERVICE)}", shown)) == set("0123")
+    assert not json.loads((shop.replica(0) / "data" / "release.json").read_text())["override"]
+
+
+def test_resume_overrides_the_approval_to_end_a_halt(found: Found, code: ShopCode, tmp_path: Path) -> None:
+    code.install(refund="self.refunded.put(ctx, item, time.time_ns())")
+    shop = found()
+    set_protocol(shop, checkpoint_interval=WINDOW, window=2 * WINDOW)
+    shop.up()
+    call(shop, "refund", "item=vase")
+    code.install(refund="self.refunded.put(ctx, item, ctx.time_ns)")
+    for _ in range(WINDOW // 2):
+        call(shop, "sell", "item=vase")
+    assert "has resumed" in shop.bft("cluster", "resume", shop.directory, "--accept-results")
+    upgrade(shop)
+    assert "the members approved it afterwards" in audited(shop, tmp_path)
+
+
+@pytest.mark.slow
+def test_a_release_stays_in_force_through_a_new_replica_and_a_restore(
+    found: Found, code: ShopCode, tmp_path: Path
+) -> None:
+    shop = found()
+    shop.up()
+    code.install(version=2)
+    upgrade(shop)
+    assert call(shop, "sell", "item=vase") == "100"
+    shop.bft("cluster", "reconfigure", shop.directory, "--replace", "1")
+    code.install(version=3)
+    upgrade(shop)
+    shop.bft("backup", shop.directory, "--fresh", "--out", tmp_path / "backup")
+    stop(shop)
+    restored = Cluster(tmp_path / "restored")
+    try:
+        port = str(free_base_port(7))
+        shop.bft("restore", tmp_path / "backup", "--cluster", shop.directory, "--out", restored.directory, "-p", port)
+        restored.up()
+        assert (call(restored, "sell", "item=vase"), call(restored, "rules"), findings(restored)) == ("200", "3", "")
+        code.install(version=3, price=90)
+        restored.bft("cluster", "restart", restored.directory, code=ExitCode.SERVICE)
+    finally:
+        stop(restored)
+
+
+def test_a_class_of_0_1_runs_under_version_1_with_a_warning_and_the_upgrade_waits_until_it_is_mended(
+    shop: Cluster, code: ShopCode
+) -> None:
+    source = code.directory / "shop.py"
+    mended = source.read_text()
+    record = "import msgspec\nclass Note(msgspec.Struct):\n    at: int = msgspec.field(default_factory=time.time_ns)\n"
+    source.write_text(mended.replace("class Shop", record + "class Shop") + "    notes = Table[str, Note]()\n")
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+    assert re.search("will refuse the service: a row of Shop.notes.at has a `default_factory`", findings(shop))
+    assert "default_factory" in upgrade(shop, ExitCode.SERVICE)
+    source.write_text(mended)
+    shop.bft("cluster", "restart", shop.directory, "--together")
+    assert f"version 2.1, with the code {code_digest(SERVICE)}" in upgrade(shop)
+    assert findings(shop) == ""

@@ -1,0 +1,21 @@
+"""Four companies follow docs/coding/releases.md word by word: a founding, three versions, a bad one, and an audit."""
+
+import contextlib
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.harness import ROOT
+from tests.e2e.transcript import Transcript
+
+pytestmark = pytest.mark.e2e
+
+
+def test_the_page_is_true_and_each_of_four_releases_replays_its_own_stretch(tmp_path: Path) -> None:
+    with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "releases.md", tmp_path)) as page:
+        for heading in page.sections:
+            page.follow(heading)
+    replayed = re.findall(r"executed by the code (\w+), which is the approved release", page.typed[-1].output)
+    assert sorted(replayed) == sorted([path.stem for path in (tmp_path / "west" / "reviewed").iterdir()])
+    assert len(set(replayed)) == 4

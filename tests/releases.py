@@ -1,0 +1,10 @@
+"""For tests that need the digest of a service's code."""
+
+from bft.config.release import find_release
+
+
+def code_digest(service: str) -> str:
+    """The digest of the installed release; of its source alone if it is too large for a release, as `tests` is."""
+    release = find_release(service)
+    assert release is not None
+    return release.digest or release.source_digest

@@ -1,0 +1,186 @@
+"""A release is published, approved, and takes effect once a quorum runs it; nobody can shorten that way."""
+
+import zlib
+from hashlib import sha256
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from bft.codec.auth import KeySigner
+from bft.config.release import Release
+from bft.execution.own_release import OwnRelease
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.policy import Policy
+from bft.governance.releases import Override, ReleaseCommand, Runs, decode_files, encode_files
+from bft.governance.roll_call import ready_statement
+from bft.governance.versions import FIRST, UpgradeCommand, Versions
+from bft.ops.releases import command_for, describe_changes
+from bft.protocol.messages import RequestKind
+from bft.protocol.parameters import SECOND
+from bft.rules.limits import SUCCESSORS_MAX
+from bft.rules.refusals import RefusalKind
+from bft.service import Context, Service, operation
+from bft.service.results import NotOk, Ok
+from bft.service.typed import declarations_of
+from tests.unit.governance.consortium import Cluster, code, key_of
+
+OLD, NEW, OTHER = [Release.of_files("shop", {b"": source}) for source in (b"old", b"new", b"other")]
+NOW, NEXT = Versions(2, 1), Versions(2, 2)
+RUNS_NEW = Runs(NEW.digest, NEXT).encode()
+
+
+class Shop(Service):
+    version = 2
+
+    @operation(since=2)
+    def sell(self, ctx: Context) -> None: ...
+
+
+def running(release: Release, versions: Versions = NOW) -> Cluster:
+    """One replica of a cluster that was founded with OLD."""
+    cluster = Cluster(service=Shop)
+    cluster.state.set_initial_versions(versions, OLD.digest)
+    cluster.state.in_force.use_release(OwnRelease(release.digest, release.digest))
+    return cluster
+
+
+def publish(cluster: Cluster, release: Release, name: str = "north/admin") -> Ok | NotOk:
+    return cluster.call(name, encode_decision("publish", release.encode()), kind=RequestKind.PROPOSAL)
+
+
+def proposed(cluster: Cluster, command: bytes, kind: CommandKind = CommandKind.RELEASE) -> PendingCommand | NotOk:
+    return cluster.submit(cluster.draft("north", kind, command))
+
+
+def approve(cluster: Cluster, release: Release, command: ReleaseCommand | None = None, members: int = 3) -> None:
+    publish(cluster, release)
+    proposal = cluster.propose("north", CommandKind.RELEASE, (command or command_for(release, Shop, NEXT)).encode())
+    for member in ("south", "east")[: members - 1]:
+        cluster.approve(member, proposal)
+
+
+def say(cluster: Cluster, subject: bytes, *keys: str, age_ns: int = 0) -> None:
+    for name in keys:
+        statement = ready_statement(key_of(name).public.raw, subject, cluster.now_ns - age_ns)
+        cluster.execute(KeySigner(key_of(name), cluster.config.domain).sign(statement))
+
+
+def in_force(cluster: Cluster) -> tuple[str, Versions]:
+    return cluster.state.in_force.approved_code, cluster.state.in_force.versions
+
+
+def test_a_release_takes_effect_when_the_threshold_has_approved_it_and_a_quorum_runs_it():
+    cluster = running(OLD)
+    approve(cluster, NEW)
+    say(cluster, RUNS_NEW, "r0", "r1")
+    assert (in_force(cluster), cluster.executor.may_execute) == ((OLD.digest, NOW), True)
+    say(cluster, RUNS_NEW, "r2")
+    assert (in_force(cluster), cluster.executor.may_execute) == ((NEW.digest, NEXT), False)
+
+
+def test_a_successor_may_execute_only_from_its_approval_on():
+    cluster = running(NEW)
+    approve(cluster, NEW, members=2)
+    assert not cluster.executor.may_execute
+    approve(cluster, NEW)
+    assert cluster.executor.may_execute
+    assert cluster.state.in_force.statement_due(key_of("r0").public.raw) == RUNS_NEW
+
+
+def test_a_restart_executes_old_batches_with_a_release_that_it_has_seen_approved():
+    cluster = running(NEW)
+    cluster.state.in_force.use_release(OwnRelease(NEW.digest, approved_at=2))
+    may_execute = []
+    for _ in range(3):
+        may_execute.append(cluster.executor.may_execute)
+        cluster.execute()
+    assert may_execute == [True, True, False]
+
+
+def test_statements_of_strangers_repeated_stale_or_for_other_versions_make_no_quorum():
+    cluster = running(OLD)
+    say(cluster, RUNS_NEW, "r0", "r1", "r2")  # before the approval
+    approve(cluster, NEW)
+    say(cluster, RUNS_NEW, "r0", "r1", "r1", "north", "stranger")
+    say(cluster, RUNS_NEW, "r2", age_ns=3600 * SECOND)
+    say(cluster, Runs(NEW.digest, Versions(2, 3)).encode(), "r2")
+    assert in_force(cluster) == (OLD.digest, NOW)
+    cluster.now_ns += 600 * SECOND  # the two may have gone back to the old release since
+    say(cluster, RUNS_NEW, "r2", "r3")
+    assert in_force(cluster) == (OLD.digest, NOW)
+
+
+def test_no_replica_is_ready_for_a_release_whose_proposal_showed_other_declarations():
+    cluster = running(NEW)
+    approve(cluster, NEW, command_for(NEW, Service, NEXT))
+    assert cluster.state.in_force.statement_due(key_of("r0").public.raw) is None
+
+
+def test_an_approver_sees_the_changes_and_is_warned_of_declarations_that_do_not_match_their_digest():
+    command, before = command_for(NEW, Shop, NEXT), declarations_of(Shop, 1)
+    assert describe_changes(command, before) == ["the operation sell is new"]
+    forged = command._replace(declarations=command_for(NEW, Shop, NOW).declarations)
+    assert "CANNOT BE READ" in describe_changes(forged, before)[0]
+
+
+@pytest.mark.parametrize("declared", [b"[]", b"{}", b'{"operations":{"sell":{}}}', b"[" * 9999])
+def test_hostile_declarations_do_not_stop_the_approvers_command(declared):
+    command = ReleaseCommand(NEXT, NEW.digest, sha256(declared).digest(), zlib.compress(declared))
+    assert "CANNOT BE READ" in describe_changes(command, declarations_of(Shop, 2))[0]
+
+
+def test_only_a_published_release_can_be_proposed_and_no_member_displaces_anothers():
+    cluster = running(OLD)
+    command = command_for(NEW, Shop, NEXT).encode()
+    assert code(publish(cluster, NEW, "north/alice")) == "permission_denied"
+    assert code(proposed(cluster, command)) == "bad_release"
+    publish(cluster, NEW)
+    publish(cluster, OTHER, "west/admin")
+    assert code(proposed(cluster, command)) == "open"
+
+
+def test_the_upgrade_of_version_1_cannot_replace_a_bound_release():
+    upgrade = UpgradeCommand(NEXT, NEW.digest).encode()
+    assert code(proposed(running(OLD), upgrade, CommandKind.UPGRADE)) == "bad_upgrade"
+
+
+def test_version_1_refuses_releases_and_suspensions_as_0_1_does():
+    cluster = running(OLD, FIRST)
+    suspension = Policy().change_to(Policy([("suspend", "sell")])).encode()
+    refused = publish(cluster, NEW), proposed(cluster, b"x"), proposed(cluster, suspension, CommandKind.POLICY)
+    expected = RefusalKind.DECISION_MALFORMED, RefusalKind.COMMAND_INVALID, RefusalKind.POLICY_CHANGE_MALFORMED
+    assert [code(each) for each in refused] == [kind.code for kind in expected]
+
+
+def test_approving_the_release_in_force_again_withdraws_its_successors():
+    cluster = running(NEW)
+    approve(cluster, NEW)
+    approve(cluster, OLD, command_for(OLD, Shop, NOW))
+    say(cluster, Runs(OLD.digest, NOW).encode(), "r1", "r2", "r3")
+    assert (cluster.state.in_force.approved_codes, cluster.executor.may_execute) == ((OLD.digest,), False)
+
+
+def test_successors_and_overrides_are_bounded_and_survive_a_state_transfer():
+    cluster = running(OLD)
+    releases = [Release.of_files("shop", {b"": b"%d" % number}) for number in range(SUCCESSORS_MAX + 2)]
+    for release in releases:
+        approve(cluster, release)
+        say(cluster, Override(release.digest, 0).encode(), "r3", "stranger")
+    cluster.executor.checkpoint()
+    snapshot = cluster.state.checkpoints.snapshot_at(cluster.executor.last_executed)
+    assert snapshot is not None
+    other = ReplicatedState(Shop())
+    other.checkpoints.restore(cluster.executor.last_executed, snapshot.export())
+    assert len(other.in_force.releases.successors) == SUCCESSORS_MAX
+    assert other.in_force.releases.overrides == {key_of("r3").public.raw: releases[-1].digest}
+
+
+@given(st.binary(max_size=40) | st.dictionaries(st.binary(max_size=3), st.binary(max_size=3)).map(encode_files))
+def test_the_files_of_a_release_have_one_encoding(encoded):
+    try:
+        files = decode_files(encoded)
+    except ValueError:
+        return
+    assert encode_files(files) == encoded

@@ -1,0 +1,254 @@
+"""A new release declares the version in force exactly as the old one did, and marks everything else."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from bft.config.release import Release
+from bft.service import ApplicationError
+from bft.testing import DeclarationsDiffer, ServiceHarness, check_declarations, check_determinism
+from tests.unit.service.versioned import release
+
+OLD_STATUS = "class Status(enum.Enum): A = 'a'; B = 'b'"
+NEW_STATUS = f"{OLD_STATUS}; C = 'c'"
+# What changes: the old type, the new type without and with its mark, and a value that only the new type has.
+GROWN = {
+    "a Literal": (
+        "Literal['a', 'b']",
+        "Literal['a', 'b', 'c']",
+        "Annotated[Literal['a', 'b', 'c'], since(2, 'c')]",
+        '"c"',
+    ),
+    "a Literal in a union": (
+        "Literal['a']",
+        "Literal['a', 'c']",
+        "Literal['a'] | Annotated[Literal['c'], since(2)]",
+        '"c"',
+    ),
+    "an Enum": ("Status", "Status", "Annotated[Status, since(2, Status.C)]", '"c"'),
+    "a union": (
+        "Cash | Card",
+        "Cash | Card | Voucher",
+        "Annotated[Cash | Card | Voucher, since(2, Voucher)]",
+        '{"type":"Voucher"}',
+    ),
+    "a record to a union": ("Cash", "Cash | Voucher", "Cash | Annotated[Voucher, since(2)]", '{"type":"Voucher"}'),
+    "None": ("int", "int | None", "Annotated[int | None, since(2, None)]", "null"),
+    "a bound": (
+        "Annotated[int, Meta(le=3)]",
+        "Annotated[int, Meta(le=9)]",
+        "Annotated[int, Meta(le=9), since(2, before=Meta(le=3))]",
+        "9",
+    ),
+    "no bound": (
+        "Annotated[str, Meta(max_length=1)]",
+        "str",
+        "Annotated[str, since(2, before=Meta(max_length=1))]",
+        '"ab"',
+    ),
+    "an item": (
+        "list[Literal['a']]",
+        "list[Literal['a', 'c']]",
+        "list[Annotated[Literal['a', 'c'], since(2, 'c')]]",
+        '["c"]',
+    ),
+}
+
+
+def answer(service: type, version: int, call: bytes) -> bytes | tuple[str, str]:
+    harness = ServiceHarness(service())
+    harness.version = version
+    try:
+        return harness.call(call)
+    except ApplicationError as error:
+        return error.code, error.message
+
+
+@pytest.mark.parametrize("case", GROWN)
+def test_something_new_is_refused_without_its_mark_and_waits_for_its_version_with_it(case):
+    old, plain, marked, value = GROWN[case]
+    first = release(old, types=OLD_STATUS).Shop
+    with pytest.raises(DeclarationsDiffer, match=r"put\.row.*since\(2"):
+        check_declarations(release(plain, version=2, types=NEW_STATUS).Shop, first)
+    second = release(marked, version=2, types=NEW_STATUS).Shop
+    check_declarations(second, first)
+    call = b'["put",{"row":%s}]' % value.encode()
+    for asked in (call, b'["put",{"row":[[]]}]', b'["put",{"row":"typo"}]'):
+        assert answer(second, 1, asked) == answer(first, 1, asked) != b"null"
+    assert answer(second, 2, call) == b"null"
+
+
+def test_the_service_itself_cannot_store_a_value_before_its_version():
+    writes = "@operation\ndef slip(self, ctx: Context) -> None: self.rows.put(ctx, 'row', 'c')"
+    shop = release(GROWN["a Literal"][2], version=2, more=writes).Shop
+    assert (answer(shop, 1, b'["slip",{}]'), answer(shop, 2, b'["slip",{}]')) == (("internal", "TypeError"), b"null")
+
+
+@pytest.mark.parametrize(
+    ("fields", "told"),
+    [
+        ("cents: int = 0; note: str = ''", "the field balance of a row of rows is gone: never remove or rename"),
+        ("balance: int = 0; note: str = ''; more: int = 0", r"the field more of a row of rows is new: .*since\(2\)"),
+        ("note: str = ''; balance: int = 0", "another order: keep the order balance, note"),
+        ("balance: int = 1; note: str = ''", r"the default of a row of rows\.balance changes from 0 to 1"),
+        ("balance: int; note: str = ''", "changes from 0 to none"),
+        ("balance: int = 0; note: bytes = b''", r"rows\.note changes from str to bytes"),
+        ("balance: Annotated[int, Meta(ge=0)] = 0; note: str = ''", "may only become wider"),
+    ],
+)
+def test_a_change_of_a_record_is_refused_with_the_field_and_the_way_to_write_it(fields, told):
+    first = release("Row", types="class Row(Record): balance: int = 0; note: str = ''").Shop
+    with pytest.raises(DeclarationsDiffer, match=told):
+        check_declarations(release("Row", version=2, types=f"class Row(Record): {fields}").Shop, first)
+
+
+OPEN = "@operation\ndef open(self, ctx: Context) -> None: ..."
+TIMER = "@timer\ndef close(self, ctx: Context, at: int) -> None: ..."
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "told"),
+    [
+        ("", OPEN, "the operation open is new: give it `since=2`"),
+        (OPEN, "", "the operation open is gone: .*`retired=2`"),
+        (OPEN, OPEN.replace("@operation", "@operation(role='clerk')"), "the role that open requires changes"),
+        ("a = Table[str, int]()", "b = Table[str, int]()", "the table a is gone"),
+        ("a = Table[str, int]()", "a = Table[int, int]()", "the key of the table a changes"),
+        ("a = Topic[int]()", "a = Topic[str]()", "an event of a changes from int to str"),
+        (TIMER, "", "the timer close is gone"),
+        (TIMER, TIMER.replace("at:", "when:"), "the field at of close is gone"),
+    ],
+)
+def test_a_change_of_the_class_is_refused(old, new, told):
+    with pytest.raises(DeclarationsDiffer, match=told):
+        check_declarations(release(version=2, more=new).Shop, release(more=old).Shop)
+
+
+def test_a_new_table_topic_or_timer_and_another_name_of_a_record_need_no_mark():
+    first = release("Row", types="class Row(Record): a: int").Shop
+    more = f"a = Table[str, int]()\nb = Topic[int]()\n{TIMER}"
+    check_declarations(release("Line", types="class Line(Record): a: int", more=more).Shop, first)
+
+
+def test_the_release_in_force_may_be_a_zip_file(tmp_path: Path):
+    source = b"from bft.service import *\nclass Shop(Service):\n    gone = Table[str, int]()\n"
+    module = release()
+    (tmp_path / "old.zip").write_bytes(Release.of_files(module.__name__, {b"": source}).as_zip())
+    with pytest.raises(DeclarationsDiffer, match="the table gone is gone"):
+        check_declarations(module.Shop, tmp_path / "old.zip")
+    with pytest.raises(ValueError, match="contains no release"):
+        check_declarations(module.Shop, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("declared", "told"),
+    [
+        ("Annotated[Literal['a'], since(2, 'x')]", "is not a value or a member"),
+        ("Annotated[Literal['a'], since(2, 'a')]", "none in some version"),
+        ("Annotated[int, Meta(le=3), since(2, before=Meta(le=9))]", "only become wider"),
+        ("Annotated[int, since(2, before=Meta(max_length=9))]", "do not apply"),
+        ("Annotated[Literal['a', 'b'], since(3, 'b')]", "set `version = 3`"),
+    ],
+)
+def test_a_mark_that_makes_no_sense_is_refused_when_the_class_is_defined(declared, told):
+    with pytest.raises(TypeError, match=re.escape(told)):
+        release(declared, version=2)
+
+
+# --- retiring
+
+
+def test_callers_cannot_send_what_is_retired_but_old_rows_are_still_returned():
+    row = "class Row(Record): kind: {}; note: {} = ''"
+    first = release("Row", types=row.format("Literal['a', 'b']", "str"), more=OPEN)
+    marked = row.format("Annotated[Literal['a', 'b'], retired(2, 'b')]", "Annotated[str, retired(2)]")
+    second = release("Row", version=2, types=marked, more=OPEN.replace("@operation", "@operation(retired=2)"))
+    check_declarations(second.Shop, first.Shop)
+    harness = ServiceHarness(second.Shop())
+    shop = harness.service(second.Shop)
+    harness.version = 1
+    shop.open()
+    shop.put(second.Row("b", "old"))
+    harness.version = 2
+    assert shop.get() == [second.Row("b", "old")]
+    refused = {"must be one of 'a'": second.Row("b"), "note is retired": second.Row("a", "new")}
+    for told, sent in refused.items():
+        with pytest.raises(ApplicationError, match=told):
+            shop.put(sent)
+    with pytest.raises(ApplicationError, match="no such operation; the service has get, put"):
+        shop.open()
+    shop.put(second.Row("a"))
+    check_declarations(release("Row", version=3, types=marked).Shop, second.Shop)  # the operation may go now
+
+
+def test_a_retired_table_is_no_longer_written():
+    more = (
+        "old = Table[str, int](retired=2)\n@operation\ndef write(self, ctx: Context) -> None: self.old.put(ctx, '', 1)"
+    )
+    shop = release(version=2, more=more).Shop
+    assert (answer(shop, 1, b'["write",{}]'), answer(shop, 2, b'["write",{}]')) == (b"null", ("internal", "TypeError"))
+
+
+# --- defaults and Python values
+
+
+@pytest.mark.parametrize(
+    "types",
+    [
+        "class Row(Record): at: int = msgspec.field(default_factory=time.time_ns)",
+        "@dataclasses.dataclass\nclass Row: at: int = dataclasses.field(default_factory=time.time_ns)",
+    ],
+)
+def test_a_default_that_each_replica_would_compute_is_refused(types):
+    shop = release("list[Row]", types=types).Shop  # the class can be defined, for a cluster under version 1
+    with pytest.raises(TypeError, match=r"row\.at has a `default_factory`"):
+        ServiceHarness(shop())
+    with pytest.raises(DeclarationsDiffer, match="default_factory"):
+        check_declarations(shop, shop)
+
+
+def test_empty_containers_are_defaults():
+    module = release("Row", types="class Row(Record): a: list[int] = []; b: dict[str, int] = {}")
+    assert answer(module.Shop, 1, b'["put",{"row":{}}]') == b"null"
+
+
+@pytest.mark.parametrize(
+    ("declared", "value"),
+    [
+        ("bytes", "'abcd'"),
+        ("str", "b'north'"),
+        ("str", "__import__('uuid').UUID(int=1)"),
+        ("list[bytes]", "[b'', 'abcd']"),
+        ("list[int]", "{1}"),
+        ("dict[str, str]", "{'a': b''}"),
+        ("Voucher | None", "Voucher(b'north')"),
+    ],
+)
+def test_a_value_of_another_python_type_is_refused_although_its_json_fits(declared, value):
+    module = release(
+        declared, more=f"@operation\ndef slip(self, ctx: Context) -> None: self.rows.put(ctx, '', {value})"
+    )
+    assert answer(module.Shop, 1, b'["slip",{}]') == ("internal", "TypeError")
+    with pytest.raises(ApplicationError, match=r"must be \w+, not"):
+        module.Shop.put.encode(eval(value, vars(module)))  # noqa: S307 (the tests' own)
+
+
+@pytest.mark.parametrize(
+    ("body", "told"),
+    [
+        ("def coin(self, ctx: Context) -> int: return next(each for each in {200, 8, 16, 104})", "cached byte code"),
+        (
+            "def coin(self, ctx: Context, at: int = __import__('os').getpid()) -> int: return 1",
+            "declares something else",
+        ),
+    ],
+    ids=["a set literal", "a default that is computed at import"],
+)
+def test_the_check_of_determinism_finds_what_differs_between_two_imports(tmp_path, monkeypatch, body, told):
+    (tmp_path / "change.py").write_text(
+        f"from bft.service import *\nclass Change(Service):\n    @operation\n    {body}\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(AssertionError, match=told):
+        check_determinism("change:Change", [b'["coin",{}]'])

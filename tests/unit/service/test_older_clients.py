@@ -1,0 +1,81 @@
+"""A client with an older class reads what a newer version sends, and sends it back without loss."""
+
+import copy
+import dataclasses
+import pickle
+
+import msgspec
+import pytest
+
+from bft.service import OlderClassWarning, Unknown
+from bft.testing import ServiceHarness
+from tests.unit.service.versioned import release
+
+STATUS = "class Status(enum.Enum): A = 'a'{}\n"
+OLD_FIELDS = "a: int = 0; status: Status = Status.A; word: Literal['x'] = 'x'; pay: Cash | Card | None = None"
+NEW_FIELDS = (
+    "a: int = 0; middle: Annotated[str, since(2)] = ''; status: Annotated[Status, since(2, Status.B)] = Status.A; "
+    "word: Annotated[Literal['x', 'y'], since(2, 'y')] = 'x'; "
+    "pay: Annotated[Cash | Card | Voucher | None, since(2, Voucher)] = None"
+)
+KINDS = {
+    "Record": ("class Row(Record): ", msgspec.structs.replace),
+    "frozen Record": ("class Row(Record, frozen=True, forbid_unknown_fields=True): ", msgspec.structs.replace),
+    "dataclass": ("@dataclasses.dataclass(slots=True)\nclass Row: ", dataclasses.replace),
+}
+
+
+def clients(head: str = KINDS["Record"][0]):
+    old = release("Row", types=STATUS.format("") + head + OLD_FIELDS)
+    new = release("Row", version=2, types=STATUS.format("; B = 'b'") + head + NEW_FIELDS)
+    harness = ServiceHarness(new.Shop())
+    return old, harness.service(old.Shop), new, harness.service(new.Shop)
+
+
+def test_new_values_and_members_arrive_as_unknown_in_results_and_events():
+    old, older, new, newer = clients()
+    newer.put(new.Row(1, "m", new.Status.B, "y", new.Voucher("v")))
+    expected = old.Row(1, Unknown("b"), "y", Unknown({"type": "Voucher", "code": "v"}))
+    assert older.get() == [event.value for event in older.news.subscribe()] == [expected]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_record_that_is_read_changed_and_sent_back_keeps_what_the_class_lacks(kind):
+    head, replace = KINDS[kind]
+    _, older, new, newer = clients(head)
+    stored = new.Row(1, "m", new.Status.B, "y", new.Voucher("v"))
+    newer.put(stored)
+    (read,) = older.get()
+    older.put(replace(pickle.loads(pickle.dumps(copy.deepcopy(read))), a=2))  # noqa: S301 (the tests' own)
+    assert newer.get() == [replace(stored, a=2)]
+
+
+def test_a_record_with_newer_fields_looks_like_any_other():
+    old, older, new, newer = clients()
+    newer.put(new.Row(1, "m"))
+    (read,) = older.get()
+    assert (isinstance(read, old.Row), repr(read)) == (True, repr(old.Row(1)))
+    assert old.Row(1) == read != old.Row(2)
+
+
+def test_a_client_that_builds_the_record_anew_is_warned_that_it_resets_the_newer_fields():
+    old, older, new, newer = clients()
+    newer.put(new.Row(1, "m"))
+    (read,) = older.get()
+    with pytest.warns(OlderClassWarning, match="more fields"):
+        older.put(old.Row(read.a + 1))
+
+
+def test_a_value_beyond_the_old_bound_is_read():
+    old = release("Annotated[int, Meta(le=3)]")
+    new = release("Annotated[int, Meta(le=9), since(2, before=Meta(le=3))]", version=2)
+    harness = ServiceHarness(new.Shop())
+    harness.service(new.Shop).put(9)
+    assert harness.service(old.Shop).get() == [9]
+
+
+def test_an_event_that_the_class_cannot_read_does_not_end_the_subscription():
+    old, new = [release("Row", types=f"class Row(Record): {name}: int") for name in "ab"]
+    harness = ServiceHarness(new.Shop())
+    harness.service(new.Shop).put(new.Row(1))
+    assert [event.value for event in harness.service(old.Shop).news.subscribe()] == [Unknown('{"b":1}')]

@@ -1,0 +1,42 @@
+"""Makes the releases of a small typed service from source text, as an author would write them."""
+
+import itertools
+import sys
+from textwrap import dedent, indent
+from types import ModuleType
+from typing import Any
+
+_HEAD = """
+import dataclasses, enum, time, msgspec
+from typing import Annotated, Literal
+from bft.service import *
+
+class Cash(Record, tag=True): pass
+class Card(Record, tag=True): pass
+class Voucher(Record, tag=True): code: str = ""
+"""
+_SHOP = """
+class Shop(Service):
+    version = {version}
+    rows = Table[str, {declared}]()
+    news = Topic[{declared}]()
+
+    @operation
+    def put(self, ctx: Context, row: {declared}) -> None:
+        self.rows.put(ctx, "row", row)
+        self.news.emit(ctx, "row", row)
+
+    @query
+    def get(self, ctx: ReadContext) -> list[{declared}]:
+        return [row for _, row in self.rows.items(ctx)]
+"""
+_numbers = itertools.count()
+
+
+def release(declared: str = "int", *, version: int = 1, types: str = "", more: str = "") -> Any:
+    """A module whose `Shop` takes, stores, emits and returns the type; `more` are further members of the class."""
+    module = ModuleType(f"release_{next(_numbers)}")
+    sys.modules[module.__name__] = module
+    source = _HEAD + dedent(types) + _SHOP.format(version=version, declared=declared) + indent(dedent(more), "    ")
+    exec(source, vars(module))  # noqa: S102 (the tests' own)
+    return module

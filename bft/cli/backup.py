@@ -22,6 +22,7 @@ from bft.cli.options import (
     place_options,
 )
 from bft.cli.output import Group, examples, print_json, show_members, show_transfer, showing_progress, warn_of_retired
+from bft.errors import ServiceError
 
 if TYPE_CHECKING:
     from bft.ops.backup_replay import BackedUpState
@@ -171,6 +172,10 @@ def _describe(found: "BackedUpState") -> list[str]:
         lines.append(
             f"  executed by the code {runtime.code} on {runtime.python}, which has to be what the replicas ran"
         )
+    if found.missed_release:
+        lines.append(
+            f"  THAT CODE IS NOT APPROVED, so results may differ: the release in force is {found.missed_release}"
+        )
     if found.left_out:
         lines.append(f"  without {found.left_out} later batches, because batch {found.seq + 1} is missing or left out")
     if found.epochs.current.epoch > config.epoch:
@@ -201,6 +206,7 @@ def _describe(found: "BackedUpState") -> list[str]:
 @click.option("--replicas", "-n", type=REPLICAS, help="Number of replicas. Default: as in the old cluster.")
 @place_options
 @key_options
+@click.option("--override", is_flag=True, help="Execute the last batches with the installed release, approved or not.")
 @click.pass_context
 def restore(
     context: click.Context,
@@ -214,6 +220,7 @@ def restore(
     name: str | None,
     threshold: int | None,
     anyway: bool,
+    override: bool,
     **plan: Any,
 ) -> None:
     """Make a new cluster in DIR that begins with the latest state that the backups prove.
@@ -251,6 +258,12 @@ def restore(
     if cards and any(context.get_parameter_source(option) is not click.core.ParameterSource.DEFAULT for option in plan):
         raise click.UsageError("the cards say where the replicas run: give such options to `bft member init`")
     with _opened(backups, cluster, archive, until, near=directory) as found:
+        if found.missed_release and not override:
+            raise ServiceError(
+                "nothing was restored: the batches after the backup's checkpoint have to be executed, and the "
+                f"installed code is not approved: put the release {found.missed_release} on PYTHONPATH, as from "
+                "`releases` in the old cluster's directory; to correct a service that has halted, give --override"
+            )
         warn_of_retired(found.retired)
         old, terms, description = found.config, Terms(name=name, threshold=threshold, anyway=anyway), _describe(found)
         end = edge_in(found.snapshot)

@@ -582,7 +582,14 @@ def reconfigure(
     help="Do not wait for replica N, which may be faulty. It stops until it gets the new version.",
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the replicas.")
-def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout: float, reason: str) -> None:
+@click.option(
+    "--together",
+    is_flag=True,
+    help="While you develop: restart all replicas at once, at a checkpoint, so that changed results need no `version`.",
+)
+def upgrade(
+    directory: Path, *, identity: str, without: tuple[int, ...], timeout: float, together: bool, reason: str
+) -> None:
     """Switch all replicas in DIR to a newer version of bft's rules or of your service, at the same batch.
 
     The cluster keeps serving meanwhile. There is no way back to the old version.
@@ -603,7 +610,7 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
 
     cluster = open_present(directory, identity)
     of_release = ReleaseUpgrade(cluster, identity=identity, timeout_s=timeout, report=click.echo, reason=reason)
-    of_release.start_in_force()
+    of_release.start_in_force(needs_all=together)
     seen = observe(cluster)
     check_certificate(cluster, seen)
     print_table(
@@ -614,6 +621,8 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
         ],
     )
     approved = approved_releases(seen, Quorums.of(len(seen)))
+    if approved is None and together:
+        raise click.UsageError("--together is for a release of your own service, from version 2 of execution on")
     if approved is None:
         upgrade_cluster(
             cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo, reason=reason
@@ -621,7 +630,7 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
         of_release.publish_once_working()
         return
     try:
-        of_release.run(approved, seen)
+        of_release.run(approved, seen, together=together)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise

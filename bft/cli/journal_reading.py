@@ -222,8 +222,8 @@ def replay(
     unapproved = [each for each in done.stretches if each.standing in (Standing.UNAPPROVED, Standing.OVERRIDE)]
     if unapproved and not service:
         raise ServiceError(
-            f"the members never approved the code {unapproved[0].code[:12]}, so equal results prove nothing about the "
-            f"approved release {unapproved[0].in_force[:12]}: extract it with `bft journal releases`, for --releases"
+            f"the members have not approved the code {unapproved[0].code[:12]}, so equal results prove nothing "
+            f"about the release {unapproved[0].in_force[:12]}: extract it with `bft journal releases`, for --releases"
         )
 
 

@@ -69,7 +69,7 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, **where: Any) -> None:
     from bft.config.policy import load_policy
     from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions import describe_policy_change
-    from bft.ops.governance.policy_file import change_from_file
+    from bft.ops.governance.policy_file import change_from_file, check_suspended
     from bft.ops.policy_effects import policy_effects
 
     load_policy(file)  # a mistake is told before the cluster is asked
@@ -79,6 +79,7 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, **where: Any) -> None:
         if not (change.removed or change.added):
             click.echo("nothing to do: this policy is in force")
             return
+        await check_suspended(change, own.admin)
         if dry_run or own.cluster.threshold == 1:  # otherwise the open proposal is shown
             effects = policy_effects(now, change, [member.name for member in own.cluster.members])
             click.echo("\n  ".join(describe_policy_change(change)))

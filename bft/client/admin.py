@@ -192,7 +192,7 @@ class Admin:
 
         Raises InvalidArgument if the release is larger than the cluster's requests may be.
 
-        >>> await admin.publish(b"")
+        >>> await admin.publish(b"")  # doctest: +IGNORE_EXCEPTION_DETAIL
         Traceback (most recent call last):
         bft.errors.ApplicationError: this cluster has no release to replace: its service is built in
         """

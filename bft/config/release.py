@@ -12,7 +12,7 @@ import zipfile
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from importlib.machinery import ModuleSpec
 from pathlib import Path, PurePosixPath
@@ -43,6 +43,7 @@ class Release:
     digest: str  # likewise
     source_digest: str  # of the Python source alone, by which version 1 of execution names the code
     objection: str = ""  # why the code cannot be a release; version 1 of execution runs it all the same
+    folder: Path | None = field(default=None, compare=False)  # on the import path, if it was read from there
 
     @classmethod
     def of_files(cls, name: str, files: Mapping[bytes, bytes]) -> Self:
@@ -99,7 +100,9 @@ def find_release(service: str, within: Path | None = None) -> Release | None:
     try:
         if name == "bft" or len(places) > 1:
             raise _NotCovered("it is spread over several folders, or is part of bft: make it one package of its own")
-        return Release.of_files(name, _checked(_read(places[0])))
+        release = Release.of_files(name, _checked(_read(places[0])))
+        is_in_folder = places[0].exists() and places[0].name in (name, f"{name}.py")
+        return replace(release, folder=places[0].parent) if is_in_folder else release
     except _NotCovered as reason:
         objection = f"{name} cannot be a release, because {reason}"
     except (OSError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error) as error:

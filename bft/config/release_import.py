@@ -2,6 +2,9 @@
 
 The modules are compiled from memory, and no byte code is read or written.  `__file__` points into a private copy of
 the release, so the service finds its data files there, as they were when the digest was computed.
+
+Under version 1 of execution a service has to find every file that it finds with 0.1.0, also one outside its release.
+So there `__file__` points to where the release is installed.
 """
 
 import marshal
@@ -9,6 +12,7 @@ import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from pathlib import Path
@@ -39,15 +43,19 @@ class _Finder:
 
     serves_release: Final = True
 
-    def __init__(self, release: Release, parent: Path | None, *, as_cached: bool) -> None:
+    def __init__(self, release: Release, parent: Path | None, *, as_cached: bool, in_place: bool) -> None:
         self.name: Final = release.name
         self._paths: Final = release.paths
         self._is_as_cached: Final = as_cached
+        self._copy: tempfile.TemporaryDirectory[str] | None = None
+        if in_place and release.folder is not None:
+            self.folder = release.folder
+            return
         try:
             self._copy = _private_copy(self._paths, parent)
         except OSError:  # a replica has to start on a full disk too
             self._copy = _private_copy(self._paths, None)
-        self.folder: Final = Path(self._copy.name)
+        self.folder = Path(self._copy.name)
 
     def find_spec(
         self, fullname: str, _path: Sequence[str] | None = None, _target: ModuleType | None = None, /
@@ -66,7 +74,8 @@ class _Finder:
         return spec
 
     def close(self) -> None:
-        self._copy.cleanup()
+        if self._copy is not None:
+            self._copy.cleanup()
 
 
 def _private_copy(paths: Mapping[str, bytes], parent: Path | None) -> "tempfile.TemporaryDirectory[str]":
@@ -91,51 +100,67 @@ def _take_modules(name: str) -> dict[str, ModuleType]:
 class LoadedService:
     """The class of a service, imported from its release.  Until `close`, importing its package gives this release.
 
-    Code that cannot be a release is imported in the ordinary way, and `objections` says why.  The private copy is made
-    in `parent`, by default in TMPDIR.  `as_cached` executes the code as Python does when it has a `.pyc` file.  Raises
-    ServiceNotFound.
+    The private copy is made in `parent`, by default in TMPDIR.  `in_place` is for version 1 of execution, and so is the
+    way in which code with `objections` is imported.  With `options` an instance is made too, to find the objections to
+    its constructor.  `as_cached` executes the code as Python does when it has a `.pyc` file.  Raises ServiceNotFound.
     """
 
     def __init__(
-        self, service: str, release: Release | None = None, *, parent: Path | None = None, as_cached: bool = False
+        self,
+        service: str,
+        release: Release | None = None,
+        *,
+        parent: Path | None = None,
+        in_place: bool = False,
+        options: Mapping[str, object] | None = None,
+        as_cached: bool = False,
     ) -> None:
         self.service: Final = service
         self.release: Final = None if service == KEY_VALUE else release or find_release(service)
+        self._new_finder: Final = partial(_Finder, parent=parent, as_cached=as_cached)
         self._finder: _Finder | None = None
         self._displaced: dict[str, ModuleType] = {}
         self._objection = "" if self.release is None else self.release.objection
-        if self.release is not None and not self._objection:
-            self._displaced = _take_modules(self.release.name)
-            self._finder = _Finder(self.release, parent, as_cached=as_cached)
-            sys.meta_path.insert(0, self._finder)
         try:
-            self.cls: Final = self._imported(may_fall_back=release is None)
+            if self.release is None or self._objection:
+                self.cls = service_class(service)
+                return
+            self._import_from_copy(self.release, options)
+            if self._objection or in_place:
+                self._import(self.release, in_place=True)
         except BaseException:
             self.close()
             raise
 
-    def _imported(self, *, may_fall_back: bool) -> type[StateMachine]:
-        try:
-            return service_class(self.service)
-        except ServiceNotFound as error:
-            if not (may_fall_back and self._lacks_file(error)):
-                raise
+    def _import(self, release: Release, *, in_place: bool) -> None:
         self.close()
-        return service_class(self.service)
+        self._displaced = _take_modules(release.name)
+        self._finder = self._new_finder(release, in_place=in_place)
+        sys.meta_path.insert(0, self._finder)
+        self.cls = service_class(self.service)
 
-    def _lacks_file(self, error: ServiceNotFound) -> bool:
-        """Note an objection if the import has failed at a file that the private copy lacks."""
-        if self._finder is None or not isinstance(error.__cause__, FileNotFoundError):
-            return False
-        self._objection = (
-            f"{self._finder.name} cannot be a release, because it reads {Path(str(error.__cause__.filename)).name}, "
-            "which is hidden or outside its package: make the service a package, and move the file into it"
-        )
-        return True
+    def _import_from_copy(self, release: Release, options: Mapping[str, object] | None) -> None:
+        """Note an objection if the service needs a file that the copy lacks."""
+        try:
+            self._import(release, in_place=False)
+            if options is not None:
+                self.create(options)
+        except ServiceNotFound as error:
+            if not isinstance(error.__cause__, FileNotFoundError) or release.folder is None:
+                raise
+            self._objection = (
+                f"{release.name} cannot be a release, because it reads {Path(str(error.__cause__.filename)).name}, "
+                "which is hidden or outside its package: make the service a package, and move the file into it"
+            )
+        if not self._objection and b"__file__" in release.files.get(b"", b""):
+            self._objection = (
+                f"{release.name} cannot be a release, because it uses `__file__`, and no file beside a single module "
+                "is part of its release: make the service a package, and move its files into it"
+            )
 
     @property
     def copy(self) -> Path | None:
-        """The folder of the private copy."""
+        """The folder that `__file__` points into."""
         return None if self._finder is None else self._finder.folder
 
     @property
@@ -158,9 +183,11 @@ class LoadedService:
 
 
 @contextmanager
-def loaded(service: str, release: Release | None = None) -> Iterator[LoadedService]:
+def loaded(
+    service: str, release: Release | None = None, *, options: Mapping[str, object] | None = None
+) -> Iterator[LoadedService]:
     """A `LoadedService` for the time of a block."""
-    code = LoadedService(service, release)
+    code = LoadedService(service, release, options=options)
     try:
         yield code
     finally:

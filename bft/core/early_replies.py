@@ -60,11 +60,7 @@ class EarlyReplies:
         answered, foretold, self._foretold = self._answered, self._foretold, ()
         seq = self._execution.last_executed
         is_same_batch = answered is not None and (answered.seq, answered.digest) == (seq, batch.digest)
-        if not is_same_batch:
-            return
-        answers = {answer.request_digest: answer for answer in executed.answers}
-        told = tuple([answers.get(each.request_digest, each) for each in executed.outcomes[: len(foretold)]])
-        if told != foretold:
+        if is_same_batch and executed.outcomes[: len(foretold)] != foretold:
             self._context.note(effects.DryRunDiffered(seq))
 
     def promised(self) -> tuple[Outcome, ...]:

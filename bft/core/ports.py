@@ -18,6 +18,7 @@ from bft.protocol.messages import (
     Outcome,
     ReplicaId,
     Request,
+    RequestId,
     Seq,
     SignedMessage,
 )
@@ -74,7 +75,8 @@ class BatchOutcomes(Struct, frozen=True):
     operations: int  # executed for the first time
     convicted: tuple[ReplicaId, ...] = ()  # for the first time
     disk_costs: tuple[tuple[Authenticated[Request], DiskCost], ...] = ()  # if asked for; of new requests in a session
-    answers: tuple[Outcome, ...] = ()  # to queries: their clients get these, and not what `outcomes` records
+    # What the clients of queries get in place of their `outcomes`; None: nothing, until the client asks again.
+    answers: Mapping[RequestId, Outcome | None] = {}
 
 
 class Executor(Protocol):

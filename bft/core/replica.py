@@ -504,7 +504,7 @@ class Replica:
         """Execute a batch, answer the clients, and take a checkpoint when due."""
         seq, view = committed.batch.seq, committed.commits[0].message.view
         batch, executed = self._execution.execute(committed, with_disk_costs=self.disk.is_low)
-        told = (*executed.outcomes, *executed.answers)
+        told = (*executed.outcomes, *filter(None, executed.answers.values()))
         self._step_room_bytes -= committed.batch.footprint + sum(map(footprint.of_outcome, told))
         self._is_idle &= not executed.requests
         self._pending.answer(executed, seq)

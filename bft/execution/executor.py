@@ -10,11 +10,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import compress
 
-from msgspec import structs
-
 from bft.core.ports import BatchOutcomes, Disposition, Upgrade
 from bft.execution.convictions import Convictions
-from bft.execution.query_answers import QueryBudget, RecentAnswers
+from bft.execution.query_answers import QueryBudget, Repeats
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import Session, Sessions, seq_position
 from bft.execution.trace import Tracer
@@ -33,6 +31,7 @@ from bft.protocol.messages import (
     Outcome,
     ReplyStatus,
     Request,
+    RequestId,
     RequestKind,
     Seq,
     SessionId,
@@ -72,7 +71,7 @@ class BatchExecutor:
         self._logged_bytes = 0  # of requests and results, since the last checkpoint
         self._tracer: Tracer | None = None
         self.answers_queries = True  # False where no client waits, as in a replay of the journal
-        self._recent_answers = RecentAnswers()
+        self._repeats = Repeats()
 
     def trace(self, tracer: Tracer) -> None:
         """From now on let `tracer` see what each request returns and writes."""
@@ -99,8 +98,7 @@ class BatchExecutor:
         surpluses: list[tuple[Tenant, int]] = []
         spent: dict[Tenant | None, int] = {}  # None: all requests without a session
         budget, operations = self._parameters.batch_cost_max, 0
-        query_budget = QueryBudget(budget)
-        answers: list[Outcome] = []
+        queries: list[tuple[Authenticated[Request], Session]] = []
         for position, request in enumerate(batch.requests, seq_position(seq, 0)):
             session, declared = self._session_of(request.message), cost.declared(request)
             tenant = None if session is None else session.tenant
@@ -113,10 +111,9 @@ class BatchExecutor:
             surplus = cost.surplus(declared, work=self._work, result_bytes=outcome.result_bytes if outcome else 0)
             spent[tenant] += surplus
             budget -= declared + surplus
-            if fresh and session is not None and outcome is not None and outcome.status is ReplyStatus.RESULT_DISCARDED:
-                answer, surplus = self._answer_query(request, session, query_budget)  # only for scheduling from here on
-                answers.append(answer or outcome)
-            if tenant is not None and (fresh or outcome is None):  # not for a replay, which the primary can choose
+            if fresh and session is not None and _is_unanswered(outcome):
+                queries.append((request, session))
+            elif tenant is not None and (fresh or outcome is None):  # not for a replay, which the primary can choose
                 surpluses.append((tenant, surplus))
             events += self.state.take_events(len(outcomes))
             outcomes.append(outcome)
@@ -142,8 +139,9 @@ class BatchExecutor:
         self.state.checkpoints.hash_ahead(-seq % self._parameters.checkpoint_interval)
         disk_costs = tuple(self._disk_costs or ())
         executed = tuple(compress(batch.requests, outcomes))
+        answers = self._answer_queries(queries, surpluses) if queries else {}
         return BatchOutcomes(
-            executed, (*filter(None, outcomes),), (*surpluses,), operations, convicted, disk_costs, (*answers,)
+            executed, (*filter(None, outcomes),), (*surpluses,), operations, convicted, disk_costs, answers
         )
 
     def _first_run(self, request: Request) -> tuple[Sequence[bytes], bool]:
@@ -163,34 +161,39 @@ class BatchExecutor:
         length = len(are_queries) if all(are_queries) else are_queries.index(not are_queries[0])
         return request.operations[:length], are_queries[0]
 
-    def _answer_query(
-        self, request: Authenticated[Request], session: Session, budget: QueryBudget
-    ) -> tuple[Outcome | None, int]:
-        """The answer, or None if the batch has no time left for it, and the query's surplus.  Changes nothing."""
-        if not (self.answers_queries and budget.admits(session.tenant)):
-            return None, 0
+    def _answer_queries(
+        self, queries: Sequence[tuple[Authenticated[Request], Session]], surpluses: list[tuple[Tenant, int]]
+    ) -> dict[RequestId, Outcome | None]:
+        """Answer as many of the batch's queries as there is time for, and add their surpluses.  Changes no state."""
+        budget = QueryBudget(self._parameters.batch_cost_max)
+        answers: dict[RequestId, Outcome | None] = {request.message.id: None for request, _ in queries}
+        if not (self.answers_queries and self.may_execute):
+            return answers
+        for request, session in queries:
+            if not budget.admits(session.tenant):
+                continue
+            answer, work = self._answer(request, session.name, only_small=budget.is_spent)
+            surplus = SMALL
+            if answer is not None:
+                surplus = cost.surplus(cost.declared(request), work=work, result_bytes=answer.result_bytes)
+                answers[request.message.id] = answer if budget.keeps(answer.result_bytes) else None
+            budget.spend(session.tenant, surplus)
+            surpluses.append((session.tenant, surplus))
+        return answers
+
+    def _answer(self, request: Authenticated[Request], name: str, *, only_small: bool) -> tuple[Outcome | None, int]:
+        """The answer to a query from the present state, or None if the query proved not to be small; and the work."""
         message = request.message
         result_bytes_max = self._parameters.result_bytes_max
-        results, work = self.state.apply_all(
+        results, work = self.state.reads.query_within(
             self._first_run(message)[0],
             client=message.client,
-            client_name=session.name,
-            seq=self.last_executed,
-            time_ns=self.time_ns,
-            budget=min(result_bytes_max, SMALL // 16) if budget.is_spent else result_bytes_max,
-            work_max=SMALL if budget.is_spent else None,
-            is_query=True,
+            client_name=name,
+            budget=min(result_bytes_max, SMALL // 16) if only_small else result_bytes_max,
+            work_max=SMALL if only_small else None,
             number=message.number,
         )
-        size = sum(map(len, results))
-        surplus = cost.surplus(cost.declared(request), work=work, result_bytes=size) if results else SMALL
-        is_kept = bool(results) and budget.keeps(size)
-        budget.spend(session.tenant, surplus)
-        if not is_kept:
-            return None, surplus
-        answer = self._outcome(request, ReplyStatus.EXECUTED, tuple(results), session.name)
-        self._recent_answers.add(answer)
-        return answer, surplus
+        return self._outcome(request, ReplyStatus.EXECUTED, tuple(results), name) if results else None, work
 
     def _times_of(self, batch: Batch) -> tuple[int, int]:
         """The agreed clock and the wall clock while the next batch is executed."""
@@ -208,7 +211,6 @@ class BatchExecutor:
         dry_run, budget = self.state.operations.scratch(), min(limits.batch_cost_max, SMALL)
         sessions: dict[SessionId, Session] = {}  # copies
         outcomes: list[Outcome] = []
-        recorded: list[Outcome] = []
         for request in batch.requests:
             m = request.message
             session = self.sessions.find(m)
@@ -217,8 +219,10 @@ class BatchExecutor:
             session = sessions.setdefault(session.id, replace(session, outcomes={}))
             if session.judge(m, limits.session_window) is not Disposition.FRESH:
                 break
-            session.mark(m.number, m.acked)
             operations, is_unrecorded = self._first_run(m)
+            if is_unrecorded:  # answered from the state after the batch
+                break
+            session.mark(m.number, m.acked)
             results, work = dry_run.apply_all(
                 operations,
                 client=m.client,
@@ -227,7 +231,7 @@ class BatchExecutor:
                 time_ns=time_ns,
                 budget=min(limits.result_bytes_max, SMALL),
                 work_max=SMALL,
-                is_query=is_unrecorded or m.kind is RequestKind.QUERY,
+                is_query=m.kind is RequestKind.QUERY,
                 number=m.number,
             )
             size = sum(map(len, results))
@@ -239,9 +243,8 @@ class BatchExecutor:
             outcomes.append(
                 Outcome(m.client, m.session, m.number, request.digest, seq, status, (*results,), session.name, wall_ns)
             )
-            recorded.append(_unanswered(outcomes[-1]) if is_unrecorded else outcomes[-1])
         if self._tracer:
-            self._tracer.foretell(seq, batch.digest, zip(batch.requests, recorded, strict=False))
+            self._tracer.foretell(seq, batch.digest, zip(batch.requests, outcomes, strict=False))
         return tuple(outcomes)
 
     def foresee(self, request: Authenticated[Request]) -> DiskCost | None:
@@ -358,7 +361,6 @@ class BatchExecutor:
     def adopt(self, seq: Seq) -> None:
         """The state is now the state of checkpoint ``seq``: continue from there."""
         self.last_executed, self._logged_bytes = seq, 0
-        self._recent_answers.clear()
         wall = self.state.records.get(SystemRecord.WALL_CLOCK) or b""
         clock = self.state.records.get(SystemRecord.AGREED_CLOCK) or b""
         self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
@@ -370,6 +372,7 @@ class BatchExecutor:
         begins = self._parameters.begins
         if seq == begins.seq and begins.previous:  # before the first batch, so at every replica alike
             self.convictions.renumber(begins.previous, self.state.records)
+            self.state.in_force.releases.on_new_epoch()
             self.sessions.close(lambda certified: not self._member_keys.has_authority(certified.authority))
 
     def _execute_request(
@@ -491,14 +494,16 @@ class BatchExecutor:
         """The cached outcome of an executed request or, if the outcome is gone, an answer without a sequence number.
 
         All replicas that executed the request say the same, so a client that lost the first replies does not ask for
-        ever.
+        ever.  A query whose answer no state keeps is answered again, from the present state.
         """
         m = request.message
-        return (
-            self._recent_answers.repeat(request.digest)
-            or self._cached(request)
-            or Outcome(m.client, m.session, m.number, request.digest, 0, ReplyStatus.RESULT_DISCARDED, (), "", 0)
-        )
+        cached = self._cached(request)
+        if cached is None:
+            return Outcome(m.client, m.session, m.number, request.digest, 0, ReplyStatus.RESULT_DISCARDED, (), "", 0)
+        is_query = _is_unanswered(cached) and cached.request_digest == request.digest
+        if is_query and self.may_execute and self._repeats.allows_another(request.digest):
+            return self._answer(request, cached.name, only_small=False)[0] or cached
+        return cached
 
     def judge(self, request: Request) -> Disposition:
         """The outcome that executing the request would have now.
@@ -517,9 +522,9 @@ class BatchExecutor:
         return Outcome(m.client, m.session, m.number, request.digest, seq, status, results, name, self.wall_ns)
 
 
-def _unanswered(answer: Outcome) -> Outcome:
-    """What the state and the journal record in place of a query's answer."""
-    return structs.replace(answer, status=ReplyStatus.RESULT_DISCARDED, results=())
+def _is_unanswered(outcome: Outcome | None) -> bool:
+    """Whether this is what the state records of a query.  Any other discarded result has no client's name."""
+    return outcome is not None and outcome.status is ReplyStatus.RESULT_DISCARDED and bool(outcome.name)
 
 
 def _is_exempt(request: Request, session: Session | None) -> bool:

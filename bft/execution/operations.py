@@ -1,7 +1,7 @@
 """Executes the operations of one request."""
 
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from itertools import accumulate
 from typing import Final, Self
@@ -12,8 +12,7 @@ from bft.execution.service_calls import checked_result
 from bft.execution.workspace import Workspace
 from bft.rules.limits import OPERATION_WORK_MAX
 from bft.rules.refusals import RefusalKind, quoted_key
-from bft.service import Context, ReadContext
-from bft.service.declarations import DECLARATIONS
+from bft.service import Context
 from bft.service.results import is_ok
 from bft.state.store import application_key
 
@@ -180,21 +179,14 @@ class Operations:
         return result, _KEEP
 
     def _query_one(self, context: Context, operation: bytes) -> bytes:
-        """Answer an ordered query.  Unless it is recorded, nothing that it does may affect a later operation."""
-        workspace = self._workspace
-        answer: Callable[[ReadContext, bytes], bytes] = self._calls.service.query
-        is_recorded = self._keys.rules.records_queries
-        if not is_recorded:
-            workspace.store.begin_query()  # otherwise the batch's operations would find its paths paid for
-            if operation == DECLARATIONS:
-                answer = workspace.declared
-        read_only = workspace.read_context(context.client, context.client_name)
+        """Answer an ordered query.  Its work counts as an operation's does, and so is the same at all replicas."""
+        read_only = self._workspace.read_context(context.client, context.client_name)
         return self._calls.guarded(
-            answer,
+            self._calls.service.query,
             (read_only, operation),
             check=checked_result,
             on_failure=self._failure_result,
-            is_ordered=is_recorded,
+            is_ordered=True,
         )
 
     def _kept_result(self, value: object) -> bytes:

@@ -14,8 +14,8 @@ class OwnRelease(NamedTuple):
     code: str = ""  # the digest of all its files
     source_code: str = ""  # of its Python source alone, by which version 1 of execution names it
     objections: tuple[str, ...] = ()  # why version 2 of execution refuses it
-    # An earlier process of this replica has executed so far, and found the release approved then.  So a restart may
-    # execute the earlier batches again, although their state does not know the approval yet.
+    # The state after this batch approves it, by the word of an earlier process of this replica, or of f + 1 peers.
+    # So it may execute the batches up to there, although their states may not know the approval yet.
     approved_at: Seq = 0
     overridden_since: Seq | None = None  # the operator has it execute the batches after this one, approved or not
 

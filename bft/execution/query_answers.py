@@ -1,33 +1,23 @@
 """The answers to ordered queries, which from version 2 of execution on are not part of the state or the journal.
 
 A query may be nondeterministic without any write showing it, as with ``list(a_set)``.  So the state records only that
-the request was ordered.  Each replica computes the answer for itself, and signs it apart from the batch's results.
+the request was ordered.  Each replica computes the answer for itself after the batch, and signs it apart from the
+batch's results.  If the batch has no time left for that, or the reply is lost, the client repeats the request.  The
+replica then answers from its state at that time, at the cost of the client's tenant.
 """
 
 from typing import Final
 
-from bft.protocol import footprint
-from bft.protocol.messages import Digest, Outcome
+from bft.protocol.messages import Digest
 from bft.protocol.parameters import Parameters
 from bft.rules.limits import RESULT_BYTES_MAX
 from bft.rules.prices import RESULT_BYTE_COST, SMALL
 from bft.scheduling.cost import Tenant
 
-_KEPT_BYTES_MAX: Final = 256 << 10
-_OVERHEAD_BYTES: Final = 1024  # of an answer in memory, besides its results
-_REPEATS: Final = 3
 _SMALL_QUERY: Final = SMALL // 2  # the cost up to which the bound on delay holds
-
-
-def _budget_of(batch_cost_max: int) -> int:
-    return max(batch_cost_max // 4, SMALL)
-
-
-def query_bytes_max(limits: Parameters, tenants: int) -> int:
-    """The most memory that the answers of one batch and the recent answers take."""
-    within_budget = _budget_of(limits.batch_cost_max) // RESULT_BYTE_COST + limits.result_bytes_max + RESULT_BYTES_MAX
-    beyond = min(tenants, limits.batch_requests_max) * 2 * _SMALL_QUERY // RESULT_BYTE_COST
-    return within_budget + beyond + _KEPT_BYTES_MAX
+_REPEATS_MAX: Final = 8
+_COUNTED_MAX: Final = 1024
+_COUNT_BYTES: Final = 256
 
 
 class QueryBudget:
@@ -56,43 +46,31 @@ class QueryBudget:
         self._spent[tenant] = self._spent.get(tenant, 0) + surplus
 
 
-class RecentAnswers:
-    """The latest answers, for clients that have missed a reply.
+class Repeats:
+    """Counts how often the latest queries were answered again.
 
-    An answer is repeated only a few times.  After that the client learns that the result is gone, on which replicas
-    agree even if their answers differ.  Otherwise the client would repeat such a request for ever.
+    After a few times the client is told that the result is gone, on which replicas agree even if their answers differ.
+    Otherwise the client would repeat such a request for ever.
     """
 
     def __init__(self) -> None:
-        self._answers: dict[Digest, tuple[Outcome, int]] = {}  # by the request's digest, with the repeats left
-        self._bytes = 0
+        self._counts: dict[Digest, int] = {}
 
-    def add(self, answer: Outcome) -> None:
-        if _size_of(answer) > _KEPT_BYTES_MAX or answer.request_digest in self._answers:
-            return
-        self._answers[answer.request_digest] = answer, _REPEATS
-        self._bytes += _size_of(answer)
-        while self._bytes > _KEPT_BYTES_MAX:
-            self._remove(next(iter(self._answers)))
-
-    def repeat(self, request_digest: Digest) -> Outcome | None:
-        """Return the answer to the request, if it is still kept."""
-        if request_digest not in self._answers:
-            return None
-        answer, repeats = self._answers[request_digest]
-        self._answers[request_digest] = answer, repeats - 1
-        if repeats == 1:
-            self._remove(request_digest)
-        return answer
-
-    def clear(self) -> None:
-        self._answers.clear()
-        self._bytes = 0
-
-    def _remove(self, request_digest: Digest) -> None:
-        answer, _ = self._answers.pop(request_digest)
-        self._bytes -= _size_of(answer)
+    def allows_another(self, request_digest: Digest) -> bool:
+        """Count a repetition, and return whether it gets an answer."""
+        count = self._counts.pop(request_digest, 0) + 1
+        self._counts[request_digest] = count
+        if len(self._counts) > _COUNTED_MAX:
+            del self._counts[next(iter(self._counts))]
+        return count <= _REPEATS_MAX
 
 
-def _size_of(answer: Outcome) -> int:
-    return _OVERHEAD_BYTES + footprint.of_outcome(answer)
+def _budget_of(batch_cost_max: int) -> int:
+    return max(batch_cost_max // 4, SMALL)
+
+
+def query_bytes_max(limits: Parameters, tenants: int) -> int:
+    """The most memory that the answers of one batch and the counts of repetitions take."""
+    within_budget = _budget_of(limits.batch_cost_max) // RESULT_BYTE_COST + limits.result_bytes_max + RESULT_BYTES_MAX
+    beyond = min(tenants, limits.batch_requests_max) * 2 * _SMALL_QUERY // RESULT_BYTE_COST
+    return within_budget + beyond + _COUNTED_MAX * _COUNT_BYTES

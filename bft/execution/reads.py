@@ -30,7 +30,7 @@ class Reads:
         self._workspace: Final = workspace
         self._calls: Final = workspace.calls
         self._in_force: Final = workspace.in_force
-        self._own_queries: Final = {DESCRIBE: self._describe, DECLARATIONS: workspace.declared}
+        self._own_queries: Final = {DESCRIBE: self._describe, DECLARATIONS: self._declared}
 
     # --- queries
 
@@ -40,9 +40,22 @@ class Reads:
 
     def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
         """Answer reads in order, as many as a request with this `budget` would hold; there is at least one result."""
+        return self.query_within(operations, client=client, client_name=client_name, budget=budget)[0]
+
+    def query_within(
+        self,
+        operations: Sequence[bytes],
+        *,
+        client: bytes,
+        client_name: str,
+        budget: int,
+        work_max: int | None = None,
+        number: int = 0,
+    ) -> tuple[list[bytes], int]:
+        """As `query_all`, with the limits and the result of `Operations.apply_all`.  `number` is an ordered query's."""
         keys, context = self._workspace.keys, self._workspace.read_context(client, client_name)
-        allowed = RequestBudget(keys.rules.prices, budget)
-        self._calls.on_activity(Activity("query", context.seq, client_name, 0, operations[0], len(operations)))
+        allowed = RequestBudget(keys.rules.prices, budget, work_max)
+        self._calls.on_activity(Activity("query", context.seq, client_name, number, operations[0], len(operations)))
         results: list[bytes] = []
         for operation in operations:
             keys.work_max = allowed.operation_work_max
@@ -55,7 +68,7 @@ class Reads:
                 break
         keys.work_max = OPERATION_WORK_MAX
         self._calls.on_activity(None)
-        return results
+        return results, allowed.cost + keys.rules.prices.declared_operation * len(results)
 
     def answer(self, context: ReadContext, operation: bytes) -> bytes:
         """Return the encoded answer to one read of `query_all`.  A Byzantine replica overrides this."""
@@ -69,9 +82,14 @@ class Reads:
         )
 
     def _describe(self, context: ReadContext, _: bytes) -> bytes:
-        """With the docstrings, which an ordered query must not show: they may differ between replicas."""
+        """With the docstrings, which a recorded query must not show: they may differ between replicas."""
         service = self._calls.service
         return service.describe(context.version, documented=True) if isinstance(service, Service) else b"null"
+
+    def _declared(self, context: ReadContext, _: bytes) -> bytes:
+        encoded = self._in_force.encoded_declarations(context.version)
+        context.store.charge(len(encoded))
+        return encoded
 
     # --- watches and subscriptions
 

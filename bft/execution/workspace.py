@@ -96,12 +96,6 @@ class Workspace:
             suspended=self.in_force.policy.suspended,
         )
 
-    def declared(self, context: ReadContext, _: bytes) -> bytes:
-        """Answer the query `DECLARATIONS`."""
-        encoded = self.in_force.encoded_declarations(context.version)
-        context.store.charge(len(encoded))
-        return encoded
-
     def _atomic(self) -> "_Atomic":
         return _Atomic(self.keys, self.events)
 

@@ -235,7 +235,7 @@ class AdminCommands:
             case CommandKind.UPGRADE:
                 self._state.upgrade(self._next_upgrade(proposal.command))
             case CommandKind.RELEASE:
-                self._state.releases.approve(self._next_release(proposal.command), at)
+                self._approve_release(self._next_release(proposal.command), at)
             case CommandKind.SETTINGS:
                 self._state.change_settings(validated_change(proposal.command, self._state.limit_bounds))
             case CommandKind.MEMBERS:
@@ -312,6 +312,12 @@ class AdminCommands:
             raise RefusalKind.RELEASE_MALFORMED.error() from None
         self._state.releases.publish(code, member=member, in_force=self._state.approved_code)
         return pack_strict(Published(code, code == self._state.approved_code))
+
+    def _approve_release(self, command: ReleaseCommand, at: BatchTime) -> None:
+        if (command.code, command.versions) == (self._state.approved_code, self._state.versions):
+            self._state.releases.withdraw_successors()
+        else:
+            self._state.releases.approve(command, at)
 
     def _require_published(self, code: str) -> None:
         if not self._state.releases.has_published(code, in_force=self._state.approved_code):

@@ -24,7 +24,7 @@ from bft.rules.limits import CODE_DIGITS, RELEASE_BYTES_MAX, RELEASE_FILES_MAX, 
 from bft.state.system_records import SystemRecord, SystemRecords
 
 _RUNS: Final = struct.Struct(">4s20sII")  # as long as the digest of a proposal, which other READYs name
-_OVERRIDES: Final = struct.Struct(">4s20sQ")
+_AT_BATCH: Final = struct.Struct(">4s20sQ")
 _DIGEST_BYTES: Final = 32
 
 # --- the bytes
@@ -119,10 +119,20 @@ class Override(NamedTuple):
     since: Seq
 
     def encode(self) -> bytes:
-        return _OVERRIDES.pack(b"over", bytes.fromhex(self.code), self.since)
+        return _AT_BATCH.pack(b"over", bytes.fromhex(self.code), self.since)
 
 
-def subject_of(statement: Request) -> Runs | Override | None:
+class IsApproved(NamedTuple):
+    """The subject of a READY that is never ordered: the state after `seq` approves the release.  With 0, a question."""
+
+    code: str
+    seq: Seq
+
+    def encode(self) -> bytes:
+        return _AT_BATCH.pack(b"appr", bytes.fromhex(self.code), self.seq)
+
+
+def subject_of(statement: Request) -> Runs | Override | IsApproved | None:
     """Return what a READY says about a release; None if it is about something else.  Anybody may have signed it."""
     subject = statement.operations[0]
     if len(subject) != _RUNS.size or statement != ready_statement(statement.client, subject, statement.number):
@@ -131,8 +141,11 @@ def subject_of(statement: Request) -> Runs | Override | None:
         _, code, bft, service = _RUNS.unpack(subject)
         return Runs(code.hex(), Versions(bft, service))
     if subject.startswith(b"over"):
-        _, code, since = _OVERRIDES.unpack(subject)
+        _, code, since = _AT_BATCH.unpack(subject)
         return Override(code.hex(), since)
+    if subject.startswith(b"appr"):
+        _, code, seq = _AT_BATCH.unpack(subject)
+        return IsApproved(code.hex(), seq)
     return None
 
 
@@ -216,6 +229,14 @@ class Releases:
         new = Successor(Runs(command.code, command.versions), command.declarations_digest, (), at.clock_ns, at.wall_ns)
         self._write(self._record._replace(successors=(*others, new)[-SUCCESSORS_MAX:]))
 
+    def withdraw_successors(self) -> None:
+        self._write(self._record._replace(successors=()))
+
+    def on_new_epoch(self) -> None:
+        """Begin each call again: it may be complete among the new replicas, and then nobody would answer it."""
+        if self.successors:
+            self._write(self._record._replace(successors=tuple([each._replace(ready=()) for each in self.successors])))
+
     def note_answer(self, successor: Successor, call: RollCall) -> None:
         answered = successor._replace(ready=call.ready, clock_ns=call.clock_ns, wall_ns=call.wall_ns)
         successors = [answered if each == successor else each for each in self.successors]
@@ -236,6 +257,6 @@ class Releases:
             is_recent = abs(statement.number - wall_ns) <= spans.age_ns_max
             return is_recent and statement.client in replicas and self.overrides.get(statement.client) != subject.code
         successor = None if subject is None else self.successor(subject.code)
-        if successor is None or successor.release != subject:
+        if not isinstance(subject, Runs) or successor is None or successor.release != subject:
             return False
         return successor.roll_call(replicas, quorum).counts(statement, wall_ns, spans)

@@ -56,6 +56,7 @@ from bft.service.loader import ServiceNotFound
 from bft.state.snapshot import Snapshot
 from bft.storage.directory import DataDirectory, Recovered
 from bft.storage.recent_results import RecentResults
+from bft.storage.release_note import ReleaseNote
 from bft.storage.wal_format import Identity
 from bft_crypto.verifier import verify
 
@@ -328,7 +329,10 @@ class Node:
         return self._roll_caller.sign_statement(subject)
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
-        self._roll_caller.ask_newcomers(proposal, self._state.in_force.versions)
+        in_force = self._state.in_force
+        self._roll_caller.ask_newcomers(
+            proposal, in_force.versions, in_force.approved_codes if in_force.is_bound else ()
+        )
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return StateProof.of(self.config.cluster, stable, state, key, self._state.reads.referred_key).encode()
@@ -397,8 +401,12 @@ def _open_data(
 
 def load_code(config: ReplicaConfig) -> LoadedService:
     """Import the service from its release.  Raises ConfigurationError."""
+    cluster = config.cluster
+    is_bound = bool(cluster.release or ReleaseNote.read(config.data).approved)
     try:
-        return LoadedService(config.cluster.service, parent=config.data)
+        return LoadedService(
+            cluster.service, parent=config.data, in_place=not is_bound, options=cluster.service_options
+        )
     except ServiceNotFound as error:
         raise ConfigurationError(f"cluster.toml: {error}") from error
 

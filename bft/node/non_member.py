@@ -18,8 +18,10 @@ from bft import __version__
 from bft.codec import AskReady, Inspection, Limits, decode_body, encode_frame
 from bft.codec.auth import KeySigner
 from bft.config import ReplicaConfig
-from bft.errors import ConfigurationError, InvalidMessage, Removed
+from bft.config.release_import import LoadedService
+from bft.errors import InvalidMessage, Removed
 from bft.governance.pending_commands import PendingCommand
+from bft.governance.releases import Runs
 from bft.governance.roll_call import ready_statement
 from bft.governance.versions import Versions
 from bft.net.connection import TlsConnection
@@ -31,8 +33,7 @@ from bft.proofs.changes import approved_change
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, Request
 from bft.rounds.ports import Remote
-from bft.rules.versions import NEWEST
-from bft.service.loader import ServiceNotFound, load_service
+from bft.rules.versions import NEWEST, RULES
 from bft_crypto.certificates import Role
 
 REMOVED_GRACE_S: Final = 600.0
@@ -44,12 +45,9 @@ _log = structlog.get_logger()
 class NonMember:
     """Serves until another epoch is known.  Also the handler of administrators' connections."""
 
-    def __init__(self, config: ReplicaConfig, identity: OwnIdentity, epochs: Epochs) -> None:
-        """Raises ConfigurationError if the service is not installed."""
-        try:
-            self._known = Versions(NEWEST, load_service(config.cluster.service, config.cluster.service_options).version)
-        except ServiceNotFound as error:
-            raise ConfigurationError(f"cluster.toml: {error}") from error
+    def __init__(self, config: ReplicaConfig, identity: OwnIdentity, epochs: Epochs, code: LoadedService) -> None:
+        self._known = Versions(NEWEST, code.cls.version)
+        self._release = "" if code.release is None or code.objections else code.release.digest
         self._config = config
         self._key = identity.key
         self._limits = Limits.of(config.cluster.parameters)
@@ -122,15 +120,16 @@ class NonMember:
         """A replica of the present epoch asks one question."""
         if frames := connection.read():
             try:
-                connection.send(encode_frame(self._answer(decode_body(*frames[0], self._limits).unverified)))
+                for statement in self._answer(decode_body(*frames[0], self._limits).unverified):
+                    connection.send(encode_frame(statement))
             except (InvalidMessage, ValueError) as error:
                 self._warnings.warn("roll call", "not ready for the change of members", reason=str(error))
             connection.close()
         elif connection.is_readable:
             asyncio.get_running_loop().call_soon(self.on_readable, connection)
 
-    def _answer(self, question: object) -> Authenticated[Request]:
-        """Raises InvalidMessage or ValueError."""
+    def _answer(self, question: object) -> list[Authenticated[Request]]:
+        """The READY, after one that names the release if that matters.  Raises InvalidMessage or ValueError."""
         cluster, key = self._config.cluster, self._key.public.raw
         if not isinstance(question, AskReady):
             raise InvalidMessage("a replica asks something else")
@@ -138,8 +137,11 @@ class NonMember:
             raise InvalidMessage("the change does not add this replica")
         if not self._known.includes(versions := Versions.parse(question.versions)):
             raise InvalidMessage(f"the cluster executes by version {versions}: install a newer bft or service")
-        statement = ready_statement(key, PendingCommand.decode_signed(question.record).digest, time.time_ns())
-        return KeySigner(self._key, cluster.domain).sign(statement)
+        subjects = [PendingCommand.decode_signed(question.record).digest]
+        if self._release and RULES[versions.bft].binds_release:
+            subjects.insert(0, Runs(self._release, versions).encode())
+        signer = KeySigner(self._key, cluster.domain)
+        return [signer.sign(ready_statement(key, subject, time.time_ns())) for subject in subjects]
 
     def on_written(self, connection: TlsConnection) -> None:
         pass

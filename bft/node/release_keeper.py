@@ -97,6 +97,12 @@ class ReleaseKeeper:
         if in_force.own.overridden_since is not None and not note.override:
             in_force.use_release(in_force.own._replace(overridden_since=None))
 
+    def code_in_force(self) -> str:
+        """The digest in force.  A replica that executes nothing may have noted a later one than its state has."""
+        if self._state.position.seq < self._note.seq and self._note.approved:
+            return self._note.approved[0]
+        return self._state.in_force.approved_code
+
     def status(self) -> ReleaseStatus | None:
         """For the replica's status; None for the built-in service."""
         in_force = self._state.in_force

@@ -6,7 +6,7 @@ epoch.  An answer therefore shows that the two could connect in that epoch.
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -16,6 +16,7 @@ from bft.config import ClusterConfig, ReplicaConfig, ReplicaEntry
 from bft.config.first_values import first_values
 from bft.errors import InvalidMessage
 from bft.governance.pending_commands import PendingCommand
+from bft.governance.releases import subject_of
 from bft.governance.roll_call import Spans, ready_statement
 from bft.governance.versions import Versions
 from bft.net.connection import ConnectionSettings, TlsConnection
@@ -26,6 +27,7 @@ from bft.proofs.changes import MemberChange
 from bft.protocol.messages import Authenticated, Digest, Request
 
 _ANSWER_S: Final = 10.0
+_ANSWERS_MAX: Final = 2  # a newcomer that has only one closes the connection after it
 
 
 class RollCaller:
@@ -65,8 +67,8 @@ class RollCaller:
         statement = ready_statement(key.public.raw, subject, time.time_ns())
         return KeySigner(key, self._config.cluster.domain).sign(statement)
 
-    def ask_newcomers(self, proposal: PendingCommand, versions: Versions) -> None:
-        """Begin to ask the new replicas that the call lacks."""
+    def ask_newcomers(self, proposal: PendingCommand, versions: Versions, releases: Sequence[str]) -> None:
+        """Begin to ask the new replicas that the call lacks.  They have to run one of the `releases`, if any."""
         cluster = self._config.cluster
         missing = set(proposal.roll_call.missing if proposal.roll_call else ()) - set(cluster.replica_keys)
         if not (missing := {key for key in missing if (proposal.digest, key) not in self._asking}):
@@ -75,17 +77,25 @@ class RollCaller:
         expected = replace(MemberChange.decode(proposal.command).apply(cluster), epoch=cluster.epoch)
         for entry in [entry for entry in expected.replicas if entry.public_key in missing]:
             self._asking[proposal.digest, entry.public_key] = asyncio.ensure_future(
-                self._ask(expected, entry, proposal, versions)
+                self._ask(expected, entry, proposal, versions, releases)
             )
 
     async def _ask(
-        self, expected: ClusterConfig, entry: ReplicaEntry, proposal: PendingCommand, versions: Versions
+        self,
+        expected: ClusterConfig,
+        entry: ReplicaEntry,
+        proposal: PendingCommand,
+        versions: Versions,
+        releases: Sequence[str],
     ) -> None:
         try:
             async with asyncio.timeout(_ANSWER_S):
-                body = await self._exchange(expected, entry, AskReady(proposal.signed_record(), str(versions)))
+                bodies = await self._exchange(expected, entry, AskReady(proposal.signed_record(), str(versions)))
             opener = Authenticator(expected.domain, self._config.cluster.replica_keys, self._limits)
-            statement = opener.open_request(entry.public_key, body)
+            *before, statement = [opener.open_request(entry.public_key, body) for body in bodies]
+            runs = subject_of(before[0].message) if before else None
+            if releases and (runs is None or runs.code not in releases):
+                raise InvalidMessage(f"it does not run an approved release, such as {releases[0]}")
             if statement.message != ready_statement(entry.public_key, proposal.digest, statement.message.number):
                 raise InvalidMessage("it answers something else")
             if abs(statement.message.number - time.time_ns()) > Spans.of(expected.parameters).age_ns_max:
@@ -98,8 +108,8 @@ class RollCaller:
         finally:
             del self._asking[proposal.digest, entry.public_key]
 
-    async def _exchange(self, expected: ClusterConfig, entry: ReplicaEntry, question: AskReady) -> bytes:
-        """The body of the newcomer's REQUEST.  Raises InvalidMessage, or what `TlsConnection.dial` raises."""
+    async def _exchange(self, expected: ClusterConfig, entry: ReplicaEntry, question: AskReady) -> list[bytes]:
+        """The bodies of the newcomer's REQUESTs.  Raises InvalidMessage, or what `TlsConnection.dial` raises."""
         settings = ConnectionSettings(
             expected,
             self._identity.subject,
@@ -114,9 +124,9 @@ class RollCaller:
             await asyncio.shield(connection.lost)
         finally:
             connection.close()
-        if handler.answer is None:
+        if not handler.answers:
             raise InvalidMessage(connection.reason or "it is not ready, and its log says why")
-        return handler.answer
+        return handler.answers
 
 
 class _Asking:
@@ -124,15 +134,16 @@ class _Asking:
 
     def __init__(self, question: AskReady) -> None:
         self._question = question
-        self.answer: bytes | None = None
+        self.answers: list[bytes] = []
 
     def on_open(self, connection: TlsConnection) -> None:
         connection.send(encode_frame(self._question))
         connection.flush()
 
     def on_readable(self, connection: TlsConnection) -> None:
-        if frames := connection.read():
-            self.answer = frames[0][1] if frames[0][0] == MessageType.REQUEST else None
+        self.answers += [body for kind, body in connection.read() if kind == MessageType.REQUEST]
+        if len(self.answers) >= _ANSWERS_MAX:
+            del self.answers[_ANSWERS_MAX:]
             connection.close()
         elif connection.is_readable:
             asyncio.get_running_loop().call_soon(self.on_readable, connection)

@@ -17,6 +17,7 @@ import structlog
 import uvloop
 
 from bft.config import ReplicaConfig, load_replica
+from bft.config.release_import import LoadedService
 from bft.core.replica import Replica
 from bft.errors import BftError, ExitCode, Outdated, StorageFailure
 from bft.execution.replicated_state import ReplicatedState
@@ -118,10 +119,10 @@ async def serve(
     Raises the BftError, the StateDamage or the bug that stopped the replica.
     """
     with closing(load_code(config)) as code:
-        await _serve_epochs(config, partial(Node, make_replica=make_replica, make_state=make_state, code=code))
+        await _serve_epochs(config, code, partial(Node, make_replica=make_replica, make_state=make_state, code=code))
 
 
-async def _serve_epochs(config: ReplicaConfig, new_node: Callable[..., Node]) -> None:
+async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Callable[..., Node]) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -147,7 +148,7 @@ async def _serve_epochs(config: ReplicaConfig, new_node: Callable[..., Node]) ->
         else:
             if inherited is not None:
                 await inherited.close()
-            epochs = await _unless(stop, NonMember(config, identity, epochs).run()) or epochs
+            epochs = await _unless(stop, NonMember(config, identity, epochs, code).run()) or epochs
         epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica signs nothing in an earlier epoch
     if handoff is not None:
         await handoff.close()

@@ -49,6 +49,8 @@ class BackedUpState:
     prepared: int  #: how many of the executed batches are not known to have committed
     archived: int  #: how many of them came from an archive
     left_out: int  #: batches behind a gap, or after `until`
+    #: The release in force, if batches without recorded results were executed with code that was not approved.
+    missed_release: str = ""
 
     @property
     def time_ns(self) -> int:
@@ -82,12 +84,19 @@ def replay(
     snapshot, seq, is_over = None if base is None else base.load(blocks), checkpoint, False
     if archive is not None and snapshot is not None:
         require_same_journal(archive, checkpoint, snapshot)
+    missed_release = ""
     if last > checkpoint:
         with closing(Reexecution(epochs, blocks, snapshot, checkpoint)) as run:
+            approved = set(run.state.in_force.approved_codes)
             for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):
                 if not _execute(run, batch):
                     break
+                approved.update(run.state.in_force.approved_codes)
                 progress(run.seq - checkpoint, last - checkpoint)
+            in_force = run.state.in_force
+            release = None if run.code is None else run.code.release
+            if in_force.rules.binds_release and release is not None and release.digest not in approved - {""}:
+                missed_release = in_force.approved_code
         snapshot, seq, is_over = run.finish(), run.seq, run.is_at_end_of_epoch
     if snapshot is None:
         raise VerificationFailed("no backup has a state, or the cluster's first batch: add another replica's backup")
@@ -110,6 +119,7 @@ def replay(
         prepared=sum([not batch.is_committed for batch in stored]),
         archived=seq - checkpoint - len(stored),
         left_out=0 if is_over and not kept else later,
+        missed_release=missed_release if stored else "",
     )
 
 

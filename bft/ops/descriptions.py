@@ -83,7 +83,7 @@ def _about_rule(rule: Rule) -> str:
         case ("read-journal", name):
             return f"right of {name} to read the whole journal"
         case ("suspend", name):
-            return f"suspension of the service's {name}"
+            return f"suspension of the operation, query or timer {name}"
         case ("quota", prefix, size, keys):
             limits = ([] if size is None else [size_text(size)]) + ([] if keys is None else [f"{keys} keys"])
             return f'quota of "{key_text(prefix)}*": {", ".join(limits)}'
@@ -186,7 +186,10 @@ def effects_of(
     if proposal.kind is CommandKind.POLICY:
         return policy_effects(policy, PolicyChange.decode(proposal.command), members)
     if proposal.kind is CommandKind.RELEASE and declared is not None:
-        return [plain(line) for line in describe_changes(ReleaseCommand.decode(proposal.command), declared)]
+        command = ReleaseCommand.decode(proposal.command)
+        changes = [plain(line) for line in describe_changes(command, declared)]
+        here = installed_release(cluster.service)
+        return changes if here and here.digest == command.code else [*changes, "THIS CODE IS NOT ON THIS MACHINE"]
     if proposal.kind is not CommandKind.MEMBERS:
         return []
     try:

@@ -85,7 +85,7 @@ def bring_up(
         is_behind = not waiting and _check_release(cluster, observations)
         if not waiting and (verdict is None or verdict.progress):
             if is_behind:
-                report("a replica has missed the approval of its release, and executes from the next checkpoint on")
+                report("a replica has missed the approval of its release, and learns of it from its peers")
             return verdict
         if waiting and (now := ClusterDirectory.open(cluster.directory)).config.epoch > cluster.config.epoch:
             report(f"the members have changed meanwhile: this is epoch {now.config.epoch}")
@@ -114,7 +114,7 @@ def bring_up(
 
 
 def _check_release(cluster: ClusterDirectory, started: Sequence[Observation]) -> bool:
-    """Whether a started replica executes nothing until it has a newer state.  Raises ServiceError if none will help."""
+    """Whether a started replica has yet to learn that its release is approved.  Raises ServiceError if it is not."""
     idle = [o for o in started if is_idle_for_release(o)]
     if not idle:
         return False

@@ -64,7 +64,7 @@ class Reexecution:
     def _load(self, release: Release | None) -> StateMachine:
         self.close()
         try:
-            self.code = LoadedService(self.service, release)
+            self.code = LoadedService(self.service, release, in_place=release is None and not self.config.release)
             self._release = release
             return self.code.create(self.config.service_options)
         except ServiceNotFound as error:

@@ -16,10 +16,11 @@ from bft.governance.pending_commands import CommandKind
 from bft.governance.releases import ReleaseCommand
 from bft.governance.versions import Versions
 from bft.ops import launcher, releases
+from bft.ops.checkpoints import advance_to_checkpoint
 from bft.ops.directory import ClusterDirectory
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.upgrade import NotYet, versions_in_force
-from bft.ops.lifecycle import bring_up, shut_down
+from bft.ops.lifecycle import ReplicaStopped, bring_up, shut_down
 from bft.ops.progress import Report
 from bft.ops.rolling_restart import restart_rolling, restart_together
 from bft.ops.status.health import judge
@@ -50,8 +51,16 @@ class ReleaseUpgrade:
         self._reason: Final = reason
         self._directory: Final = quote(str(cluster.directory))
 
-    def run(self, approved: Approved, observations: Sequence[Observation]) -> None:
-        """Raises ServiceError for a release that cannot follow the one in force, NotYet, or another BftError."""
+    def run(self, approved: Approved, observations: Sequence[Observation], *, together: bool = False) -> None:
+        """Raises ServiceError for a release that cannot follow the one in force, NotYet, or another BftError.
+
+        With `together` the replicas all restart at a checkpoint, so the release never executes an earlier request.
+        """
+        if together and not self._owns_all_replicas():
+            raise ConfigurationError(
+                f"nothing was changed: --together is for a cluster whose replicas all run in {self._directory}, "
+                "started by `bft cluster up`: give the service a new `version`, and leave the option out"
+            )
         self.publish_in_force(approved)
         service = self._cluster.config.service
         release = releases.installed_release(service)
@@ -66,7 +75,7 @@ class ReleaseUpgrade:
             self._report("the installed release is the one in force, so this withdraws the approval of its successors")
         if command.code not in approved.successors:
             self._have_approved(release, command)
-        self._install(command)
+        self._install(command, together=together)
 
     def _checked_command(self, release: Release, in_force: Versions) -> ReleaseCommand:
         async def ask() -> Declarations:
@@ -75,8 +84,8 @@ class ReleaseUpgrade:
 
         declared = asyncio.run(ask())
         try:
-            with loaded(self._cluster.config.service, None if release.objection else release) as code:
-                code.create(self._cluster.config.service_options)
+            config = self._cluster.config
+            with loaded(config.service, release, options=config.service_options) as code:
                 if code.objections:
                     raise ServiceError(f"nothing was changed: {code.objections[0]}")
                 if code.cls.version < in_force.service:
@@ -102,18 +111,19 @@ class ReleaseUpgrade:
         asyncio.run(propose())
         self._report(f"the release {release.digest[:12]} is approved")
 
-    def _install(self, command: ReleaseCommand) -> None:
+    def _install(self, command: ReleaseCommand, *, together: bool) -> None:
         """The members of a consortium restart their replicas themselves, because they must not do so all at once."""
-        cluster = self._cluster
 
         def knows(o: Observation) -> bool:
-            return o.get("approved_code") == command.code or command.code in o.get("release")["successors"]
+            successors = o.get("release")["successors"]
+            return command.code in successors or (o.get("approved_code") == command.code and not successors)
 
         seen = self._await(knows, "learn of the approval")
         outdated = [o.id for o in seen if (o.get("release") or {}).get("code") != command.code]
         if outdated and self._owns_all_replicas():
-            restart = restart_rolling if self._quorums.f else restart_together
-            restart(cluster, grace_s=_GRACE_S, timeout_s=self._timeout_s, report=self._report)
+            if together:
+                self._await_checkpoint()
+            self._restart(restart_rolling if self._quorums.f and not together else restart_together, command)
         elif self._quorums.n - len(outdated) < self._quorums.quorum:
             self._report(
                 f"it takes effect once {self._quorums.quorum} replicas run it: install it, and restart each replica, "
@@ -127,6 +137,24 @@ class ReleaseUpgrade:
 
         self._await(has_switched, "switch to the release")
         self._report(f"the replicas execute by version {command.versions}, with the code {command.code}")
+
+    def _await_checkpoint(self) -> None:
+        async def advance() -> int:
+            async with self._administrator() as own:
+                return await advance_to_checkpoint(own.admin, self._cluster.config)
+
+        due = asyncio.run(advance())
+        self._await(lambda o: o.get("stable_checkpoint")["seq"] >= due, "reach a checkpoint")
+
+    def _restart(self, restart: Callable[..., None], command: ReleaseCommand) -> None:
+        try:
+            restart(self._cluster, grace_s=_GRACE_S, timeout_s=self._timeout_s, report=self._report)
+        except ReplicaStopped:
+            self._report(
+                f"the release {command.code[:12]} is not in force yet; if it gives other results and has no new "
+                f"`version`, `bft cluster upgrade {self._directory} --together` puts it in force all the same"
+            )
+            raise
 
     def _owns_all_replicas(self) -> bool:
         cluster = self._cluster
@@ -186,17 +214,21 @@ class ReleaseUpgrade:
         except BftError as error:
             self._report(f"warning: the release is not in the journal yet ({error}): `bft cluster upgrade` adds it")
 
-    def start_in_force(self) -> None:
+    def start_in_force(self, *, needs_all: bool = False) -> None:
         """Start a cluster that is all here with the kept release in force, because only that can execute an approval.
 
-        Does nothing if the cluster works, if it is not all here, or if that release is not kept.
+        Does nothing if a replica executes (with `needs_all`: if all do), if the cluster is not all here, or if that
+        release is not kept.
         """
         cluster = self._cluster
         if cluster.config.service == KEY_VALUE or len(cluster.local) < self._quorums.n:
             return
-        for o in observe(cluster):
-            if not is_idle_for_release(o) and (o.reachable or launcher.find(cluster.replica(o.id))):
-                return
+        executing = [
+            not is_idle_for_release(o) and bool(o.reachable or launcher.find(cluster.replica(o.id)))
+            for o in observe(cluster)
+        ]
+        if all(executing) if needs_all else any(executing):
+            return
         kept = releases.kept_at(cluster.directory, releases.last_in_force(cluster))
         if not kept.exists():
             return

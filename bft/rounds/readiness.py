@@ -1,6 +1,4 @@
-"""Makes the replica answer the roll call of an approved change of members, or of an approved release.
-
-See `bft.governance.roll_call` and `bft.governance.releases`.
+"""Makes the replica answer the roll call of an approved change of members; see `bft.governance.roll_call`.
 
 A statement goes to all backups, and each waits for it as for a client's request.  Otherwise a faulty primary could
 leave out one replica's statement, lose only that replica's trust, and so prevent its own removal.
@@ -36,31 +34,10 @@ class Readiness:
         self._post = post
         self._repeat_ns = executor.parameters.thresholds.roll_call_repeat_ns
         self._due_ns: dict[tuple[Digest, int], int] = {}  # by proposal, and the beginning of its call
-        self._release_due: tuple[bytes, int] | None = None  # the latest statement's subject, and when to repeat it
         self._paused_until_ns: dict[tuple[ReplicaId, Digest], int] = {}  # for each peer and change, after a READY
 
     def answer_if_due(self, now_ns: int) -> int | None:
         """Returns when to call again; times are monotonic."""
-        due = [self._answer_roll_calls(now_ns), self._state_release(now_ns)]
-        return min([due_ns for due_ns in due if due_ns is not None], default=None)
-
-    def _state_release(self, now_ns: int) -> int | None:
-        """Say which release the replica runs, for as long as the state lacks that statement."""
-        subject = self._executor.state.in_force.statement_due(self._process.key)
-        if subject is None or not self._core.readable:
-            self._release_due = None
-            return None
-        if self._release_due is None or self._release_due[0] != subject or self._release_due[1] <= now_ns:
-            self._release_due = subject, now_ns + self._repeat_ns
-            self._spread(self._process.sign_statement(subject))
-        return self._release_due[1]
-
-    def _spread(self, own: Authenticated[Request]) -> None:
-        core = self._core
-        self.submit(core.id, own)
-        self._outgoing.send([peer for peer in range(core.quorums.n) if peer not in (core.id, core.primary)], own)
-
-    def _answer_roll_calls(self, now_ns: int) -> int | None:
         if not (self._proposals.waiting or self._due_ns):
             return None
         core, earlier, self._due_ns = self._core, self._due_ns, {}
@@ -74,22 +51,19 @@ class Readiness:
                 continue
             self._process.ask_newcomers(proposal)
             if not core.recovery_state and (own := self._process.say_ready(proposal)):
-                self._spread(own)
+                self.submit(core.id, own)
+                self._outgoing.send(
+                    [peer for peer in range(core.quorums.n) if peer not in (core.id, core.primary)], own
+                )
         return min(self._due_ns.values(), default=None)
 
     def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now: Instant) -> None:
         """As a backup, take a peer's READY if it would count.  A correct primary orders it, whatever it says."""
         message, now_ns = statement.message, now.monotonic_ns
         self._paused_until_ns = {name: until for name, until in self._paused_until_ns.items() if until > now_ns}
-        spans = Spans.of(self._executor.parameters)
-        proposal = self._proposals.waiting.get(message.operations[0])
-        if proposal is None:
-            name = sender, b""  # one pause for all subjects, because a peer can make up any number of overrides
-            is_wanted = self._executor.admin_commands.is_news_of_release(message, now.wall_ns, spans)
-        else:
-            name = sender, proposal.digest
-            call = proposal.roll_call if proposal.is_open(self._executor.time_ns) else None
-            is_wanted = call is not None and call.counts(message, now.wall_ns, spans)
+        proposal, name = self._proposals.waiting.get(message.operations[0]), (sender, message.operations[0])
+        call = proposal.roll_call if proposal and proposal.is_open(self._executor.time_ns) else None
+        is_wanted = call is not None and call.counts(message, now.wall_ns, Spans.of(self._executor.parameters))
         if is_wanted and name not in self._paused_until_ns:
             self._paused_until_ns[name] = now_ns + self._repeat_ns // 2
             self.submit(sender, statement)

@@ -16,6 +16,7 @@ from bft.core.effects import Effect, Record, Rejection
 from bft.core.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
+from bft.governance.releases import IsApproved, subject_of
 from bft.protocol.messages import Authenticated, CheckpointCertificate, Request, RequestKind
 from bft.protocol.parameters import MS, Parameters
 from bft.rounds.accounts import AccountedConnection, Frame
@@ -28,6 +29,7 @@ from bft.rounds.journal import JournalKeeper
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Ports
 from bft.rounds.readiness import Readiness
+from bft.rounds.release_statements import ReleaseStatements
 from bft.rounds.saves import Saves
 from bft.rounds.turns import Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
@@ -74,6 +76,9 @@ class Rounds:
             post=self.post,
         )
         self.readiness: Final = Readiness(core, executor, self.outgoing, ports.process, self.post)
+        self._release_statements = ReleaseStatements(
+            core, executor, self.outgoing, ports.process, self.readiness.submit
+        )
         self._turns = Turns(self.accounts, self.shares, self.outgoing, ports.clock, self)
 
     # --- start and stop
@@ -135,9 +140,10 @@ class Rounds:
         self._turns.serve(core.primary, self._now.monotonic_ns, is_behind=core.last_executed < core.stable.seq)
         self._settle()
         roll_call_ns = self.readiness.answer_if_due(self._now.monotonic_ns)
+        release_ns = self._release_statements.say_if_due(self._now.monotonic_ns)
         journal_ns = self.journal.run_if_due(self._now.monotonic_ns)
         self._submit()
-        return self._plan_next(self._clock.monotonic_ns(), roll_call_ns, journal_ns)
+        return self._plan_next(self._clock.monotonic_ns(), roll_call_ns, release_ns, journal_ns)
 
     def _read_clock(self) -> Instant:
         return Instant(self._clock.monotonic_ns(), self._clock.time_ns())
@@ -191,8 +197,7 @@ class Rounds:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
             return Work.ASKED
         opened = self.gate.open(connection, frame)
-        if isinstance(opened, Received) and frame.type == MessageType.REQUEST and self._is_statement(opened):
-            self.readiness.on_statement(opened.sender, cast("Authenticated[Request]", opened.message), self._now)
+        if isinstance(opened, Received) and frame.type == MessageType.REQUEST and self._took_statement(opened):
             return Work.ASKED
         if isinstance(opened, Received):
             effects = self._core.absorb(opened, self._now)
@@ -210,10 +215,17 @@ class Rounds:
                 self.answers.on_question(connection, opened, self._now)
         return Work.ASKED
 
-    def _is_statement(self, received: Received) -> bool:
-        """Whether a peer's REQUEST is a READY for this backup, and no relay."""
-        request = cast("Authenticated[Request]", received.message).message
-        return request.kind is RequestKind.READY and self._core.primary != self._core.id
+    def _took_statement(self, received: Received) -> bool:
+        """Handle a peer's READY; False for any other request, and for a READY that the primary takes as a relay."""
+        statement = cast("Authenticated[Request]", received.message)
+        if statement.message.kind is not RequestKind.READY:
+            return False
+        subject = subject_of(statement.message)
+        if self._core.id == self._core.primary and not isinstance(subject, IsApproved):
+            return False
+        handler = self.readiness if subject is None else self._release_statements
+        handler.on_statement(received.sender, statement, self._now)
+        return True
 
     def answer_waiting(self, connection: AccountedConnection) -> Work | None:
         if connection not in self.answers.waiting and connection not in self.answers.watches.watchers:

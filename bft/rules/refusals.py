@@ -257,6 +257,7 @@ class TypedRefusal(_Template):
         BAD_ARGUMENT,
         "{name}: an integer has at most {digits_max} digits, and a string is valid Unicode",
     )
+    ARGUMENT_OF_ANOTHER_TYPE = BAD_ARGUMENT, "{name} has an argument of another type than declared: {error}"  # SDK only
     ARGUMENTS_REJECTED = BAD_ARGUMENT, "{name} does not accept these arguments"
     WRONG_TYPE = BAD_ARGUMENT, "{where} must be {types}"
     WRONG_CHOICE = BAD_ARGUMENT, "{where} must be one of {choices}"

@@ -15,6 +15,7 @@ from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import dumps, dumps_in_order, loads, values_in, work_of
 from bft.service.marks import require_version
 from bft.service.newer_values import as_json, holds_newer
+from bft.service.python_values import require_python_type
 from bft.service.schema import Mismatch, Schema, conform, summary_of, without_later_fields
 from bft.service.state_machine import ReadContext
 from bft.service.values import Codec
@@ -97,13 +98,12 @@ class Method:
         except ValueError:
             raise TypedRefusal.ARGUMENT_NOT_ENCODABLE.error(name=self.name, digits_max=DIGITS_MAX) from None
         if holds_newer(given):  # only the replicas can check what this class does not declare
-            call = dumps_in_order([self.name, {name: encoded[name] for name in given}])
-        else:
-            call = self._earliest_call(encoded)
-        wrong = self.arguments.wrong_type_in(given, self.name)
-        if wrong is not None:
-            types = f"{wrong.expected}, not {wrong.found}"  # only the client says this, so the words are not frozen
-            raise TypedRefusal.WRONG_TYPE.error(where=wrong.where, types=types)
+            return dumps_in_order([self.name, {name: encoded[name] for name in given}])
+        call = self._earliest_call(encoded)
+        try:
+            require_python_type(given, self._record)
+        except ValueError as error:
+            raise TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE.error(name=self.name, error=str(error)) from None
         return call
 
     def _earliest_call(self, given: object) -> bytes:

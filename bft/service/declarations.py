@@ -29,7 +29,7 @@ BOUND_KEYWORDS: Final = {  # of JSON Schema, with the names that `Meta` has for 
     "maxProperties": "max_length",
     "pattern": "pattern",
 }
-_PARTS: Final = {"arguments": "", "result": "the result of ", "row": "a row of ", "event": "an event of "}
+_PARTS: Final = {"arguments": "", "result": ".result", "row": ".row", "event": ".event"}
 _ANOTHER_FIELD: Final = "keep it as it was, and add another field with `since(NEXT)`"
 
 
@@ -76,9 +76,9 @@ def _of_declaration(noun: str, name: str, old: dict[str, Any], new: dict[str, An
     if old.get("retired") != new.get("retired"):
         state = "retired" if new["retired"] else "no longer retired"
         yield Change(f"the {noun} {name} is {state}", "only a later version can retire it, with `retired=NEXT`")
-    for part, words in _PARTS.items():
+    for part, suffix in _PARTS.items():
         if part in old:
-            yield from _of_type(words + name, old[part], new[part])
+            yield from _of_type(name + suffix, old[part], new[part])
 
 
 def _of_type(where: str, old: Schema, new: Schema) -> Iterator[Change]:
@@ -123,7 +123,7 @@ def _of_member(where: str, old: Schema, new: Schema) -> Iterator[Change]:
     if _bounds_of(old) != _bounds_of(new):
         yield Change(
             f"the bounds of {where} change from {_bounds_of(old)} to {_bounds_of(new)}",
-            f"a bound may only become wider, and then needs `since(NEXT, before={_bounds_of(old)})`",
+            f"a wider bound needs `since(NEXT, before={_bounds_of(old)})`; check a narrower one in the operation",
         )
     if "properties" in old:
         yield from _of_fields(where, old, new)
@@ -160,7 +160,7 @@ def _of_fields(where: str, old_record: Schema, new_record: Schema) -> Iterator[C
     for name in old | new:
         place = f"{where}.{name}"
         if name not in new:
-            advice = "never remove or rename a field: keep it, and add any other field with `since(NEXT)`"
+            advice = "never remove or rename a field: keep it, if need be with `retired(NEXT)`, and add another"
             yield Change(f"the field {name} of {where} is gone", advice)
         elif name not in old:
             advice = "mark it, and give it a default, as in Annotated[str, since(NEXT)] = ''"

@@ -94,8 +94,8 @@ def _without_choice(kind: kinds.Type, choice: object) -> kinds.Type:
             return replace(kind, type=_without_choice(kind.type, choice))
         case kinds.UnionType():
             return kinds.UnionType(tuple([_without_choice(member, choice) for member in kind.types]))
-        case kinds.EnumType() if isinstance(choice, kind.cls):
-            return kinds.LiteralType(tuple([member.value for member in kind.cls if member is not choice]))
+        case kinds.EnumType() if any(choice in (member, member.value) for member in kind.cls):
+            return kinds.LiteralType(tuple([each.value for each in kind.cls if choice not in (each, each.value)]))
         case kinds.LiteralType():
             value = choice.value if isinstance(choice, Enum) else choice
             return kinds.LiteralType(tuple([each for each in kind.values if each != value]))
@@ -117,8 +117,8 @@ def with_bounds(kind: kinds.Type, before: Meta, where: str) -> kinds.Type:
     earlier = replace(kind, **{name: getattr(before, name) for name in names})
     if not _includes(kind, earlier):
         raise TypeError(
-            f"{where}: a bound may only become wider, because stored values have to stay valid: keep the bound, and "
-            "refuse the value in the operation if `ctx.version` is high enough"
+            f"{where}: the type is narrower than `before`, which has to list all bounds of the earlier versions; a "
+            "bound may only become wider, so check a narrower one in the operation, if `ctx.version` is high enough"
         )
     return earlier
 

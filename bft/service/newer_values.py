@@ -194,7 +194,7 @@ def _from_record(record: Any) -> dict[str, Any]:
     if made in _outgrown:
         warnings.warn(
             f"the service's {made.__name__} has more fields than this client's class, and this new {made.__name__} "
-            "gives them their defaults: to keep them, change the record that you read, or upgrade the client",
+            "gives them their defaults: to keep them, use `msgspec.structs.replace` on the record that you read",
             OlderClassWarning,
             stacklevel=1,
         )

@@ -1,84 +1,97 @@
-"""Checks a Python value against its declared type, where JSON would hide the difference.
+"""Checks of a value that its decoding does not make.  They run for every row and result, so they have to be fast."""
 
-JSON writes a str, bytes, a date and a UUID all as strings.  Without this check, a hex digest that is given for bytes
-would be read as base64, and become other bytes.
-"""
+import re
+from base64 import b64decode
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from math import inf
+from typing import Any, Final
+from uuid import UUID
 
-from typing import Any, Final, NamedTuple, get_origin
+import msgspec
 
-from msgspec import inspect as kinds
+from bft.service.schema import Schema, alternatives
 
-from bft.service.marks import leaves_of
-from bft.service.newer_values import Unknown
+Predicate = Callable[[Any], bool]
 
-_SCALARS: Final[dict[type, tuple[type, ...]]] = {
-    kinds.NoneType: (type(None),),
-    kinds.BoolType: (bool,),
-    kinds.IntType: (int,),
-    kinds.StrType: (str,),
-    kinds.BytesType: (bytes, bytearray, memoryview),
-    kinds.LiteralType: (str, int, type(None)),
+_WRITTEN_AS_STRINGS: Final = (bytes, bytearray, memoryview, datetime, date, time, timedelta, UUID, Decimal)
+_PYTHON_TYPES: Final = {
+    "null": type(None),
+    "boolean": bool,
+    "integer": int,
+    "string": str,
+    "array": list,
+    "object": dict,
 }
 
 
-class WrongType(NamedTuple):
-    """A part of a value that has another type than declared."""
+def require_python_type(value: object, declared: Any) -> None:
+    """Raise ValueError if a part of `value` has another type than declared, although its JSON fits.
 
-    where: str
-    expected: str
-    found: str
-
-
-def wrong_type_in(value: Any, kind: kinds.Type, where: str) -> WrongType | None:
-    """Return the first part of `value` that has another type than declared.  The value's JSON has to fit the type.
-
-    A tuple may stand for a list and the reverse, a dict for a record, and the value of an Enum's member for the member.
+    JSON writes a str, bytes, a date and a UUID all as strings.  Without this check, a hex digest that is given for
+    bytes would be read as base64, and become other bytes.  A tuple may stand for a list, and a dict for a record.
     """
-    if isinstance(value, Unknown):
-        return None
-    members = leaves_of(kind)
-    failures = [_wrong_part(value, member, where) for member in members if isinstance(value, _classes(member))]
-    if not failures:
-        expected = dict.fromkeys([_classes(member)[0].__name__ for member in members])
-        return WrongType(where, " or ".join(expected), type(value).__name__)
-    return None if None in failures else failures[0]
+    plain = msgspec.to_builtins(value, builtin_types=_WRITTEN_AS_STRINGS)
+    msgspec.convert(plain, declared, builtin_types=_WRITTEN_AS_STRINGS)
 
 
-def _classes(kind: kinds.Type) -> tuple[type, ...]:
-    match kind:
-        case kinds.EnumType():
-            return (kind.cls, str, int)
-        case kinds.ListType() | kinds.VarTupleType() | kinds.TupleType():
-            return (list, tuple)
-        case kinds.DictType():
-            return (dict,)
-        case kinds.StructType() | kinds.DataclassType():
-            return (get_origin(kind.cls) or kind.cls, dict)
-    return _SCALARS[type(kind)]
+def predicate_for(schema: Schema) -> Predicate:
+    """Return a function that tells whether decoded JSON has only the choices and the bounds that the schema allows.
+
+    It is for a value that fits a later version of the schema, and has lost the later fields.  It judges as msgspec
+    does in the code of the earlier version.
+    """
+    members = alternatives(schema)
+    if len(members) == 1:
+        expected, allows = _PYTHON_TYPES[members[0]["type"]], _of_member(members[0])
+        return lambda value: type(value) is expected and allows(value)
+    predicates = [predicate_for(member) for member in members]
+    return lambda value: any(predicate(value) for predicate in predicates)
 
 
-def _wrong_part(value: Any, kind: kinds.Type, where: str) -> WrongType | None:
-    for part, part_kind, place in _parts(value, kind, where):
-        failure = wrong_type_in(part, part_kind, place)
-        if failure is not None:
-            return failure
-    return None
+def _of_member(schema: Schema) -> Predicate:
+    if "enum" in schema:
+        return frozenset(schema["enum"]).__contains__
+    match schema["type"]:
+        case "integer":
+            low = max(schema.get("minimum", -inf), schema.get("exclusiveMinimum", -inf) + 1)
+            high = min(schema.get("maximum", inf), schema.get("exclusiveMaximum", inf) - 1)
+            factor = schema.get("multipleOf", 1)
+            return lambda number: low <= number <= high and number % factor == 0
+        case "string":
+            return _of_string(schema)
+        case "array":
+            return _of_array(schema)
+        case "object":
+            return _of_object(schema)
+    return lambda _: True
 
 
-def _parts(value: Any, kind: kinds.Type, where: str) -> list[tuple[object, kinds.Type, str]]:
-    """The items, keys or fields of a value, each with its declared type and its place."""
-    match kind:
-        case kinds.ListType() | kinds.VarTupleType():
-            return [(item, kind.item_type, f"{where}[{at}]") for at, item in enumerate(value)]
-        case kinds.TupleType():
-            pairs = zip(value, kind.item_types, strict=False)
-            return [(item, item_kind, f"{where}[{at}]") for at, (item, item_kind) in enumerate(pairs)]
-        case kinds.DictType():
-            keys = [(key, kind.key_type, f"a key of {where}") for key in value]
-            return [*keys, *[(item, kind.value_type, f"a value of {where}") for item in value.values()]]
-        case kinds.StructType() | kinds.DataclassType() if isinstance(value, dict):
-            given = [field for field in kind.fields if field.encode_name in value]
-            return [(value[field.encode_name], field.type, f"{where}.{field.name}") for field in given]
-        case kinds.StructType() | kinds.DataclassType():
-            return [(getattr(value, field.name), field.type, f"{where}.{field.name}") for field in kind.fields]
-    return []
+def _of_string(schema: Schema) -> Predicate:
+    if "contentEncoding" in schema:
+        least, most = schema.get("x-minBytes", 0), schema.get("x-maxBytes", inf)
+        return lambda text: least <= len(b64decode(text)) <= most
+    least, most = schema.get("minLength", 0), schema.get("maxLength", inf)
+    search = re.compile(schema.get("pattern", "")).search
+    return lambda text: least <= len(text) <= most and search(text) is not None
+
+
+def _of_array(schema: Schema) -> Predicate:
+    least, most = schema.get("minItems", 0), schema.get("maxItems", inf)
+    if "items" in schema:
+        allows = predicate_for(schema["items"])
+        return lambda items: least <= len(items) <= most and all(map(allows, items))
+    places = [predicate_for(place) for place in schema.get("prefixItems", ())]
+    return lambda items: all(allows(item) for allows, item in zip(places, items, strict=False))
+
+
+def _of_object(schema: Schema) -> Predicate:
+    if "properties" in schema:
+        fields = {name: predicate_for(field) for name, field in schema["properties"].items()}
+        return lambda record: all(name in fields and fields[name](item) for name, item in record.items())
+    least, most = schema.get("minProperties", 0), schema.get("maxProperties", inf)
+    allows_key, allows = predicate_for(schema["propertyNames"]), predicate_for(schema["additionalProperties"])
+    return lambda items: (
+        least <= len(items) <= most and all(map(allows_key, items)) and all(map(allows, items.values()))
+    )

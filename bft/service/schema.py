@@ -68,7 +68,6 @@ class Mismatch(ValueError):
     """A value does not fit its schema.  The text says where and why, and is the same at every replica."""
 
     def __init__(self, kind: TypedRefusal, **fields: int | str) -> None:
-        self.kind: Final = kind
         self.refusal: Final = kind.error(**fields)
         super().__init__(self.refusal.message)
 

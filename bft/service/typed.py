@@ -1,9 +1,9 @@
 """`Service`: a replicated service as a Python class with typed methods, on top of `StateMachine`."""
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from functools import cache, wraps
 from inspect import getattr_static
-from sys import getrecursionlimit, setrecursionlimit
 from types import FrameType, MethodType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, overload
 
@@ -33,6 +33,9 @@ C_contra = TypeVar("C_contra", bound=ReadContext, contravariant=True)
 
 DESCRIBE: Final = b'["$describe",{}]'  # the query for `Service.describe`
 _HEAD_BYTES_MAX: Final = 68  # `["`, a name, `",`
+# Whether an inner operation gets its wrapper.  Under version 1 of execution it would add a frame that 0.1.0 lacks, and
+# so change the depth at which a recursion is refused.
+_has_savepoints: Final = ContextVar("has_savepoints", default=True)
 _RESERVED: Final = ("call", "livez", "readyz")  # paths of the HTTP gateway, as is `query`
 
 
@@ -80,7 +83,9 @@ class Operation(Method, Generic[C, P, R]):
     def __get__(self, instance: object, owner: type) -> BoundOperation[C, P, R]: ...
 
     def __get__(self, instance: object, owner: type) -> object:
-        return self if instance is None else MethodType(self._inner, instance)
+        if instance is None:
+            return self
+        return MethodType(self._inner if _has_savepoints.get() else self.function, instance)
 
     def __call__(self, *_: object, **__: object) -> None:
         raise TypeError(f"call {self.name} through client.service(...) or harness.service(...), not on the class")
@@ -106,12 +111,7 @@ def _as_savepoint(called: Operation[Any, ..., Any]) -> Callable[..., Any]:
                 raise RefusalKind.SUSPENDED.error(name=called.name)
             with ctx.atomic():
                 return function(service, *arguments, **named)
-        limit = getrecursionlimit()
-        setrecursionlimit(limit + 1)  # 0.1.0 has no such frame, and a service has to reach the same depth as there
-        try:
-            return function(service, *arguments, **named)
-        finally:
-            setrecursionlimit(limit)
+        return function(service, *arguments, **named)
 
     return inner
 
@@ -219,6 +219,7 @@ class Service(StateMachine):
         return called
 
     def _execute(self, called: _AnyOperation, ctx: ReadContext, call: bytes) -> bytes:
+        _has_savepoints.set(ctx.store.rules.undoes_inner_operations)
         if called.role is not None:
             ctx.require(called.role)
         if called.name in ctx.suspended:
@@ -272,6 +273,7 @@ class Service(StateMachine):
         if called.name in ctx.suspended:
             timers.postpone(ctx, first)
             return
+        _has_savepoints.set(ctx.store.rules.undoes_inner_operations)
         ctx = replace(ctx, client_name=first.client_name, grants=ctx.grants_of(first.client_name))
         called.function(self, ctx, **asdict(called.arguments.read(ctx, arguments)))
 

@@ -11,8 +11,8 @@ from bft.rules.limits import DIGITS_MAX
 from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import dumps, dumps_in_order, has_long_number, work_of
 from bft.service.newer_values import from_newer
-from bft.service.python_values import WrongType, wrong_type_in
-from bft.service.schema import Mismatch, Schema, SchemaWriter, conform, without_later_fields
+from bft.service.python_values import Predicate, predicate_for, require_python_type
+from bft.service.schema import Mismatch, Schema, SchemaWriter, without_later_fields
 from bft.service.state_machine import ReadContext
 
 T = TypeVar("T")
@@ -30,6 +30,7 @@ class Codec(Generic[T]):
         self._is_from_callers = from_callers
         writer = SchemaWriter(1, from_callers=from_callers)
         self._schemas = {1: writer.of(declared, where)}
+        self._predicates: dict[int, Predicate] = {}
         self._kind: Final = kinds.type_info(declared)
         self._has_later_choices: Final = writer.has_later_choices
         self.newest: Final = writer.newest  # the latest version that has changed the declaration
@@ -73,37 +74,35 @@ class Codec(Generic[T]):
             data = dumps(decoded)  # as the declared type: without the further fields of a subclass
         except ValueError as error:
             raise TypeError(f"{self._where} has another type than declared: {error}") from None
-        rules = ctx.store.rules
-        if rules.checks_python_values and decoded != value:
-            self._require_type(value)
+        stripped = None
         if ctx.version < self.newest:
-            if self._has_later_choices:
-                self._require_version(msgspec.json.decode(data), ctx.version)
-            data = dumps_in_order(without_later_fields(msgspec.json.decode(data), self.schema(ctx.version)))
-        prices = rules.prices
-        if len(data) > prices.free_json_bytes:
-            ctx.store.charge(prices.encoding + prices.encoding_factor * work_of(data, prices))
+            try:  # without a frame of its own, because version 1 of execution counts the frames
+                stripped = without_later_fields(msgspec.json.decode(data), self.schema(ctx.version))
+            except Mismatch as mismatch:  # a later member of a union
+                raise TypeError(f"{self._where} does not fit version {ctx.version}: {mismatch}") from None
+            data = dumps_in_order(stripped)
+        rules = ctx.store.rules
+        if len(data) > rules.prices.free_json_bytes:
+            ctx.store.charge(rules.prices.encoding + rules.prices.encoding_factor * work_of(data, rules.prices))
+        # These checks have no price, because the code of the earlier version may not need them.
+        if rules.checks_python_values and decoded != value:
+            self.require_type(value)
+        if self._has_later_choices and ctx.version < self.newest:
+            self._require_allowed(stripped, ctx.version)
         return data
 
-    def wrong_type_in(self, value: object, where: str) -> WrongType | None:
-        """See `bft.service.python_values.wrong_type_in`."""
-        return wrong_type_in(value, self._kind, where)
+    def _require_allowed(self, value: object, version: int) -> None:
+        if version not in self._predicates:
+            self._predicates[version] = predicate_for(self.schema(version))
+        if not self._predicates[version](value):
+            raise TypeError(f"{self._where} has a value that version {version} of the service does not allow")
 
-    def _require_type(self, value: object) -> None:
-        wrong = self.wrong_type_in(value, self._where)
-        if wrong is not None:
-            raise TypeError(
-                f"{wrong.where} has another type than declared: expected {wrong.expected}, got {wrong.found}"
-            )
-
-    def _require_version(self, value: object, version: int) -> None:
-        """Raise TypeError for a value that only a later version allows, as the code of this version would have."""
+    def require_type(self, value: object) -> None:
+        """Raise TypeError if a part of the value has another Python type than declared, although its JSON fits."""
         try:
-            conform(without_later_fields(value, self.schema(version)), self.schema(version), self._where)
-        except Mismatch as mismatch:
-            # Msgspec allows a line feed after a pattern's `$`, so the earlier code has accepted such a value too.
-            if mismatch.kind is not TypedRefusal.PATTERN_MISMATCH or _conforms(value, self.schema(self.newest)):
-                raise TypeError(f"not allowed in version {version} of the service: {mismatch}") from None
+            require_python_type(value, self._declared)
+        except ValueError as error:
+            raise TypeError(f"{self._where} has another type than declared: {error}") from None
 
     def receive(self, data: bytes) -> T:
         """As `decode`, for a client whose class may be older than the service.  Raises ValueError or TypeError."""
@@ -120,11 +119,3 @@ class Codec(Generic[T]):
         if len(data) > prices.free_json_bytes:
             ctx.store.charge(prices.decoding + work_of(data, prices))
         return self.decode(data)
-
-
-def _conforms(value: object, schema: Schema) -> bool:
-    try:
-        conform(value, schema, "a value")
-    except Mismatch:
-        return False
-    return True

@@ -58,6 +58,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
     limits = _scaled_limits(chance, interval_ns, window)
     if chance.random() < 0.2:
         limits |= draw_limits(chance, clients)
+    releases = random.Random(f"releases {seed}")
     return SimOptions(
         seed=seed,
         n=n,
@@ -112,6 +113,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         damages=sometimes(0.3, 2),
         low_disks=sometimes(0.05),
         crash_stop=tuple(sorted(stopped)),
+        unapproved=(releases.choice(correct),) if releases.random() < 0.08 else (),
         latecomers=tuple(sorted(latecomers)),
         transfer_delay_ns=chance.choice((0, interval_ns, interval_ns * 3 // 2)),
         liars=liars,

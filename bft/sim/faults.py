@@ -176,6 +176,8 @@ class Faults:
             self._scheduler.at(end_ns, self._network.mend, cut)
         for replica in options.old_code:
             self._scheduler.at(self._some_time(), self._install, hosts[replica])
+        for replica in options.unapproved:
+            self._scheduler.after(self._some_time(), self._install_unapproved, hosts[replica])
         for replica in options.crash_stop:
             at_ns = self._some_time() // 3 if options.beat_ns else self._some_time()
             self._scheduler.after(at_ns, self._stop_for_good, hosts[replica])
@@ -506,9 +508,15 @@ class Faults:
 
     def _install(self, host: Host) -> None:
         """Install the newest code: a running replica is restarted, a stopped replica will start with the code."""
-        if host.old_code:
-            host.old_code = False
+        if host.old_code or host.is_unapproved:
+            host.old_code = host.is_unapproved = False
             self._note(f"{host.id} has new code")
+            self.restart(host)
+
+    def _install_unapproved(self, host: Host) -> None:
+        if not self.is_healed:
+            host.current.is_unapproved = True
+            self._note(f"{host.id} has a release that is not approved")
             self.restart(host)
 
     def _restart(self, host: Host) -> None:

@@ -117,6 +117,7 @@ class SimOptions:
     changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
     access_control: bool = False  # clients change the policy, and so get each other refused
     old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades
+    unapproved: tuple[int, ...] = ()  # replicas that are restarted with a release that is not approved, until healing
     threshold: int = 1  # above 1, each correct client is a member, and the attackers one more: see `bft.sim.members`
 
     prologue: bool = False  # the faults begin only when there is a session, and the first change has been approved

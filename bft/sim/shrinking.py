@@ -47,6 +47,7 @@ _ORDINARY = {
     "access_control": False,
     "threshold": 1,
     "old_code": (),
+    "unapproved": (),
     "leases": 0.0,
     "watched": 0,
     "wrong_readings": 0.0,

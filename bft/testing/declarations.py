@@ -32,7 +32,9 @@ def check_declarations(service: type[StateMachine], in_force: type[StateMachine]
     else:
         reasons += conflicts_between(declared, declarations_of(service, version), version)
     if reasons:
-        raise DeclarationsDiffer("\n".join([f"{service.__name__} cannot follow version {version}:", *reasons]))
+        raise DeclarationsDiffer(
+            "\n".join([f"{service.__name__} cannot replace the release of version {version}:", *reasons])
+        )
 
 
 def _declared_by(in_force: type[StateMachine] | str | Path, name: str) -> tuple[int, Declarations]:

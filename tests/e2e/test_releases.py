@@ -100,6 +100,55 @@ def test_a_replica_that_missed_an_upgrade_follows_with_either_release_and_execut
     assert "at replica 3, nothing is executed" in findings(shop)
 
 
+def test_a_replica_that_missed_an_approval_learns_of_it_without_a_checkpoint(found: Found, code: ShopCode) -> None:
+    shop = found()
+    shop.up()
+    kill(shop, 3)
+    code.install(version=2)
+    upgrade(shop)
+    for replica in "012":
+        shop.bft("cluster", "restart", shop.directory, "--together", "--replica", replica)
+    wait_until(lambda: call(shop, "rules") == "2")
+    shop.up("--replica", "3")
+    kill(shop, 2)
+    assert call(shop, "sell", "item=vase") == "100"
+    wait_until(lambda: shop.status()["replicas"][3]["approved_code"] == code_digest(SERVICE))
+
+
+def test_a_changed_result_without_a_version_takes_effect_as_the_refusal_advises(found: Found, code: ShopCode) -> None:
+    shop = found()
+    shop.up()
+    assert call(shop, "sell", "item=vase") == "100"
+    code.install(price=90)
+    assert f"`bft cluster upgrade {shop.directory} --together`" in upgrade(shop, ExitCode.SERVICE)
+    shop.bft("cluster", "upgrade", shop.directory, "--together")
+    assert (call(shop, "sell", "item=vase"), findings(shop)) == ("190", "")
+
+
+def test_a_restore_does_not_execute_the_last_batches_with_a_release_that_is_not_approved(
+    found: Found, code: ShopCode, tmp_path: Path
+) -> None:
+    shop = found()
+    shop.up()
+    call(shop, "sell", "item=vase")
+    stop(shop)
+    shop.bft("backup", shop.replica(1), "--out", tmp_path / "backup")
+    code.install(price=90)
+    restore = ("restore", tmp_path / "backup", "--cluster", shop.directory, "--out", tmp_path / "restored")
+    assert "is not approved" in shop.bft(*restore, code=ExitCode.SERVICE)
+    assert "THAT CODE IS NOT APPROVED" in shop.bft(*restore, "--override")
+
+
+def test_a_misspelt_suspension_is_refused(found: Found, tmp_path: Path) -> None:
+    shop = found()
+    shop.up()
+    (tmp_path / "policy.toml").write_text('revision = 0\naccess_control = false\nsuspended = ["sel"]\n')
+    told = shop.bft(
+        "policy", "apply", tmp_path / "policy.toml", "--cluster", shop.directory, code=ExitCode.CONFIGURATION
+    )
+    assert "no operation, query or timer 'sel' to suspend, only order, parse, refund, remind, rules, sell" in told
+
+
 def test_code_that_renames_a_field_does_not_start_and_the_old_code_starts_again(found: Found, code: ShopCode) -> None:
     shop = found()
     shop.up()
@@ -155,14 +204,14 @@ def test_an_override_ends_a_crash_and_shows_in_the_status_and_the_journal_until_
     shop.bft("cluster", "restart", shop.directory, "--together", code=ExitCode.SERVICE)
     shop.bft("cluster", "restart", shop.directory, "--together", "--override")
     assert call(shop, "sell", "item=vase") == "200"
-    assert "at replica 0, 1, 2, 3, the operator has overridden the approval" in findings(shop)
-    assert "which was NEVER APPROVED" in audited(shop, tmp_path, ExitCode.SERVICE)
+    assert "at replicas 0, 1, 2, 3, the operator has overridden the approval" in findings(shop)
+    assert "the members have NOT APPROVED that" in audited(shop, tmp_path, ExitCode.SERVICE)
 
     upgrade(shop)
     assert findings(shop) == ""
     assert "the members approved it afterwards" in audited(shop, tmp_path)
     shown = shop.bft("journal", "show", tmp_path / "archive", "--cluster", shop.directory)
-    assert set(re.findall(rf"replica (\d) .* execute with the release {code_digest(SERVICE)}", shown)) == set("0123")
+    assert set(re.findall(rf"replica (\d) .* executes with the release {code_digest(SERVICE)}", shown)) == set("0123")
     assert not json.loads((shop.replica(0) / "data" / "release.json").read_text())["override"]
 
 

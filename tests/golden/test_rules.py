@@ -33,7 +33,7 @@ NOT_RULES = {
     "execution/call_stack.py": "_STORE_DEPTH",
     "execution/event_log.py": "_MATCHED_BYTES",
     "execution/executor.py": "_REFUSAL_BYTES",
-    "execution/query_answers.py": "_KEPT_BYTES_MAX _OVERHEAD_BYTES _REPEATS _SMALL_QUERY",
+    "execution/query_answers.py": "_SMALL_QUERY _REPEATS_MAX _COUNTED_MAX _COUNT_BYTES",
     "execution/reads.py": "_NEARLY_FULL_MAX",
     "execution/sessions.py": "_STORED_BYTES",
     "execution/trace.py": "OPERATION_BYTES _DIGEST_BYTES _LISTED_BYTES_MAX _KEY_OVERHEAD_BYTES _DELETED",
@@ -60,7 +60,7 @@ UNREACHED = {
     *(RefusalKind.MEMBER_TWICE, RefusalKind.REPLICA_WITHOUT_MEMBER, RefusalKind.TOO_MANY_WATCHES),
     *[kind for kind in RefusalKind if kind.name.startswith("RULE_")],
     *(TypedRefusal.RESULT_MISMATCH, TypedRefusal.ARGUMENT_NOT_ENCODABLE, TypedRefusal.ARGUMENTS_REJECTED),
-    *(TypedRefusal.TOO_MANY_DIGITS, TypedRefusal.NOT_UNICODE),
+    *(TypedRefusal.TOO_MANY_DIGITS, TypedRefusal.NOT_UNICODE, TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE),
 }
 
 

@@ -2008,14 +2008,14 @@ MUTANTS = (
     Mutant(
         "early replies: a service that is not deterministic goes unnoticed",
         _EARLY_REPLIES,
-        "if told != foretold:",
-        "if False:",
+        "if is_same_batch and executed",
+        "if False and executed",
     ),
     Mutant(
         "early replies: another batch counts against the service",
         _EARLY_REPLIES,
-        "if not is_same_batch:",
-        "if False:",
+        "if is_same_batch and executed",
+        "if executed",
     ),
     Mutant(
         "early replies: a backup does not time a stalled batch",
@@ -2930,5 +2930,10 @@ MUTANTS = (
         "if not any(are_queries):",
         "if True:",
     ),
-    Mutant("typed: a later value is stored", "bft/service/values.py", "if self._has_later_choices:", "if False:"),
+    Mutant(
+        "typed: a later value is stored",
+        "bft/service/values.py",
+        "if not self._predicates[version](value):",
+        "if False:",
+    ),
 )

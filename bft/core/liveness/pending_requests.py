@@ -136,9 +136,10 @@ class PendingRequests:
             request_id = request.message.id
             if outcome.seq == seq or self.pool.get(request_id):
                 indexes.setdefault(request_id, index)
-        for answer in executed.answers:  # signed singly, because replicas may differ on them
-            del indexes[answer.client, answer.session, answer.number]
-            send_replies(self._context, (answer,), (0,), view=self._current.view, seq=seq)
+        for request_id, answer in executed.answers.items():
+            del indexes[request_id]
+            if answer is not None:  # signed by itself, because replicas may differ on it
+                send_replies(self._context, (answer,), (0,), view=self._current.view, seq=seq)
         send_replies(self._context, executed.outcomes, indexes.values(), view=self._current.view, seq=seq)
 
     def longest_wait_ns(self, executed: BatchOutcomes) -> int:

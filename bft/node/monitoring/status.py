@@ -110,7 +110,7 @@ class StatusReport:
             "execution": {"active": str(state.in_force.versions), "known": str(state.in_force.known_versions)},
             "runtime": self._software(),
             "release": self.releases.status(),
-            "approved_code": state.in_force.approved_code,
+            "approved_code": self.releases.code_in_force(),
             "service_failures": self.watch.failures(),
             "pid": os.getpid(),
             "uptime_s": round((time.monotonic_ns() - self.started_ns) / 1e9, 3),

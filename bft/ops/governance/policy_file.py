@@ -7,6 +7,7 @@ from bft.config.policy import load_policy
 from bft.errors import ConfigurationError
 from bft.governance.policy import Policy, PolicyChange
 from bft.rules.limits import COMMAND_BYTES_MAX
+from bft.service import ApplicationError
 
 
 async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChange]:
@@ -26,3 +27,18 @@ async def change_from_file(path: Path, admin: Admin) -> tuple[Policy, PolicyChan
     if len(change.encode()) > COMMAND_BYTES_MAX:
         raise ConfigurationError(f"{path}: the difference has more than 128 KiB: apply the policy in several steps")
     return now, change
+
+
+async def check_suspended(change: PolicyChange, admin: Admin) -> None:
+    """Raise ConfigurationError if the change suspends a name that the service lacks, which would stop nothing."""
+    names = [str(rule[1]) for rule in change.added if rule[0] == "suspend"]
+    try:
+        declared = await admin.declarations() if names else {}
+    except ApplicationError:  # a service in bytes declares nothing, and reads `ctx.suspended` itself
+        return
+    known = sorted([*declared.get("operations", ()), *declared.get("timers", ())])
+    if known and (unknown := [name for name in names if name not in known]):
+        raise ConfigurationError(
+            f"nothing was changed: the service has no operation, query or timer {unknown[0]!r} to suspend, only "
+            f"{', '.join(known)}"
+        )

@@ -35,6 +35,7 @@ class ReleaseHistory:
     """All by the releases' digests."""
 
     approved_at: dict[str, Seq] = field(default_factory=dict)  # 0: by the founding, or before a restore
+    last_approved_at: dict[str, Seq] = field(default_factory=dict)
     published_at: dict[str, Seq] = field(default_factory=dict)
     corrections: list[Correction] = field(default_factory=list)
 
@@ -97,7 +98,9 @@ def _note_decision(history: ReleaseHistory, done: JournalOperation) -> None:
             case ["propose" | "approve" | "second", *_]:
                 proposal = PendingCommand.decode(done.result.value)
                 if is_ok(proposal.outcome) and proposal.kind is CommandKind.RELEASE:
-                    history.approved_at.setdefault(ReleaseCommand.decode(proposal.command).code, done.seq)
+                    code = ReleaseCommand.decode(proposal.command).code
+                    history.approved_at.setdefault(code, done.seq)
+                    history.last_approved_at[code] = done.seq
                 elif is_ok(proposal.outcome) and proposal.kind is CommandKind.UPGRADE:
                     history.approved_at.setdefault(UpgradeCommand.decode(proposal.command).code, done.seq)
     history.approved_at.pop("", None)  # an upgrade of the built-in service

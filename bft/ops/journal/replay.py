@@ -182,7 +182,7 @@ def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseCho
     if forged := list(_forgeries(recorded, config)):
         raise JournalDiffers(f"the replicas executed a forgery in {where}", entry.seq, forged)
     approved = run.state.in_force.approved_codes
-    correction = None if choice is None else choice.correction_at(entry.seq, approved[0])
+    correction = None if choice is None else choice.correction_for(run)
     about_code = partial(_about_code, run, approved, correction)
     leaf, record = run.execute(recorded.batch)
     if leaf != entry.encode():
@@ -310,7 +310,7 @@ def _about_code(run: Reexecution, approved: tuple[str, ...], correction: Correct
     else:
         ran += f", but the members had approved {in_force}"
         causes.append(
-            "the replay ran other code: `bft journal releases --out DIR` extracts the approved, for --releases"
+            "the replay ran other code: extract the approved releases with `bft journal releases`, and give --releases"
         )
     if correction is not None and correction.code != runtime.code:
         causes.append(

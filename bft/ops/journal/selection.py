@@ -96,8 +96,8 @@ def items_of(batch: JournalBatch, config: ClusterConfig) -> Iterator[SelectedOpe
         yield SelectedOperation(done, describe(done, config))
     for replica, override in overrides_in(batch, config):
         text = (
-            f"replica {replica} of {config.replicas[replica].member} states that its operator has it execute with the "
-            f"release {override.code} from batch {override.since + 1} on, without an approval"
+            f"replica {replica} of {config.replicas[replica].member} states an override: it executes with "
+            f"the release {override.code} from batch {override.since + 1} on, without an approval"
         )
         yield Note(entry, "override", text)
     for evidence in batch.batch.evidence:

@@ -1,10 +1,12 @@
 """Chooses the release with which a replay executes each stretch of batches, and says whether it was approved."""
 
+from collections import Counter
 from enum import StrEnum
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from bft.config.release import Release, find_release
+from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError
 from bft.ops.journal.releases import Correction, ReleaseHistory
 from bft.ops.reexecution import Reexecution
@@ -18,7 +20,7 @@ class Standing(StrEnum):
     IN_FORCE = "in force"
     APPROVED = "approved for other batches"
     CORRECTION = "an override that was approved afterwards"
-    OVERRIDE = "an override that was never approved"
+    OVERRIDE = "an override that was not approved"
     UNAPPROVED = "never approved"
     UNBOUND = "no release was in force"
 
@@ -44,7 +46,9 @@ class Stretch(NamedTuple):
             case Standing.CORRECTION:
                 return f"{batches}, with which operators overrode {self.in_force}; the members approved it afterwards"
             case Standing.OVERRIDE:
-                return f"{batches}, with which operators overrode {self.in_force}, and which was NEVER APPROVED"
+                return (
+                    f"{batches}, with which operators overrode {self.in_force}, and the members have NOT APPROVED that"
+                )
         return f"{batches}, which was NEVER APPROVED; the approved release was {self.in_force}"
 
 
@@ -61,14 +65,13 @@ class ReleaseChoice:
         self._folder: Final = None if is_trial else folder
         self._installed: Final = installed_release(service)
         self._found: dict[str, Release | None] = {}
-        self._overridden: dict[Correction, str] = {}  # the release that was in force when the correction began
         self.stretches: Final[list[Stretch]] = []
 
     def prepare(self, run: Reexecution) -> None:
         """Give `run` the code for its next batch.  Raises ConfigurationError if there is none."""
         seq = run.seq + 1
         in_force = run.state.in_force.approved_code
-        correction = self.correction_at(seq, in_force)
+        correction = self.correction_for(run)
         wanted = in_force if correction is None else correction.code
         release = self._find(wanted) or self._find(in_force) or self._installed
         if release is None and wanted and not self._is_trial:
@@ -80,10 +83,13 @@ class ReleaseChoice:
         if release is not None:
             self._note(seq, in_force, release, correction, is_bound=run.state.in_force.rules.binds_release)
 
-    def correction_at(self, seq: Seq, in_force: str) -> Correction | None:
-        """The latest override that had begun before this batch, and that no change of the release has ended."""
+    def correction_for(self, run: Reexecution) -> Correction | None:
+        """The latest override that covers the next batch.  Once it is stated, the state tells how long it lasts."""
+        seq = run.seq + 1
+        stated = Counter(run.state.in_force.releases.overrides.values())
+        weak = Quorums.of(len(run.config.replicas)).weak
         for correction in reversed(self._history.corrections):
-            if correction.since < seq and self._overridden.setdefault(correction, in_force) == in_force:
+            if correction.since < seq and (seq <= correction.stated_at or stated[correction.code] >= weak):
                 return correction
         return None
 
@@ -106,6 +112,7 @@ class ReleaseChoice:
         elif in_force == code or (in_force == release.source_digest and not is_bound):
             standing = Standing.IN_FORCE
         elif correction is not None and correction.code == code:
+            is_approved = self._history.last_approved_at.get(code, 0) >= correction.stated_at
             standing = Standing.CORRECTION if is_approved else Standing.OVERRIDE
         else:
             standing = Standing.APPROVED if is_approved else Standing.UNAPPROVED

@@ -25,7 +25,8 @@ def approved_releases(observations: Sequence[Observation], quorums: Quorums) -> 
     reports = [o.get("release") for o in bound if o.get("approved_code") == said[0][0]]
     named = Counter([code for report in reports for code in dict.fromkeys(report["successors"])])
     successors = tuple([code for code, count in named.items() if count >= quorums.weak])
-    return Approved(said[0][0], successors, sum([report["is_published"] for report in reports]) >= quorums.weak)
+    lacking = sum([report["may_execute"] and not report["is_published"] for report in reports])  # others may be behind
+    return Approved(said[0][0], successors, is_published=lacking < quorums.weak)
 
 
 def is_idle_for_release(observation: Observation) -> bool:
@@ -39,7 +40,10 @@ def release_findings(reachable: Sequence[Observation], quorums: Quorums) -> list
     for o in reachable:
         if finding := _of_replica(o):
             replicas_by_finding.setdefault(finding, []).append(str(o.id))
-    found = [f"at replica {', '.join(replicas)}, {finding}" for finding, replicas in replicas_by_finding.items()]
+    found = [
+        f"at {'replica' if len(replicas) == 1 else 'replicas'} {', '.join(replicas)}, {finding}"
+        for finding, replicas in replicas_by_finding.items()
+    ]
     approved = approved_releases(reachable, quorums)
     if approved is None:
         return found

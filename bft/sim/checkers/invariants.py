@@ -50,6 +50,7 @@ from bft.protocol.messages import (
     Complaint,
     Digest,
     Evidence,
+    Outcome,
     Prepare,
     PrePrepare,
     Proposal,
@@ -123,7 +124,8 @@ class Checker(HostObserver):
         self._durable_beyond: list[set[Seq]] = [set() for _ in range(n)]  # proven by the WAL beyond `_durable`
         self._applied: dict[Seq, tuple[bytes, ...]] = {}  # operations that reached the service, in order
         self._operations: dict[bytes, Seq] = {}  # where each was executed
-        self._outcomes: dict[RequestId, tuple[Seq, bytes]] = {}  # where, and the leaf
+        self._outcomes: dict[tuple[RequestId, Seq], tuple[Seq, bytes]] = {}  # where, and the leaf
+        self._queries: set[bytes] = set()  # the digests of the ordered ones
         self._proven = proven = Certificates(n, self._fail)
         self._clock = [(0, 0)]  # seq and agreed time of the operations executed anywhere, ascending
         self._position = [0] * n  # last executed of each replica
@@ -167,6 +169,7 @@ class Checker(HostObserver):
     def begin_epoch(self, before: Checker, begins: Beginning) -> None:
         """The epoch goes on where the one before ended: nothing that was executed there may be executed again."""
         self._operations, self._outcomes = before._operations, before._outcomes
+        self._queries = before._queries
         self.journal = before.journal
         self.time = before.time
         self._clock = before._clock[-1:]
@@ -192,6 +195,8 @@ class Checker(HostObserver):
             self._check_pace()
         if type(event) is Received and (not effects or effects == _ONLY_USEFUL):
             return  # most steps; the next one with an effect would show a wrong position or view
+        for batch in [effect.batch for effect in effects if type(effect) is Executed]:  # its replies may come first
+            self._queries.update([each.digest for each in batch.requests if each.message.kind is RequestKind.QUERY])
         for effect in effects:
             check = self._effects.get(type(effect))
             if check is not None:
@@ -309,7 +314,7 @@ class Checker(HostObserver):
         if host.state.damaged and not core.last_executed:  # the snapshot lacks a block, so the WAL reaches nowhere
             self._recoverable[host.id] = 0
         # Batches that committed after the last batch of an epoch are in the WAL, too, and are never executed.
-        if core.last_executed < self._recoverable[host.id] and not core.is_over:
+        if core.last_executed < self._recoverable[host.id] and not core.is_over and not host.is_unapproved:
             wanted = self._recoverable[host.id]
             self._fail(f"replica {host.id} recovered {core.last_executed}, its WAL and snapshot reach {wanted}")
         seq, root = self._before_crash[host.id]
@@ -339,13 +344,14 @@ class Checker(HostObserver):
         if self.delays is not None:
             self.delays.on_accepted(request)
         is_revoked = request.client in self._members.authority_of(request.client).revoked
-        is_query = request.kind is RequestKind.QUERY  # no state keeps its answer, and the SDK asks again
+        is_query = request.kind is RequestKind.QUERY  # neither the state nor the journal keeps its answer
         if outcome.status is ReplyStatus.RESULT_DISCARDED and (self._options.limits or is_query) and not is_revoked:
             return
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
             self._fail(f"a correct client's {describe(request)} ended in {outcome.status.name}")
-        self.journal.on_accepted(outcome, is_query=is_query)
-        executed = self._outcomes.get(_place(request.id, outcome.seq))
+        if not is_query:
+            self.journal.on_accepted(outcome)
+        executed = self._outcomes.get(self._place_of(outcome))
         if not accepted.replies:
             self.coverage.note("accepted early")
             self.early.on_accepted(outcome)
@@ -392,6 +398,8 @@ class Checker(HostObserver):
         self._executors.setdefault(seq, set()).add(host.id)
         if known != digest:
             self._fail(f"replica {host.id} executed {digest[:4].hex()} at {seq}, another {known[:4].hex()}")
+        if host.is_unapproved:
+            self._fail(f"replica {host.id} executed batch {seq} with a release that is not approved")
         if not all(self._registry.is_genuine(request) for request in effect.batch.requests):
             self._fail(f"replica {host.id} executed a request at {seq} that its client never signed")
         for evidence in effect.batch.evidence:
@@ -473,9 +481,14 @@ class Checker(HostObserver):
         outcome = reply.outcome
         self.governance.on_executed(outcome)
         self.early.on_reply(outcome)
-        request = _place((outcome.client, outcome.session, outcome.number), outcome.seq)
+        request = self._place_of(outcome)
         if self._outcomes.setdefault(request, (outcome.seq, outcome.leaf))[1] != outcome.leaf:
             self._fail(f"replica {host.id} answers request {outcome.number} otherwise than before, or than another")
+
+    def _place_of(self, outcome: Outcome) -> tuple[RequestId, Seq]:
+        """The key of an outcome.  A query, or a registration whose session was closed long ago, may have several."""
+        may_recur = not outcome.session or outcome.request_digest in self._queries
+        return (outcome.client, outcome.session, outcome.number), outcome.seq if may_recur else 0
 
     def _on_evidence(self, host: Host, effect: EvidenceFound) -> None:
         self.coverage.on_effect(effect)
@@ -579,9 +592,3 @@ def _own_statements(record: Record, replica: ReplicaId) -> list[Authenticated[An
         case _:
             said = []
     return [statement for statement in said if statement.message.replica == replica]
-
-
-def _place(request: RequestId, seq: Seq) -> RequestId:
-    """The key of an outcome: a registration whose session was closed long ago may be executed anew."""
-    client, session, number = request
-    return client, session or -seq, number

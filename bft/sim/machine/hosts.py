@@ -136,6 +136,7 @@ class Host:
         self.has_wrong_code = False  # which is not deterministic
         self.had_wrong_code = False  # at any time, so that its WAL may have votes for wrong states
         self.stopped = False  # for good
+        self.is_unapproved = False  # its release; changes with the next start
         self.old_code = replica in options.old_code  # knows version 1 alone; changes with the next start
         self.after_late_vote: list[Callable[[], None]] = []  # each is called once, when such a vote has left
         self._options = options
@@ -189,6 +190,8 @@ class Host:
             old_code=self.old_code,
             has_ballast=self._options.ballast,
         )
+        if self._options.unapproved:
+            self.state.bind_release(is_approved=not self.is_unapproved)
         if self.has_wrong_code:
             self.install_wrong_code()
         self.is_serving = self.paused = self.is_outdated = False

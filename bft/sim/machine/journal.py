@@ -10,7 +10,7 @@ from bft.journal.kept import UnprovenSegment
 from bft.journal.notes import read_note
 from bft.journal.records import NewOutcome, decode_record
 from bft.journal.segments import Segments
-from bft.protocol.messages import Digest, Outcome, ReplyStatus, Seq
+from bft.protocol.messages import Digest, Outcome, Seq
 from bft.rounds.ports import JournalPorts
 from bft.sim.signatures.symbolic import symbolic_replica
 from bft_crypto.digests import sha256, tagged
@@ -137,7 +137,7 @@ class JournalChecker:
         self._journal = MemoryJournal()
         self._segments = Segments(self._journal, interval)
         self._roots: dict[int, Digest] = {}
-        self._acknowledged: list[tuple[Outcome, bool]] = []
+        self._acknowledged: list[Outcome] = []
         self.may_have_gaps = False  # a correct replica has lost a segment, and may have been the last to have it
 
     def on_sealed(self, replica: int, first: Seq, content: bytes, executed: Mapping[Seq, Digest]) -> None:
@@ -164,12 +164,12 @@ class JournalChecker:
         if self._roots.setdefault(size, root) != root:
             self.fail(f"replica {replica} has a second history of the first {size} batches")
 
-    def on_accepted(self, outcome: Outcome, *, is_query: bool) -> None:
-        self._acknowledged.append((outcome, is_query))
+    def on_accepted(self, outcome: Outcome) -> None:
+        self._acknowledged.append(outcome)
 
     @property
     def acknowledged_until(self) -> Seq:
-        return max([outcome.seq for outcome, _ in self._acknowledged], default=0)
+        return max([outcome.seq for outcome in self._acknowledged], default=0)
 
     def lacking(self, journals: Sequence[MemoryJournal], size: int) -> str:
         """What the correct replicas still have to fetch of the first `size` batches; empty if nothing."""
@@ -183,13 +183,10 @@ class JournalChecker:
         return ""
 
     def check_results(self) -> None:
-        """Every acknowledged result is in the journal, as far as that is sealed.  A query's request is enough."""
-        for outcome, is_query in self._acknowledged:
+        """Every acknowledged result is in the journal, as far as that is sealed."""
+        for outcome in self._acknowledged:
             if outcome.seq and self._segments.first_of(outcome.seq) in self._journal.sealed:
                 record = decode_record(self._segments.record(outcome.seq)[1])
                 found = zip(map(sha256, record.requests), record.outcomes, strict=True)
-                allowed = [NewOutcome(outcome.status, outcome.name, outcome.results)]
-                if is_query:
-                    allowed.append(NewOutcome(ReplyStatus.RESULT_DISCARDED, outcome.name, ()))
-                if not any(digest == outcome.request_digest and recorded in allowed for digest, recorded in found):
+                if (outcome.request_digest, NewOutcome(outcome.status, outcome.name, outcome.results)) not in found:
                     self.fail(f"the journal lacks a result that was acknowledged at {outcome.seq}")

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Sequence
 
 from bft.execution.operations import Operations
+from bft.execution.own_release import OwnRelease
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.state_fetch import StateFetch
 from bft.execution.workspace import Workspace
@@ -15,6 +16,7 @@ from bft.governance.versions import FIRST, Versions
 from bft.invariants import invariant
 from bft.kv import KeyValue
 from bft.protocol.messages import Seq
+from bft.rules.limits import CODE_DIGITS
 from bft.rules.versions import NEWEST
 from bft.service.results import encode_ok
 from bft.sim.machine import ballast
@@ -27,6 +29,8 @@ from bft.state.snapshot import Snapshot, named_blocks
 from bft.state.store import Store
 from bft.state.transfer import TOP
 
+_APPROVED = "a" * CODE_DIGITS
+_NOT_APPROVED = "b" * CODE_DIGITS
 UPGRADED = Versions(NEWEST, 2)  # the versions after a simulated upgrade
 _DONE = encode_ok(b"")
 
@@ -136,6 +140,11 @@ class ObservedState(ReplicatedState):
         self.set_initial_versions(versions)
         self.damaged = False  # in this life of the replica
         self.stray_value = b""  # code that is not deterministic writes this with each batch; empty: the code is right
+
+    def bind_release(self, *, is_approved: bool) -> None:
+        """Begin as a cluster whose founding has named a release, and run that release or another one."""
+        self.set_initial_versions(self.in_force.versions, _APPROVED)
+        self.in_force.use_release(OwnRelease(_APPROVED if is_approved else _NOT_APPROVED))
 
     def pass_time(self, *, seq: int, time_ns: int) -> None:
         super().pass_time(seq=seq, time_ns=time_ns)

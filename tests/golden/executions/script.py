@@ -124,8 +124,7 @@ class Script:
         seq = self.execution.last_executed + 1
         executed = self.execution.execute(batch)
         outcomes = executed.outcomes
-        answers = {answer.request_digest: answer for answer in executed.answers}
-        self.outcomes = tuple([answers.get(outcome.request_digest, outcome) for outcome in outcomes])
+        self.outcomes = tuple([executed.answers.get((o.client, o.session, o.number)) or o for o in outcomes])
         self.surplus = sum([surplus for _, surplus in executed.surpluses])
         for name in NAMES:
             for outcome in outcomes:

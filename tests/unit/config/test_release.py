@@ -11,7 +11,7 @@ import msgpack
 import pytest
 
 from bft.config.release import Release, find_release
-from bft.config.release_import import loaded
+from bft.config.release_import import LoadedService, loaded
 from bft.config.runtime import runtime_of
 from bft.governance.releases import encode_files
 from bft.rules.limits import RELEASE_BYTES_MAX
@@ -53,6 +53,19 @@ def fee() -> object:
 def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.syspath_prepend(write(tmp_path / "installed", FILES))
     return tmp_path / "installed"
+
+
+def test_under_version_1_of_execution_a_module_finds_the_files_beside_it_as_with_0_1(tmp_path, monkeypatch):
+    source = BANK.replace("from mint.rules.fees import FEE", "").replace(
+        'FEE, files("mint").joinpath("rate.txt").read_text(),', ""
+    )
+    monkeypatch.syspath_prepend(write(tmp_path, {"lone.py": source, "rate.txt": "19"}))
+    code = LoadedService("lone:Bank", in_place=True)
+    try:
+        assert vars(code.cls)["fee"](None) == "19"
+        assert "make the service a package" in code.objections[0]
+    finally:
+        code.close()
 
 
 def test_the_built_in_service_has_no_release():

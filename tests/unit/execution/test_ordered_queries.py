@@ -53,8 +53,7 @@ def query(number: int, *operations: bytes) -> Authenticated[Request]:
 
 def sent(executed: BatchOutcomes) -> tuple[Outcome, ...]:
     """What the clients get."""
-    answers = {answer.request_digest: answer for answer in executed.answers}
-    return tuple([answers.get(outcome.request_digest, outcome) for outcome in executed.outcomes])
+    return tuple([executed.answers.get((o.client, o.session, o.number)) or o for o in executed.outcomes])
 
 
 def told(executor: BatchExecutor, *requests: Authenticated[Request]) -> list[bytes | str]:
@@ -80,12 +79,12 @@ def test_the_context_of_an_ordered_query_has_no_way_to_write(attempt):
     assert told(executor_of(Evaluating()), query(1, attempt)) == ["internal"]
 
 
-def test_an_ordered_query_and_its_dry_run_see_the_earlier_writes_of_the_batch():
+def test_an_ordered_query_sees_the_writes_of_its_batch_and_gets_no_early_reply():
     executor = executor_of(kv.KeyValue())
     get, others = kv.encode_get(b"a"), (kv.encode_status(), kv.encode_events(1))
     ordered = batch(operation(1, kv.encode_put(b"a", b"new")), query(2, get), query(3, *others), operation(4, *others))
     foretold, outcomes = executor.dry_run(ordered), sent(executor.execute(ordered))
-    assert len(foretold) >= 2
+    assert len(foretold) == 1
     assert foretold == outcomes[: len(foretold)]
     assert outcomes[2].results == outcomes[3].results
     assert b"new" in outcomes[1].results[0]
@@ -97,7 +96,7 @@ def test_an_ordered_query_and_its_dry_run_see_the_earlier_writes_of_the_batch():
 )
 def test_an_ordered_query_has_the_limits_and_the_cost_of_a_call(expensive):
     asked, called = [executor_of(Evaluating()).execute(batch(make(1, *[expensive] * 9))) for make in (query, operation)]
-    assert asked.answers[0].results == called.outcomes[0].results
+    assert sent(asked)[0].results == called.outcomes[0].results
     assert asked.surpluses == called.surpluses
 
 
@@ -143,7 +142,7 @@ def test_neither_the_result_nor_the_cost_of_a_query_enters_the_state_or_the_jour
     executors = [executor_of(Moody(mood)) for mood in (-1, 1, 2, 1_000_000)]
     ordered = batch(ask(1, FEEL, FEEL), ask(2, FEEL), operation(3, COUNT, FEEL, COUNT), operation(4, FEEL, COUNT))
     executed = [executor.execute(ordered) for executor in executors]
-    assert len({each.answers[0].results for each in executed}) == len(executors)
+    assert len({sent(each)[0].results for each in executed}) == len(executors)
     assert len({each.outcomes for each in executed}) == len({executor.checkpoint() for executor in executors}) == 1
 
 
@@ -157,7 +156,9 @@ def test_the_queries_of_a_batch_take_a_bounded_time_and_a_small_one_is_still_ans
     executor = executor_of(Evaluating())
     expensive = b"ctx.store.charge(%d)" % (OPERATION_WORK_MAX - 1000)
     executed = executor.execute(batch(*[query(number, expensive) for number in range(1, 9)]))
-    assert [answer.status for answer in executed.answers] == [ReplyStatus.EXECUTED] + [ReplyStatus.RESULT_DISCARDED] * 7
+    assert [answer is not None for answer in executed.answers.values()] == [True] + [False] * 7
+    assert executor.last_reply(query(8, expensive)).status is ReplyStatus.EXECUTED  # once the client asks again
+    assert executor.last_reply(query(8, b"b'another query with this number'")).results == ()
     budget = QueryBudget(0)
     budget.spend("north/", 10 * SMALL)
     assert (budget.admits("north/"), budget.admits("south/")) == (False, True)

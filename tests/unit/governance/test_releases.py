@@ -158,7 +158,6 @@ def test_approving_the_release_in_force_again_withdraws_its_successors():
     cluster = running(NEW)
     approve(cluster, NEW)
     approve(cluster, OLD, command_for(OLD, Shop, NOW))
-    say(cluster, Runs(OLD.digest, NOW).encode(), "r1", "r2", "r3")
     assert (cluster.state.in_force.approved_codes, cluster.executor.may_execute) == ((OLD.digest,), False)
 
 

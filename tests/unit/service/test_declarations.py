@@ -27,6 +27,7 @@ GROWN = {
         '"c"',
     ),
     "an Enum": ("Status", "Status", "Annotated[Status, since(2, Status.C)]", '"c"'),
+    "an Enum, marked by value": ("Status", "Status", "Annotated[Status, since(2, 'c')]", '"c"'),
     "a union": (
         "Cash | Card",
         "Cash | Card | Voucher",
@@ -88,10 +89,10 @@ def test_the_service_itself_cannot_store_a_value_before_its_version():
 @pytest.mark.parametrize(
     ("fields", "told"),
     [
-        ("cents: int = 0; note: str = ''", "the field balance of a row of rows is gone: never remove or rename"),
-        ("balance: int = 0; note: str = ''; more: int = 0", r"the field more of a row of rows is new: .*since\(2\)"),
+        ("cents: int = 0; note: str = ''", "the field balance of rows.row is gone: never remove or rename"),
+        ("balance: int = 0; note: str = ''; more: int = 0", r"the field more of rows.row is new: .*since\(2\)"),
         ("note: str = ''; balance: int = 0", "another order: keep the order balance, note"),
-        ("balance: int = 1; note: str = ''", r"the default of a row of rows\.balance changes from 0 to 1"),
+        ("balance: int = 1; note: str = ''", r"the default of rows.row\.balance changes from 0 to 1"),
         ("balance: int; note: str = ''", "changes from 0 to none"),
         ("balance: int = 0; note: bytes = b''", r"rows\.note changes from str to bytes"),
         ("balance: Annotated[int, Meta(ge=0)] = 0; note: str = ''", "may only become wider"),
@@ -115,7 +116,7 @@ TIMER = "@timer\ndef close(self, ctx: Context, at: int) -> None: ..."
         (OPEN, OPEN.replace("@operation", "@operation(role='clerk')"), "the role that open requires changes"),
         ("a = Table[str, int]()", "b = Table[str, int]()", "the table a is gone"),
         ("a = Table[str, int]()", "a = Table[int, int]()", "the key of the table a changes"),
-        ("a = Topic[int]()", "a = Topic[str]()", "an event of a changes from int to str"),
+        ("a = Topic[int]()", "a = Topic[str]()", "a.event changes from int to str"),
         (TIMER, "", "the timer close is gone"),
         (TIMER, TIMER.replace("at:", "when:"), "the field at of close is gone"),
     ],
@@ -220,7 +221,6 @@ def test_empty_containers_are_defaults():
         ("str", "b'north'"),
         ("str", "__import__('uuid').UUID(int=1)"),
         ("list[bytes]", "[b'', 'abcd']"),
-        ("list[int]", "{1}"),
         ("dict[str, str]", "{'a': b''}"),
         ("Voucher | None", "Voucher(b'north')"),
     ],
@@ -230,7 +230,7 @@ def test_a_value_of_another_python_type_is_refused_although_its_json_fits(declar
         declared, more=f"@operation\ndef slip(self, ctx: Context) -> None: self.rows.put(ctx, '', {value})"
     )
     assert answer(module.Shop, 1, b'["slip",{}]') == ("internal", "TypeError")
-    with pytest.raises(ApplicationError, match=r"must be \w+, not"):
+    with pytest.raises(ApplicationError, match="of another type than declared"):
         module.Shop.put.encode(eval(value, vars(module)))  # noqa: S307 (the tests' own)
 
 

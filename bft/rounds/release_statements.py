@@ -1,0 +1,100 @@
+"""What replicas tell each other about releases, each time in a READY: see `bft.governance.releases`.
+
+A replica says that it runs a successor, or that its operator has overridden the approval, until the state records it.
+
+A replica that was down while its release was approved does not know of the approval.  It would have to wait for the
+next stable checkpoint, which may need its own vote.  So it asks its peers.  If f + 1 of them say that their states
+approve the release, one of them is correct, and the replica executes the batches up to there.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from bft.core.events import Instant
+from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
+from bft.governance.releases import IsApproved, subject_of
+from bft.governance.roll_call import Spans
+from bft.protocol.messages import Authenticated, ReplicaId, Request, Seq
+from bft.rounds.outgoing import Outgoing
+from bft.rounds.ports import Process
+
+
+class ReleaseStatements:
+    """Does nothing for the built-in service.  `submit` has a statement from that replica ordered."""
+
+    def __init__(
+        self,
+        core: Replica,
+        executor: BatchExecutor,
+        outgoing: Outgoing,
+        process: Process,
+        submit: Callable[[ReplicaId, Authenticated[Request]], None],
+    ) -> None:
+        self._core: Final = core
+        self._executor: Final = executor
+        self._in_force: Final = executor.state.in_force
+        self._outgoing: Final = outgoing
+        self._process: Final = process
+        self._submit: Final = submit
+        self._repeat_ns: Final = executor.parameters.thresholds.roll_call_repeat_ns
+        self._said: tuple[bytes, int] | None = None  # the latest subject, and when to repeat it
+        self._paused_until_ns: dict[tuple[ReplicaId, bool], int] = {}  # for each peer's questions, and its statements
+        self._approved_at: dict[ReplicaId, Seq] = {}  # by the word of each peer
+
+    def say_if_due(self, now_ns: int) -> int | None:
+        """Returns when to call again; times are monotonic."""
+        core, in_force = self._core, self._in_force
+        if not in_force.own.code:
+            return None
+        if in_force.may_execute:
+            self._approved_at.clear()
+            subject = in_force.statement_due(self._process.key) if core.readable else None
+        else:
+            subject = IsApproved(in_force.own.code, 0).encode()
+        if subject is None:
+            self._said = None
+            return None
+        if self._said is None or self._said[0] != subject or self._said[1] <= now_ns:
+            self._said = subject, now_ns + self._repeat_ns
+            statement = self._process.sign_statement(subject)
+            peers = [peer for peer in range(core.quorums.n) if peer != core.id]
+            self._outgoing.send(peers, statement)
+            if in_force.may_execute:
+                self._submit(core.id, statement)
+        return self._said[1]
+
+    def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now: Instant) -> None:
+        """Take a peer's READY about a release.  A backup waits for it as for a client's request, if it would count."""
+        subject = subject_of(statement.message)
+        if not isinstance(subject, IsApproved):
+            spans = Spans.of(self._executor.parameters)
+            is_news = self._executor.admin_commands.is_news_of_release(statement.message, now.wall_ns, spans)
+            if is_news and self._takes(sender, now.monotonic_ns, is_question=False):
+                self._submit(sender, statement)
+        elif subject.seq:
+            self._on_answer(sender, subject)
+        elif self._approves(subject.code) and self._takes(sender, now.monotonic_ns, is_question=True):
+            answer = IsApproved(subject.code, self._core.last_executed)
+            self._outgoing.send([sender], self._process.sign_statement(answer.encode()))
+
+    def _approves(self, code: str) -> bool:
+        in_force = self._in_force
+        is_sound = self._core.last_executed > 0 and not self._core.repairing
+        return is_sound and in_force.is_bound and code in in_force.approved_codes
+
+    def _takes(self, sender: ReplicaId, now_ns: int, *, is_question: bool) -> bool:
+        """A peer can make up any number of statements, so each is followed by a pause."""
+        if now_ns < self._paused_until_ns.get((sender, is_question), 0):
+            return False
+        self._paused_until_ns[sender, is_question] = now_ns + self._repeat_ns // 2
+        return True
+
+    def _on_answer(self, sender: ReplicaId, answer: IsApproved) -> None:
+        own, weak = self._in_force.own, self._core.quorums.weak
+        if self._in_force.may_execute or answer.code != own.code:
+            return
+        self._approved_at[sender] = answer.seq
+        if len(self._approved_at) >= weak:
+            vouched_for = sorted(self._approved_at.values(), reverse=True)[weak - 1]
+            self._in_force.use_release(own._replace(approved_at=max(own.approved_at, vouched_for)))

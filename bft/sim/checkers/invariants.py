@@ -195,12 +195,7 @@ class Checker(HostObserver):
             self._check_pace()
         if type(event) is Received and (not effects or effects == _ONLY_USEFUL):
             return  # most steps; the next one with an effect would show a wrong position or view
-        for batch in [effect.batch for effect in effects if type(effect) is Executed]:  # its replies may come first
-            self._queries.update([each.digest for each in batch.requests if each.message.kind is RequestKind.QUERY])
-        for effect in effects:
-            check = self._effects.get(type(effect))
-            if check is not None:
-                check(host, effect)
+        self._check_effects(host, effects)
         if self.delays is not None:
             self.delays.on_step(host.id, effects, view=self._view[host.id])
         if self._doubtful:
@@ -215,6 +210,14 @@ class Checker(HostObserver):
         if view < self._view[replica]:
             self._fail(f"replica {replica} went back from view {self._view[replica]} to {view}")
         self._view[replica] = view
+
+    def _check_effects(self, host: Host, effects: list[Effect]) -> None:
+        for batch in [effect.batch for effect in effects if type(effect) is Executed]:  # its replies may come first
+            self._queries.update([each.digest for each in batch.requests if each.message.kind is RequestKind.QUERY])
+        for effect in effects:
+            check = self._effects.get(type(effect))
+            if check is not None:
+                check(host, effect)
 
     def _check_pace(self) -> None:
         """End a run that is in a livelock; a run that is merely slow ends at the liveness timeout."""

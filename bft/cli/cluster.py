@@ -331,6 +331,7 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
     from bft.cli.output import print_json, print_table
     from bft.ops.status.health import cluster_status
     from bft.ops.status.observation import open_present
+    from bft.ops.status.service import migration_notes
     from bft_crypto.names import OWNER
 
     condition = cluster_status(open_present(directory, identity))
@@ -346,7 +347,7 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
                 cells.insert(1, row["member"])
         print_table(columns, rows)
         click.echo(f"cluster {condition['cluster']} {condition['summary']}")
-        for finding in condition["findings"]:
+        for finding in [*condition["findings"], *migration_notes(condition["service"])]:
             click.echo(f"  {current_hints().complete(finding)}")
     return ExitCode.OK if condition["progress"] else ExitCode.UNAVAILABLE
 

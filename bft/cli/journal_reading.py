@@ -119,6 +119,7 @@ def _document(item: "Item") -> dict[str, Any]:
         "number": done.request.number,
         "name": told.name,
         "arguments": told.arguments,
+        "user": told.user or None,
         "result": told.result,
         "error": refusal and {"code": refusal.code, "message": refusal.message},
         "events": [_event(event) for event in done.events],

@@ -244,7 +244,7 @@ class Client(KeyValueClient):
         self._connection.check_open()
         return loop
 
-    def service(self, service: type[S], *, timeout: float | timedelta | None = None) -> S:
+    def service(self, service: type[S], *, user: str | None = None, timeout: float | timedelta | None = None) -> S:
         """The cluster's typed service: each of its operations is a coroutine, and each topic has `subscribe`.
 
         Example::
@@ -255,9 +255,10 @@ class Client(KeyValueClient):
             receipt = await ledger.entries.receipt(event.offset)  # as `event_receipt`
 
         ``timeout`` is for each call.  An operation raises the errors of `call`; ApplicationError has the code
-        ``bad_argument`` for an argument that does not have its declared type.
+        ``bad_argument`` for an argument that does not have its declared type.  With ``user`` the calls are made for
+        that person of the client's member, which requires the role ``act-for-users``.
         """
-        typed: S = stand_in(service, partial(RemoteOperation, self, timeout), partial(RemoteTopic, self, timeout))
+        typed: S = stand_in(service, partial(RemoteOperation, self, timeout, user), partial(RemoteTopic, self, timeout))
         return typed
 
     @property

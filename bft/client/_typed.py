@@ -12,6 +12,7 @@ from bft.proofs.receipt import Receipt
 from bft.service.events import ServiceEvent
 from bft.service.topics import Topic, TopicEvent
 from bft.service.typed import Operation
+from bft.service.users import for_user
 
 T = TypeVar("T")
 
@@ -36,11 +37,16 @@ class _Client(Protocol):
 class RemoteOperation(Generic[T]):
     """See `bft.service.typed.BoundOperation`."""
 
-    def __init__(self, client: _Client, timeout: float | timedelta | None, operation: Operation[Any, ..., T]) -> None:
+    def __init__(
+        self, client: _Client, timeout: float | timedelta | None, user: str | None, operation: Operation[Any, ..., T]
+    ) -> None:
         self._client = client
         self._timeout = timeout
         self._operation = operation
-        self.encode = operation.encode
+        self._user = user
+
+    def encode(self, /, *arguments: Any, **named: Any) -> bytes:
+        return for_user(self._operation.encode(*arguments, **named), self._user)
 
     async def __call__(self, /, *arguments: Any, **named: Any) -> T:
         send = self._client.query if self._operation.is_query else self._client.call

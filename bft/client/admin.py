@@ -192,9 +192,9 @@ class Admin:
 
         Raises InvalidArgument if the release is larger than the cluster's requests may be.
 
-        >>> await admin.publish(b"")  # doctest: +IGNORE_EXCEPTION_DETAIL
-        Traceback (most recent call last):
-        bft.errors.ApplicationError: this cluster has no release to replace: its service is built in
+        >>> async def publish_installed() -> None:
+        ...     from bft.config.release import find_release
+        ...     await admin.publish(find_release(client.cluster.service).encode())
         """
         try:
             await self._decide("publish", files)

@@ -170,9 +170,11 @@ class SyncClient:
         """As `bft.Client.with_receipt`."""
         return SyncReceiptClient(self._client.with_receipt, self._run)
 
-    def service(self, service: type[S], *, timeout: float | timedelta | None = None) -> type[S]:
+    def service(
+        self, service: type[S], *, user: str | None = None, timeout: float | timedelta | None = None
+    ) -> type[S]:
         """As `bft.Client.service`; each operation waits for its result."""
-        remote = vars(self._client.service(service, timeout=timeout))
+        remote = vars(self._client.service(service, user=user, timeout=timeout))
 
         def subscribe(name: str, key: str | None = None, *, offset: int | None = None) -> Iterator[object]:
             return self._iterate(remote[name].subscribe(key, offset=offset))

@@ -11,6 +11,7 @@ from bft.protocol.samples import SAMPLES_MAX, Sample
 from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX
 
 CERTIFICATES_MAX: Final = 16  # of a member
+DECLARED_MAX: Final = 200  # operations, and likewise tables
 _QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
 _NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no blanks, so that a faulty replica cannot pass a sentence off as a name
 
@@ -44,6 +45,32 @@ class ReleaseStatus(TypedDict):
     is_published: bool  # the journal contains the release in force
     successors: list[str]  # approved releases that wait for a quorum to run them
     objection: str  # why version 2 of execution refuses the replica's code, or why it cannot take effect
+
+
+class OperationCounts(TypedDict):
+    """Since the replica's start.  The calls include the refusals."""
+
+    calls: int
+    refusals: int
+
+
+class MigrationStatus(TypedDict):
+    """See `bft.service.migrations.Report`."""
+
+    version: int
+    is_complete: bool
+    rows_done: int
+    rows_left: int
+    duplicates: int
+    failing_key: str
+
+
+class ServiceStatus(TypedDict):
+    """A typed service."""
+
+    version: int
+    operations: Annotated[dict[Name, OperationCounts], Meta(max_length=DECLARED_MAX)]
+    migrations: Annotated[dict[Name, MigrationStatus], Meta(max_length=DECLARED_MAX)]  # by table
 
 
 class Failures(TypedDict):
@@ -172,6 +199,7 @@ class EssentialStatus(TypedDict):
     runtime: Software | None
     release: ReleaseStatus | None
     approved_code: str
+    service: ServiceStatus | None
     service_failures: Annotated[list[Failures], Meta(max_length=8)]
     time: float
     view: int

@@ -248,24 +248,24 @@ class AgreedClock:
 
     def due_in_ns(self) -> int | None:
         """As primary with no batch in flight, how long until the service needs an empty batch; None: never."""
-        due_ns = self._due_ns
-        if due_ns is None or not self.hears_quorum():  # no timer while the clock stands still
+        if self._due_ns(0) is None or not self.hears_quorum():  # no timer while the clock stands still
             return None
-        return max(0, due_ns - self.propose_ns())
+        reading_ns = self.propose_ns()
+        return max(0, (self._due_ns(self._context.wall_ns - reading_ns) or 0) - reading_ns)
 
     def is_due(self, batch: Batch, log: MessageLog) -> bool:
         """Whether the service needs another primary's batch even if the batch is empty.
 
         The gap holds among batches in flight too, so that a faulty primary cannot fill the window with empty batches.
         """
-        due_ns = self._due_ns
+        due_ns = self._due_ns(batch.time_ns - batch.clock_ns)
         if due_ns is None or batch.clock_ns < due_ns:
             return False
         in_flight = [slot.batch for slot in log.beyond(self._execution.last_executed) if slot.batch is not None]
         return all(abs(batch.clock_ns - other.clock_ns) >= _EMPTY_BATCH_GAP_NS for other in in_flight)
 
-    @property
-    def _due_ns(self) -> int | None:
+    def _due_ns(self, lead_ns: int) -> int | None:
         """The first reading that is worth an empty batch; the gap paces a service that always has work."""
         executor = self._execution.executor
-        return None if executor.due_ns is None else max(executor.due_ns, executor.time_ns + _EMPTY_BATCH_GAP_NS)
+        due_ns = executor.due_ns_at(lead_ns)
+        return None if due_ns is None else max(due_ns, executor.time_ns + _EMPTY_BATCH_GAP_NS)

@@ -137,9 +137,11 @@ class Executor(Protocol):
         """The tenant whose session the request names; None if the request's client has no such session."""
         ...
 
-    @property
-    def due_ns(self) -> int | None:
-        """The reading of the agreed clock from which time alone changes the state; None: never."""
+    def due_ns_at(self, lead_ns: int) -> int | None:
+        """The reading of the agreed clock from which time alone changes the state; None: never.
+
+        A timer may wait for a date, so that depends on `lead_ns`: how far the wall clock is ahead of the agreed clock.
+        """
         ...
 
     @property

@@ -88,7 +88,7 @@ class BatchExecutor:
         seq = self.last_executed + 1
         self.time_ns, self.wall_ns = self._times_of(batch)
         self.last_executed = seq
-        self.state.pass_time(seq=seq, time_ns=self.time_ns)
+        self.state.pass_time(seq=seq, time_ns=self.time_ns, now_ns=self._now_with(self.wall_ns))
         if tracer := self._tracer:
             tracer.end_step()
         self._disk_costs = [] if with_disk_costs else None
@@ -199,6 +199,10 @@ class BatchExecutor:
         """The agreed clock and the wall clock while the next batch is executed."""
         return max(self.time_ns + 1, batch.clock_ns), batch.time_ns or self.wall_ns
 
+    def _now_with(self, wall_ns: int) -> int:
+        """The calendar's time in a batch with this wall clock.  Version 1 of execution has no record for it."""
+        return max(self.state.position.now_ns, wall_ns) if self.state.in_force.rules.has_calendar else wall_ns
+
     def dry_run(self, batch: Batch) -> tuple[Outcome, ...]:
         """The first outcomes that `execute` would return now; changes nothing.
 
@@ -206,9 +210,10 @@ class BatchExecutor:
         for the dry run, which costs no more than a few small requests, whatever the batch holds.
         """
         seq, (time_ns, wall_ns), limits = self.last_executed + 1, self._times_of(batch), self._parameters
-        if not self.may_execute or (self.due_ns is not None and self.due_ns <= time_ns):
+        due_ns = self.due_ns_at(wall_ns - time_ns)
+        if not self.may_execute or (due_ns is not None and due_ns <= time_ns):
             return ()
-        dry_run, budget = self.state.operations.scratch(), min(limits.batch_cost_max, SMALL)
+        dry_run, budget = self.state.operations.scratch(self._now_with(wall_ns)), min(limits.batch_cost_max, SMALL)
         sessions: dict[SessionId, Session] = {}  # copies
         outcomes: list[Outcome] = []
         for request in batch.requests:
@@ -328,10 +333,9 @@ class BatchExecutor:
     def _session_of(self, request: Request) -> Session | None:
         return None if request.kind is RequestKind.REGISTER else self.sessions.find(request)
 
-    @property
-    def due_ns(self) -> int | None:
-        """The reading of the agreed clock from which time alone changes the state; None: never."""
-        return self.state.timers.due_ns
+    def due_ns_at(self, lead_ns: int) -> int | None:
+        """See `ServiceTimers.due_ns_at`."""
+        return self.state.timers.due_ns_at(lead_ns)
 
     @property
     def journal_due_ns(self) -> int | None:
@@ -356,6 +360,8 @@ class BatchExecutor:
         self.sessions.flush(self.state.records)
         self.journal.flush(self.state.records)
         self.state.records.put(SystemRecord.WALL_CLOCK, self.wall_ns.to_bytes(8, "big"))
+        now_ns = self.state.position.now_ns
+        self.state.records.put(SystemRecord.LATEST_WALL_CLOCK, now_ns.to_bytes(8) if now_ns > self.wall_ns else None)
         self.state.records.put(SystemRecord.AGREED_CLOCK, self.time_ns.to_bytes(8, "big"))
 
     def adopt(self, seq: Seq) -> None:
@@ -364,6 +370,8 @@ class BatchExecutor:
         wall = self.state.records.get(SystemRecord.WALL_CLOCK) or b""
         clock = self.state.records.get(SystemRecord.AGREED_CLOCK) or b""
         self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
+        latest = self.state.records.get(SystemRecord.LATEST_WALL_CLOCK)
+        self.state.position.now_ns = int.from_bytes(latest or wall)
         self.sessions.load(self.state.records)
         self.convictions.load(self.state.records)
         self.admin_commands.load()

@@ -37,9 +37,12 @@ class Operations:
         self._calls: Final = workspace.calls
         self._keys: Final = workspace.keys
 
-    def scratch(self) -> Self:
-        """Return the operations of a dry run, whose changes reach neither this state nor the disk."""
-        return type(self)(self._workspace.scratch(), is_dry_run=True)
+    def scratch(self, now_ns: int | None = None) -> Self:
+        """Return the operations of a dry run at this date, whose changes reach neither this state nor the disk."""
+        workspace = self._workspace.scratch()
+        if now_ns is not None:
+            workspace.position.now_ns = now_ns
+        return type(self)(workspace, is_dry_run=True)
 
     @property
     def is_exact(self) -> bool:
@@ -113,6 +116,8 @@ class Operations:
             if verdict is _UNDO_FOR_SPACE:
                 workspace.note_refusal()
             allowed.spend(keys.work, (operation,), len(result))
+            if not self._is_dry_run:
+                self._calls.count(operation, result)
             position.offset += not is_query
             results.append(result)
         keys.work_max = OPERATION_WORK_MAX

@@ -28,6 +28,7 @@ class Position:
     seq: int = 0
     time_ns: int = 0  # on the agreed clock
     lost_offsets: range = range(0)  # see `ReadContext.lost_offsets`
+    now_ns: int = 0  # see `ReadContext.now`; the executor keeps it in records of its own
 
     @property
     def next_offset(self) -> int:
@@ -42,6 +43,7 @@ class Position:
         self.offset = other.offset
         self.seq = other.seq
         self.time_ns = other.time_ns
+        self.now_ns = other.now_ns
         self.lost_offsets = other.lost_offsets
 
 

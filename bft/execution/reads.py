@@ -12,9 +12,11 @@ from bft.execution.workspace import Workspace
 from bft.rules.limits import OPERATION_WORK_MAX
 from bft.service import ReadContext, Service
 from bft.service.declarations import DECLARATIONS
+from bft.service.migrations import Report
 from bft.service.results import encode_ok
 from bft.service.store_hooks import Changes, Poll
-from bft.service.typed import DESCRIBE
+from bft.service.typed import DESCRIBE, WITH_OFFSET, migrations_of
+from bft.state.blocks import StateDamage
 from bft.state.quotas import Limits, Usage
 from bft.state.store import application_key
 
@@ -62,6 +64,7 @@ class Reads:
             result = self.answer(context, operation)
             if allowed.postpone_if_too_much(keys.work, result):
                 break
+            self._calls.count(operation, result)
             results.append(result)
             allowed.spend(keys.work, (operation,), len(result))
             if allowed.left <= 0:
@@ -74,7 +77,9 @@ class Reads:
         """Return the encoded answer to one read of `query_all`.  A Byzantine replica overrides this."""
         self._workspace.store.begin_query()
         return self._calls.guarded(
-            self._own_queries.get(operation, self._calls.service.query),
+            self._with_offset
+            if operation.startswith(WITH_OFFSET)
+            else self._own_queries.get(operation, self._calls.service.query),
             (context, operation),
             check=checked_result,
             on_failure=self._failure_result,
@@ -86,10 +91,28 @@ class Reads:
         service = self._calls.service
         return service.describe(context.version, documented=True) if isinstance(service, Service) else b"null"
 
+    def _with_offset(self, context: ReadContext, operation: bytes) -> bytes:
+        """A typed query's result, with the offset of the first event that the result does not reflect."""
+        service = self._calls.service
+        if not isinstance(service, Service) or self._in_force.rules.records_queries:
+            return service.query(context, operation)
+        result = service.query(context, operation[len(WITH_OFFSET) : -1])
+        return b"[%d,%s]" % (self._workspace.position.next_offset, result)
+
     def _declared(self, context: ReadContext, _: bytes) -> bytes:
         encoded = self._in_force.encoded_declarations(context.version)
         context.store.charge(len(encoded))
         return encoded
+
+    def migrations(self) -> list[Report]:
+        """Return the progress of the service's migrations, for the status."""
+        if not self._in_force.may_execute:
+            return []
+        self._workspace.store.begin_query()
+        try:
+            return migrations_of(self._calls.service, self._workspace.read_view, self._in_force.versions.service)
+        except StateDamage:  # the next batch meets it again, and starts the repair
+            return []
 
     # --- watches and subscriptions
 

@@ -40,7 +40,7 @@ class ReplicatedState:
     def __init__(self, service: StateMachine) -> None:
         self._store: Final = Store(hooks_of(service).uncounted)
         self.position: Final = Position()
-        self.calls: Final = ServiceCalls(service, self._store.blocks)
+        self.calls: Final = ServiceCalls(service, self._store)
         self.in_force: Final = InForce(self._store, self.position, self.calls)
         self._workspace: Final = Workspace(self._store, self.position, self.in_force, self.calls)
         self.records: Final = self._workspace.records
@@ -68,8 +68,12 @@ class ReplicatedState:
 
     # --- a batch
 
-    def pass_time(self, *, seq: int, time_ns: int) -> None:
-        """Begin a batch: readers see the new time, and the service does the work that is due."""
+    def pass_time(self, *, seq: int, time_ns: int, now_ns: int | None = None) -> None:
+        """Begin a batch: readers see the new time, and the service does the work that is due.
+
+        `time_ns` is the agreed clock, and `now_ns` the calendar's time, by default the same.
+        """
+        self.position.now_ns = time_ns if now_ns is None else now_ns
         self.position.seq = seq
         self.position.time_ns = time_ns
         self._workspace.events.kept.clear()
@@ -120,9 +124,11 @@ class ReplicatedState:
             self.operations.on_new_settings()
         self.in_force.use_pending_versions()
 
-    def apply(self, operation: bytes, *, client: bytes, client_name: str, seq: int, time_ns: int) -> bytes:
+    def apply(
+        self, operation: bytes, *, client: bytes, client_name: str, seq: int, time_ns: int, now_ns: int | None = None
+    ) -> bytes:
         """Execute a whole batch that consists of one operation, and return the encoded result."""
-        self.pass_time(seq=seq, time_ns=time_ns)
+        self.pass_time(seq=seq, time_ns=time_ns, now_ns=now_ns)
         results, _ = self.apply_all(
             (operation,), client=client, client_name=client_name, seq=seq, time_ns=time_ns, budget=1
         )

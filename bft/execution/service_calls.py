@@ -1,6 +1,8 @@
 """The only way into a service's code, which may raise anything."""
 
+from collections import Counter
 from collections.abc import Callable
+from decimal import localcontext
 from typing import Any, Final, TypeVar
 
 from bft.errors import ApplicationError
@@ -10,9 +12,12 @@ from bft.rules.limits import CALL_DEPTH_MAX, RESULT_BYTES_MAX
 from bft.rules.refusals import RefusalKind
 from bft.rules.versions import Rules
 from bft.service import StateMachine
-from bft.service.results import encode_ok, encode_refusal
+from bft.service.results import encode_ok, encode_refusal, is_ok
+from bft.service.scalars import ARITHMETIC
 from bft.service.store_hooks import StoreHooks
-from bft.state.blocks import Blocks, StateDamage
+from bft.service.typed import operation_name
+from bft.state.blocks import StateDamage
+from bft.state.store import Store
 
 T = TypeVar("T")
 
@@ -20,7 +25,7 @@ T = TypeVar("T")
 class ServiceCalls:
     """Calls a service, and distinguishes the service's own failures from failures of this machine."""
 
-    def __init__(self, service: StateMachine, blocks: Blocks) -> None:
+    def __init__(self, service: StateMachine, store: Store) -> None:
         self.service = service  # a replay replaces it where another release took effect
         self.has_hooks: Final = isinstance(service, StoreHooks)
         self.hooks: Final = hooks_of(service)
@@ -30,7 +35,9 @@ class ServiceCalls:
         self.on_activity: Callable[[Activity | None], None] = lambda _: None
         # The exceptions that signals cause in this process.  A replica has none, because its event loop takes signals.
         self.interrupts: tuple[type[BaseException], ...] = ()
-        self._blocks: Final = blocks
+        self.counts: Final[Counter[tuple[str, bool]]] = Counter()  # by typed operation, and whether it succeeded
+        self._blocks: Final = store.blocks
+        self._keys: Final = store.application
 
     def guarded(
         self,
@@ -48,12 +55,23 @@ class ServiceCalls:
         may not have run out of memory.
         """
         try:
-            return check(function(*arguments) if self.has_hooks else within_depth(function, *arguments))
+            if self.has_hooks:
+                return check(function(*arguments))
+            if not self._keys.rules.fixes_arithmetic:
+                return check(within_depth(function, *arguments))
+            with localcontext(ARITHMETIC):
+                return check(within_depth(function, *arguments))
         except BaseException as error:
             self.require_intact()
             if isinstance(error, (StateDamage, *self.interrupts)) or (is_ordered and isinstance(error, MemoryError)):
                 raise
             return on_failure(error)
+
+    def count(self, operation: bytes, result: bytes) -> None:
+        """Count a call or a query for the status."""
+        name = None if self.has_hooks else operation_name(self.service, operation)
+        if name is not None:
+            self.counts[name, is_ok(result)] += 1
 
     def require_intact(self) -> None:
         """Raise the error that interrupted a read or a write of the blocks, even if a service has caught it."""

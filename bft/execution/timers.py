@@ -8,6 +8,7 @@ from bft.execution.activity import Activity
 from bft.execution.workspace import Workspace
 from bft.rules.limits import DUE_WORK_MAX, TIMER_PAUSES_S
 from bft.service import Context
+from bft.service.state_machine import DueTimes
 from bft.state.system_records import SystemRecord
 
 _PAUSE: Final = struct.Struct(">BQ")  # the failures in a row, and the end of the pause
@@ -21,7 +22,7 @@ class ServiceTimers:
     def __init__(self, workspace: Workspace) -> None:
         self._workspace: Final = workspace
         self._calls: Final = workspace.calls
-        self._due_ns: int | None = None
+        self._due = DueTimes()
         self._is_stale = True
         self._pause = _NO_PAUSE
 
@@ -36,31 +37,48 @@ class ServiceTimers:
 
     @property
     def due_ns(self) -> int | None:
-        """When time alone changes the state, on the agreed clock; None if it never does."""
+        """As `due_ns_at`, if the two clocks keep the distance that they had in the last batch."""
+        position = self._workspace.position
+        return self.due_ns_at(position.now_ns - position.time_ns)
+
+    def due_ns_at(self, lead_ns: int) -> int | None:
+        """When time alone changes the state, on the agreed clock; None if it never does.
+
+        `lead_ns` is how far the wall clock is ahead of the agreed clock, which grows with each outage.
+        """
         if not self._workspace.in_force.may_execute:
             return None
-        service_ns, events_ns = self._service_due_ns(), self._workspace.events.due_ns
-        if service_ns is None:
-            return events_ns
-        return service_ns if events_ns is None else min(service_ns, events_ns)
+        return _earlier(self._service_due_ns(lead_ns), self._workspace.events.due_ns)
 
-    def _service_due_ns(self) -> int | None:
+    def _service_due_ns(self, lead_ns: int) -> int | None:
         if self._is_stale:
-            calls, workspace = self._calls, self._workspace
-            # Otherwise the answer would depend on queries, which replicas do not share.
-            workspace.store.begin_query()
-            calls.on_activity(Activity("timer", workspace.position.seq))
-            due_ns = calls.guarded(
+            self._due = self._ask_service()
+            self._is_stale = False
+        due_ns, date_ns = self._due
+        if date_ns is not None:
+            is_reached = date_ns <= self._workspace.position.now_ns  # although the next wall clock may be behind
+            due_ns = _earlier(due_ns, 0 if is_reached else date_ns - lead_ns)
+        return None if due_ns is None else max(due_ns, self._pause[1])
+
+    def _ask_service(self) -> DueTimes:
+        calls, workspace = self._calls, self._workspace
+        workspace.store.begin_query()  # otherwise the answer would depend on queries, which replicas do not share
+        calls.on_activity(Activity("timer", workspace.position.seq))
+        if workspace.keys.rules.has_calendar:
+            arguments = (workspace.read_view, workspace.in_force.versions.service)
+            due = calls.guarded(
+                calls.service.due_times, arguments, check=_checked_times, on_failure=self._never_due, is_ordered=True
+            )
+        else:
+            due = calls.guarded(
                 calls.service.due_ns,
                 (workspace.read_view,),
-                check=_checked_time,
+                check=lambda due_ns: _checked_times((due_ns, None)),
                 on_failure=self._never_due,
                 is_ordered=True,
             )
-            calls.on_activity(None)
-            self._due_ns = None if due_ns is None else max(due_ns, self._pause[1])
-            self._is_stale = False
-        return self._due_ns
+        calls.on_activity(None)
+        return due
 
     def run_due(self) -> None:
         """Do the work that is due at the time of the batch that begins."""
@@ -72,7 +90,7 @@ class ServiceTimers:
         for _ in range(service.due_calls_max):
             if work >= DUE_WORK_MAX:
                 return
-            due_ns = self._service_due_ns()
+            due_ns = self._service_due_ns(workspace.position.now_ns - time_ns)
             if due_ns is None or due_ns > time_ns:
                 return
             self._is_stale = True
@@ -112,16 +130,23 @@ class ServiceTimers:
             self._pause = failures, until_ns
             self._workspace.records.put(SystemRecord.TIMER_PAUSE, _PAUSE.pack(failures, until_ns) if failures else None)
 
-    def _never_due(self, bug: BaseException) -> int | None:
+    def _never_due(self, bug: BaseException) -> DueTimes:
         self._calls.on_bug(bug)
-        return None
+        return DueTimes()
 
     def _failed(self, bug: BaseException) -> object:
         self._calls.on_bug(bug)
         return _FAILED
 
 
-def _checked_time(due_ns: object) -> int | None:
-    if due_ns is None or type(due_ns) is int:
-        return due_ns
+def _checked_times(times: tuple[object, object]) -> DueTimes:
+    due_ns, date_ns = times
+    if (due_ns is None or type(due_ns) is int) and (date_ns is None or type(date_ns) is int):
+        return DueTimes(due_ns, date_ns)
     raise TypeError("`due_ns` returns an int or None")
+
+
+def _earlier(one_ns: int | None, other_ns: int | None) -> int | None:
+    if one_ns is None or other_ns is None:
+        return other_ns if one_ns is None else one_ns
+    return min(one_ns, other_ns)

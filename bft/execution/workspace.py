@@ -66,6 +66,7 @@ class Workspace:
         return Context(
             store=self._lent_keys,
             time_ns=position.time_ns,
+            now_ns=position.now_ns if self.keys.rules.has_calendar else 0,
             seq=position.seq,
             lost_offsets=position.lost_offsets,
             client=client,
@@ -86,6 +87,7 @@ class Workspace:
         return ReadContext(
             store=self.read_view,
             time_ns=position.time_ns,
+            now_ns=position.now_ns if self.keys.rules.has_calendar else 0,
             seq=position.seq,
             client=client,
             client_name=client_name,

@@ -13,6 +13,7 @@ from bft.rules.limits import JSON_DEPTH_MAX
 from bft.rules.refusals import BAD_ARGUMENT, BAD_OPERATION, quoted_name
 from bft.service.calls import encode_call
 from bft.service.canonical import is_shallow
+from bft.service.scalars import is_scalar
 from bft.service.schema import Schema, alternatives
 from bft.service.typed import DESCRIBE
 
@@ -25,6 +26,7 @@ class Signature(Struct):
     arguments: Schema
     result: Schema
     description: str = ""
+    refusals: list[str] = []  # the codes that the service's source names
 
 
 class Interface(Struct):
@@ -117,6 +119,9 @@ def _from_word(text: str, schema: Schema) -> Any:
 def _kind(schema: Schema) -> str:
     words = {"string": "TEXT", "integer": "NUMBER", "boolean": "true|false", "null": "null"}
     kinds = [
-        "|".join(map(str, each.get("enum", ()))) or words.get(each["type"], "JSON") for each in alternatives(schema)
+        each["format"].upper()
+        if is_scalar(each)
+        else "|".join(map(str, each.get("enum", ()))) or words.get(each["type"], "JSON")
+        for each in alternatives(schema)
     ]
     return "|".join(dict.fromkeys(kinds))

@@ -76,6 +76,8 @@ class Prices:
     call: int  # to find the method and set up the call
     table_key: int  # to encode or decode a row's key, for each part
     table_range: int
+    index_part: int  # to compute and encode a row's value in an index, for each part
+    migrated_row: int  # to call a migration, and again to bring a row to a new generation
     timer: int  # to schedule a call
     savepoint: int  # to open and close one, for an inner operation or `Context.atomic`
     json_item: int  # for each bracket, brace, comma and quote that is decoded; each byte adds a unit
@@ -84,6 +86,8 @@ class Prices:
     decoding: int  # a longer value, besides its items and bytes
     encoding: int
     encoding_factor: int  # times the work of decoding: a value is encoded, decoded and encoded again
+    scalar_walk: int  # in addition, to encode a value whose type contains a date, a UUID or a decimal
+    scalar: int  # for each of them
     check_factor: int  # times the work of decoding, to check the arguments of a call
     checked_value: int  # in addition, for each bracket, brace and comma of the call
     free_check: int  # arguments are checked for free if their decoding takes at most this much work
@@ -144,6 +148,8 @@ VERSION_1: Final = Prices(
     call=0,
     table_key=0,
     table_range=0,
+    index_part=2048,
+    migrated_row=3072,
     timer=0,
     savepoint=0,
     json_item=64,
@@ -152,6 +158,8 @@ VERSION_1: Final = Prices(
     decoding=0,
     encoding=0,
     encoding_factor=2,
+    scalar_walk=3072,
+    scalar=3072,
     check_factor=8,
     checked_value=0,
     free_check=2048,

@@ -248,6 +248,14 @@ class TypedRefusal(_Template):
     OPERATION_UNKNOWN = BAD_OPERATION, "no such operation; the service has {names}"
     QUERY_WRITES = BAD_OPERATION, "{name} may write, so it is no query: call it"
     VALUE_NOT_ENCODABLE = "bad_value", "an integer has at most {digits_max} digits, and a string is valid Unicode"
+    DECIMAL_TOO_LARGE = "bad_value", "a decimal has at most {digits_max} digits, including its places"
+    DUPLICATE = "duplicate", "another row has the same value in the index {index}"
+    AMBIGUOUS = "duplicate", "several rows have this value in the index {index}"
+    MIGRATING = "migrating", "the index {index} is still being filled after an upgrade: try again later"
+    CURSOR_MALFORMED = BAD_ARGUMENT, "the cursor must be that of the previous page"
+    OPENING_MISMATCH = "bad_opening", "this is not the {name} that was sealed for this place"
+    SEALED_MALFORMED = BAD_ARGUMENT, "the sealed {name} is not canonical JSON of its type"
+    USER_MALFORMED = BAD_OPERATION, "a user's name has 1 to 255 visible ASCII characters, and no quote or backslash"
     KEY_NUMBER = "bad_key", "a number in a key has at most {digits_max} digits"
     # Only the SDK of 0.1 raises this one.
     RESULT_MISMATCH = "bad_result", "{name} was executed, but the cluster's service declares another result: {error}"
@@ -280,6 +288,15 @@ class TypedRefusal(_Template):
 
 # --- the words in the fields of typed refusals
 
+FORMAT_WORDS: Final = MappingProxyType(  # by the format in JSON Schema
+    {
+        "date-time": "a time with its zone, such as 2026-03-01T12:30:00Z",
+        "date": "a date, such as 2026-03-01",
+        "duration": "a duration in days, hours, minutes and seconds, such as PT90S",
+        "uuid": "a UUID with its four hyphens",
+        "decimal": "a decimal number{bounds} with at most {places} places",
+    }
+)
 TYPE_WORDS: Final = MappingProxyType(  # by the type in JSON Schema
     {
         "null": "null",

@@ -24,6 +24,9 @@ class Rules:
     records_queries: bool  # the result and the cost of an ordered query are part of the state and the journal
     undoes_inner_operations: bool  # an operation that another one calls is a savepoint
     checks_python_values: bool  # and not only their JSON
+    has_calendar: bool  # `ctx.now`, and the timers and migrations of `StateMachine.due_times`
+    fixes_arithmetic: bool  # each call into a service begins with the same context for decimals
+    has_users: bool  # a typed call may name a user: see `bft.service.users`
 
 
 _VERSION_1: Final = Rules(
@@ -36,6 +39,9 @@ _VERSION_1: Final = Rules(
     records_queries=True,
     undoes_inner_operations=False,
     checks_python_values=False,
+    has_calendar=False,
+    fixes_arithmetic=False,
+    has_users=False,
 )
 _VERSION_2: Final = replace(
     _VERSION_1,
@@ -47,6 +53,9 @@ _VERSION_2: Final = replace(
     records_queries=False,
     undoes_inner_operations=True,
     checks_python_values=True,
+    has_calendar=True,
+    fixes_arithmetic=True,
+    has_users=True,
 )
 
 RULES: Final = MappingProxyType(

@@ -9,15 +9,20 @@ from bft.service.events import EventRetention, Offset, ServiceEvent
 from bft.service.grants import ROOT, Access, Grants
 from bft.service.marks import retired, since
 from bft.service.newer_values import OlderClassWarning, Unknown
+from bft.service.pages import Item, Page
+from bft.service.scalars import places
 from bft.service.schema import Record
-from bft.service.state_machine import Context, ReadContext, ReadStore, ReadWriteStore, StateMachine
-from bft.service.tables import Table
+from bft.service.sealed import Opening, PublicKey, Seal, Sealed
+from bft.service.state_machine import Context, DueTimes, ReadContext, ReadStore, ReadWriteStore, StateMachine
+from bft.service.tables import Index, Table
 from bft.service.timers import Timer, timer
 from bft.service.topics import Topic, TopicEvent
 from bft.service.typed import Service, operation, query
+from bft.service.users import ACT_FOR_USERS
 from bft_crypto.names import tenant_of
 
 __all__ = [
+    "ACT_FOR_USERS",
     "CLOCK_ERROR_NS",
     "DENIED",
     "OPERATION_WORK_MAX",
@@ -25,15 +30,23 @@ __all__ = [
     "Access",
     "ApplicationError",
     "Context",
+    "DueTimes",
     "EventRetention",
     "Grants",
+    "Index",
+    "Item",
     "Meta",
     "Offset",
     "OlderClassWarning",
+    "Opening",
+    "Page",
+    "PublicKey",
     "ReadContext",
     "ReadStore",
     "ReadWriteStore",
     "Record",
+    "Seal",
+    "Sealed",
     "Service",
     "ServiceEvent",
     "StateMachine",
@@ -43,6 +56,7 @@ __all__ = [
     "TopicEvent",
     "Unknown",
     "operation",
+    "places",
     "query",
     "retired",
     "since",

@@ -16,6 +16,7 @@ from bft.service.canonical import dumps, dumps_in_order, loads, values_in, work_
 from bft.service.marks import require_version
 from bft.service.newer_values import as_json, holds_newer
 from bft.service.python_values import require_python_type
+from bft.service.scalars import with_scalars
 from bft.service.schema import Mismatch, Schema, conform, summary_of, without_later_fields
 from bft.service.state_machine import ReadContext
 from bft.service.values import Codec
@@ -94,7 +95,7 @@ class Method:
         """
         given = dict(self._signature.bind(*arguments, **named).arguments)
         try:
-            encoded = as_json(given)
+            encoded = self._as_json(given)
         except ValueError:
             raise TypedRefusal.ARGUMENT_NOT_ENCODABLE.error(name=self.name, digits_max=DIGITS_MAX) from None
         if holds_newer(given):  # only the replicas can check what this class does not declare
@@ -105,6 +106,16 @@ class Method:
         except ValueError as error:
             raise TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE.error(name=self.name, error=str(error)) from None
         return call
+
+    def _as_json(self, given: dict[str, Any]) -> Any:
+        write = self.arguments.write_scalars
+        if write is None:
+            return as_json(given)
+        plain = as_json(given, with_scalars)
+        try:
+            return msgspec.json.decode(dumps_in_order(write(plain)))
+        except TypeError as error:
+            raise TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE.error(name=self.name, error=str(error)) from None
 
     def _earliest_call(self, given: object) -> bytes:
         """Raises ApplicationError, in the words of the newest version, if no version accepts the arguments."""
@@ -128,8 +139,8 @@ class Method:
         work = work_of(call, prices)
         if work > prices.free_check:
             ctx.store.charge(prices.check_factor * work + prices.checked_value * values_in(call))
-        is_newest = ctx.version >= self.arguments.newest and not self.arguments.has_retired
-        if len(call) <= DIGITS_MAX and b"\\" not in call and is_newest:
+        is_plain = not self.arguments.has_retired and self.arguments.write_scalars is None
+        if len(call) <= DIGITS_MAX and b"\\" not in call and is_plain and ctx.version >= self.arguments.newest:
             try:
                 if dumps(self._decode_as_sent(call)) == call:
                     return asdict(self._decode_call(call)[1])

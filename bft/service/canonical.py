@@ -5,12 +5,13 @@ A call is `["pay",{"to":"south","amount":30}]`.  docs/reference/typed-encoding.m
 
 import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec.json
 
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.prices import Prices
+from bft.service.users import USER
 
 NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # of an operation, a table or a field
 _NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
@@ -70,16 +71,28 @@ def values_in(data: bytes) -> int:
     return len(data) - len(data.translate(None, b",[{"))
 
 
-def call_in(operation: bytes) -> tuple[str, dict[str, Any]] | None:
-    """The name and the arguments of a typed call; None for any other bytes."""
+class Call(NamedTuple):
+    """The parts of a typed call."""
+
+    name: str
+    arguments: dict[str, Any]
+    user: str = ""  # within the client's member: see `bft.service.users`
+
+
+def call_in(operation: bytes) -> Call | None:
+    """The parts of a typed call; None for any other bytes."""
     try:
         call = loads(operation) if operation.startswith(b'["') else None
     except ValueError:
         return None
     match call:
-        case [str(name), dict(arguments)] if all(map(NAME.fullmatch, (name, *arguments))):
-            return name, arguments
-    return None
+        case [str(name), dict(arguments)]:
+            found = Call(name, arguments)
+        case [str(name), dict(arguments), str(user)] if USER.fullmatch(user):
+            found = Call(name, arguments, user)
+        case _:
+            return None
+    return found if all(map(NAME.fullmatch, (name, *arguments))) else None
 
 
 def readable_call(operation: bytes) -> str | None:
@@ -87,6 +100,8 @@ def readable_call(operation: bytes) -> str | None:
 
     The text is printable ASCII.  Otherwise a payment to a name with a Cyrillic o would read as a payment to south.
     """
-    if (call := call_in(operation)) is None:
+    call = call_in(operation)
+    if call is None:
         return None
-    return f"{call[0]}({', '.join([f'{name}={value!a}' for name, value in call[1].items()])})"
+    text = f"{call.name}({', '.join([f'{name}={value!a}' for name, value in call.arguments.items()])})"
+    return f"for its user {call.user}: {text}" if call.user else text

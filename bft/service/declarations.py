@@ -1,4 +1,4 @@
-"""Compares the declarations of two releases of a typed service: its operations, tables, topics and timers.
+"""Compares the declarations of two releases of a typed service: operations, tables, indexes, topics and so on.
 
 Replicas with an older and a newer release execute the same requests side by side.  So the newer release has to declare
 the version in force exactly as the older one does, and mark everything else with `since` or `retired`.  Only a new
@@ -8,6 +8,7 @@ table, topic or timer needs no mark, because no caller can reach it.
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from bft.service.scalars import expectation_of, is_scalar
 from bft.service.schema import Schema, alternatives
 
 Declarations: TypeAlias = dict[str, dict[str, dict[str, Any]]]  # by kind, such as "tables", and then by name
@@ -29,6 +30,7 @@ BOUND_KEYWORDS: Final = {  # of JSON Schema, with the names that `Meta` has for 
     "maxProperties": "max_length",
     "pattern": "pattern",
 }
+_KINDS: Final = ("operations", "tables", "topics", "timers")
 _PARTS: Final = {"arguments": "", "result": ".result", "row": ".row", "event": ".event"}
 _ANOTHER_FIELD: Final = "keep it as it was, and add another field with `since(NEXT)`"
 
@@ -42,7 +44,12 @@ class Change(NamedTuple):
 
 def changes_between(old: Declarations, new: Declarations) -> list[Change]:
     """Return every difference, with the place at which it is declared."""
-    return [change for kind in old for change in _of_kind(kind, old[kind], new[kind])]
+    changes = [change for kind in _KINDS for change in _of_kind(kind, old[kind], new[kind])]
+    return [
+        *changes,
+        *_of_table_parts("indexes", "index", old, new),
+        *_of_table_parts("migrations", "migration", old, new),
+    ]
 
 
 def conflicts_between(in_force: Declarations, of_code: Declarations, version: int) -> list[str]:
@@ -62,6 +69,25 @@ def _of_kind(kind: str, old: dict[str, dict[str, Any]], new: dict[str, dict[str,
             yield Change(f"the {noun} {name} is new", "give it `since=NEXT`" if noun == "operation" else "")
         else:
             yield from _of_declaration(noun, name, old[name], new[name])
+
+
+def _of_table_parts(kind: str, noun: str, old: Declarations, new: Declarations) -> Iterator[Change]:
+    """An index or a migration changes what a table writes, so it needs a version unless the table is new too."""
+    for name in sorted(old[kind].keys() | new[kind].keys()):
+        before, after = old[kind].get(name), new[kind].get(name)
+        if after is None:
+            advice = "keep it under this name, because the rows depend on it; an index can have `retired=NEXT`"
+            yield Change(f"the {noun} {name} is gone", advice)
+        elif before is None:
+            writes_at_once = after["table"] in old["tables"] or after["since"] > 1 or after.get("retired")
+            advice = "give it `since=NEXT`" if writes_at_once else ""
+            yield Change(
+                f"the {'unique ' if after.get('unique') else ''}{noun} {name} of {after['table']} is new", advice
+            )
+        elif before | {"retired": True} == after != before:
+            yield Change(f"the index {name} is retired", "only a later version can retire it, with `retired=NEXT`")
+        elif before != after:
+            yield Change(f"the {noun} {name} changes", "keep it as it was, and add another with `since=NEXT`")
 
 
 def _of_declaration(noun: str, name: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator[Change]:
@@ -105,6 +131,8 @@ def _name_of(member: Schema) -> str:
         return "a record"
     if "prefixItems" in member:
         return f"a tuple of {len(member['prefixItems'])}"
+    if is_scalar(member):
+        return expectation_of(member).partition(",")[0]
     if "contentEncoding" in member:
         return "bytes"
     names = {

@@ -9,6 +9,7 @@ Only clients use this module, so no result depends on it.
 import dataclasses
 import warnings
 from base64 import b64decode
+from collections.abc import Callable
 from functools import cache
 from typing import Any, Final, get_origin
 
@@ -18,6 +19,7 @@ from msgspec import inspect as kinds
 
 from bft.service.canonical import dumps
 from bft.service.marks import leaves_of
+from bft.service.scalars import PYTHON_TYPES
 
 _RECEIVED: Final = "bft_received"  # the extra field of a record from a newer version: the whole object, as JSON
 _JSON_TYPES: Final[dict[type, type]] = {
@@ -30,6 +32,7 @@ _JSON_TYPES: Final[dict[type, type]] = {
     kinds.VarTupleType: list,
     kinds.TupleType: list,
     kinds.DictType: dict,
+    **dict.fromkeys(PYTHON_TYPES, str),
 }
 # The classes of the records that this process has received with further fields.  `Unknown` stands for anything else
 # from a newer version.  While the set is empty, no argument can contain such a thing.
@@ -92,7 +95,7 @@ def _converted(value: Any, kind: kinds.Type) -> Any:
             return {from_newer(key, kind.key_type): from_newer(item, kind.value_type) for key, item in value.items()}
         case kinds.StructType() | kinds.DataclassType():
             return _record(value, kind)
-    return value
+    return msgspec.convert(value, PYTHON_TYPES[type(kind)]) if type(kind) in PYTHON_TYPES else value
 
 
 def _record(value: dict[str, Any], kind: kinds.StructType | kinds.DataclassType) -> Any:
@@ -173,22 +176,30 @@ def _is_record(value: object) -> bool:
     return isinstance(value, Struct) or (dataclasses.is_dataclass(value) and not isinstance(value, type))
 
 
-def as_json(value: Any) -> Any:
-    """Convert a value to decoded JSON, including what `from_newer` has kept.  Raises as `dumps` does."""
-    if not _outgrown:
-        return msgspec.json.decode(dumps(value))
-    if isinstance(value, Unknown):
-        return value.json
-    if isinstance(value, list | tuple):
-        return [as_json(item) for item in value]
-    if isinstance(value, dict):
-        return dict(sorted([(as_json(key), as_json(item)) for key, item in value.items()], key=lambda pair: pair[0]))
-    if _is_record(value):
-        return _from_record(value)
+def _decoded(value: object) -> Any:
     return msgspec.json.decode(dumps(value))
 
 
-def _from_record(record: Any) -> dict[str, Any]:
+def as_json(value: Any, convert: Callable[[object], Any] = _decoded) -> Any:
+    """Convert a value to decoded JSON, including what `from_newer` has kept.  Raises as `dumps` does.
+
+    `convert` gets the parts that contain nothing of the kind.
+    """
+    if not _outgrown:
+        return convert(value)
+    if isinstance(value, Unknown):
+        return value.json
+    if isinstance(value, list | tuple):
+        return [as_json(item, convert) for item in value]
+    if isinstance(value, dict):
+        pairs = [(as_json(key), as_json(item, convert)) for key, item in value.items()]
+        return dict(sorted(pairs, key=lambda pair: pair[0]))
+    if _is_record(value):
+        return _from_record(value, convert)
+    return convert(value)
+
+
+def _from_record(record: Any, convert: Callable[[object], Any]) -> dict[str, Any]:
     """The received fields come first, because a call has to keep the order of the newer class."""
     made = type(record)
     if made in _outgrown:
@@ -205,4 +216,4 @@ def _from_record(record: Any) -> dict[str, Any]:
         names = dict(zip(record.__struct_fields__, record.__struct_encode_fields__, strict=True))
         if record.__struct_config__.tag_field is not None:
             encoded[record.__struct_config__.tag_field] = record.__struct_config__.tag
-    return encoded | {names[name]: as_json(item) for name, item in fields.items()}
+    return encoded | {names[name]: as_json(item, convert) for name, item in fields.items()}

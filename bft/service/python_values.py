@@ -3,19 +3,18 @@
 import re
 from base64 import b64decode
 from collections.abc import Callable
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
+from datetime import time
 from math import inf
 from typing import Any, Final
-from uuid import UUID
 
 import msgspec
 
+from bft.service.scalars import SCALARS
 from bft.service.schema import Schema, alternatives
 
 Predicate = Callable[[Any], bool]
 
-_WRITTEN_AS_STRINGS: Final = (bytes, bytearray, memoryview, datetime, date, time, timedelta, UUID, Decimal)
+_WRITTEN_AS_STRINGS: Final = (bytes, bytearray, memoryview, time, *SCALARS)
 _PYTHON_TYPES: Final = {
     "null": type(None),
     "boolean": bool,

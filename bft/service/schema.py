@@ -11,7 +11,7 @@ from collections.abc import Callable
 from enum import Enum
 from functools import lru_cache
 from inspect import cleandoc, getattr_static
-from typing import Any, Final, TypeAlias, get_origin
+from typing import Any, Final, TypeAlias, get_args, get_origin
 
 import msgspec.json
 from msgspec import NODEFAULT, Struct
@@ -19,7 +19,8 @@ from msgspec import inspect as kinds
 
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.refusals import KEY_PLACE, LENGTH_UNITS, TYPE_WORDS, TypedRefusal, quoted_name
-from bft.service.canonical import NAME, dumps
+from bft.service import scalars
+from bft.service.canonical import NAME, dumps, dumps_in_order
 from bft.service.marks import Mark, marks_of, with_bounds, without_choice, without_marks
 
 Schema: TypeAlias = dict[str, Any]
@@ -45,15 +46,14 @@ _JSON_TYPES: Final[dict[type, str]] = {
     type(None): "null",
 }
 _ADVICE: Final[dict[type, str]] = {
-    kinds.FloatType: "a float, whose arithmetic differs between machines: count in cents or another small unit",
-    kinds.DecimalType: "a Decimal, which has many encodings: count in cents or another small unit",
+    kinds.FloatType: "a float, whose arithmetic differs between machines: use Annotated[Decimal, places(2)], or an int",
     kinds.SetType: "a set, whose order differs between processes: use a list or a dict",
     kinds.FrozenSetType: "a set, whose order differs between processes: use a list or a dict",
     kinds.AnyType: "Any, or a container without the type of its items, which has no bounded depth: name the type",
-    kinds.DateTimeType: "a datetime, which has many encodings: use an int, such as `ctx.time_ns`",
 }
 _SUPPORTED: Final = (
-    "None, bool, int, str, bytes, Literal, Enum, list, tuple, dict[str, ...], a union, Record or dataclass"
+    "None, bool, int, str, bytes, Decimal, datetime, date, timedelta, UUID, Literal, Enum, list, tuple, "
+    "dict[str, ...], a union, Record or dataclass"
 )
 
 
@@ -133,10 +133,10 @@ class SchemaWriter:
             case kinds.LiteralType():
                 return _union([_choice(value) for value in kind.values], where)
             case kinds.EnumType():
-                return _union([_choice(value) for value in _values_of(kind.cls, where)], where)
+                return _union([_choice(value) for value in _values_of(kind.cls, where)], where) | self._notes(kind)
             case kinds.UnionType():
                 return _union([self._of_member(each, where, level) for each in kind.types], where)
-        return self._of_container(kind, where, level + 1)
+        return scalars.schema_of(kind, where) or self._of_container(kind, where, level + 1)
 
     def _is_absent(self, mark: Mark) -> bool:
         """Whether this version lacks what is marked."""
@@ -149,7 +149,8 @@ class SchemaWriter:
     def _of_marked(self, kind: kinds.Type, where: str, level: int) -> Schema:
         """The schema with the choices and bounds of this version.  The caller handles marks on the whole."""
         present = without_marks(kind)
-        schema = self._of(present, where, level)  # also checks the parts that only other versions have
+        # This also checks the parts that only other versions have.
+        schema = scalars.schema_of(kind, where) or self._of(present, where, level)
         for mark in marks_of(kind):
             if mark.is_whole:
                 continue
@@ -201,7 +202,7 @@ class SchemaWriter:
             properties[field.encode_name] = schema
             if field.required:
                 required.append(field.encode_name)
-        notes = _given(title=kind.cls.__name__, description=summary_of(kind.cls)) if self._is_documented else {}
+        notes = _given(title=_title_of(kind.cls), description=summary_of(kind.cls)) if self._is_documented else {}
         if self._has_defaults and isinstance(kind, kinds.StructType) and kind.tag_field is not None:
             notes["x-tag"] = kind.tag
         return {"type": "object", **notes, "properties": properties, "required": required}
@@ -234,7 +235,19 @@ class SchemaWriter:
 
     def _notes(self, kind: kinds.Type) -> Schema:
         notes = (getattr(kind, "extra_json_schema", None) or {}) if self._is_documented else {}
-        return {keyword: notes[keyword] for keyword in ("description", "examples") if keyword in notes}
+        kept = {keyword: notes[keyword] for keyword in ("description", "examples") if keyword in notes}
+        bare = without_marks(kind)
+        return kept | {"title": bare.cls.__name__} if self._is_documented and isinstance(bare, kinds.EnumType) else kept
+
+
+def _title_of(record: Any) -> str:
+    """`PageOfLot` for `Page[int, Lot]`, so that generators can tell a generic record's uses apart."""
+    last = get_args(record)[-1] if get_origin(record) else None
+    return (
+        f"{record.__name__}Of{last.__name__.capitalize()[:1]}{last.__name__[1:]}"
+        if isinstance(last, type)
+        else record.__name__
+    )
 
 
 def _default_of(field: kinds.Field, schema: Schema) -> Any:
@@ -243,7 +256,9 @@ def _default_of(field: kinds.Field, schema: Schema) -> Any:
         return {} if field.default_factory is dict else []
     if field.default is NODEFAULT:
         return None
-    return without_later_fields(msgspec.json.decode(dumps(field.default)), schema)
+    write = scalars.writer_for(schema)
+    encoded = dumps(field.default) if write is None else dumps_in_order(write(scalars.with_scalars(field.default)))
+    return without_later_fields(msgspec.json.decode(encoded), schema)
 
 
 def _require_values(schema: Any, where: str) -> None:
@@ -275,7 +290,7 @@ def _is_str(kind: kinds.Type, schema: Schema) -> bool:
     kind = without_marks(kind)
     if isinstance(kind, kinds.EnumType):
         return issubclass(kind.cls, str)
-    return schema.get("type") == "string" and "contentEncoding" not in schema
+    return schema.get("type") == "string" and "format" not in schema
 
 
 def _require_one_encoding(kind: kinds.StructType | kinds.DataclassType, where: str) -> None:
@@ -311,7 +326,8 @@ def _union(members: list[Schema], where: str) -> Schema:
     for name in _JSON_TYPES.values():
         same = [each for each in leaves if each["type"] == name]
         if same and all("enum" in each for each in same):
-            merged.append({"type": name, "enum": sorted({value for each in same for value in each["enum"]})})
+            values = sorted({value for each in same for value in each["enum"]})
+            merged.append(_given(type=name, enum=values, title=same[0].get("title") if len(same) == 1 else None))
         elif len(same) <= 1 or name == "null":
             merged += same[:1]
         elif name == "object":  # msgspec has made sure that they have tags
@@ -329,9 +345,10 @@ def _tag(record: Schema) -> Any:
 
 
 def conform(value: Any, schema: Schema, where: str) -> Any:
-    """`value`, which is decoded JSON, with the keys of every object in their canonical order.  Raises Mismatch.
+    """`value`, which is decoded JSON, in its canonical form.  Raises Mismatch.
 
-    An unknown field is a mismatch: otherwise a receipt could show an argument that the service never saw.
+    That is the order of every object's keys, and the text of every date, UUID and decimal.  An unknown field is a
+    mismatch: otherwise a receipt could show an argument that the service never saw.
     """
     if "const" in schema and value != schema["const"]:
         raise Mismatch(TypedRefusal.FIELD_RETIRED, where=where)
@@ -345,6 +362,8 @@ def conform(value: Any, schema: Schema, where: str) -> Any:
         raise Mismatch(TypedRefusal.WRONG_CHOICE, where=where, choices=", ".join(map(quoted_name, schema["enum"])))
     if type(value) is int:
         _check_integer(value, schema, where)
+    elif scalars.is_scalar(schema):
+        return _canonical_text(value, schema, where)
     elif type(value) is str:
         _check_string(value, schema, where)
     return value
@@ -419,6 +438,13 @@ def _check_integer(value: int, schema: Schema, where: str) -> None:
     for keyword, bound in schema.items():
         if keyword in _RELATIONS and not _RELATIONS[keyword][0](value, bound):
             raise Mismatch(_RELATIONS[keyword][1], where=where, bound=bound)
+
+
+def _canonical_text(value: str, schema: Schema, where: str) -> str:
+    try:
+        return scalars.canonical_text(value, schema)
+    except ValueError:
+        raise Mismatch(TypedRefusal.WRONG_TYPE, where=where, types=scalars.expectation_of(schema)) from None
 
 
 def _check_string(value: str, schema: Schema, where: str) -> None:

@@ -7,8 +7,9 @@ keeps nothing between calls except in the store, and reads no clock, randomness 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
+from datetime import datetime
 from operator import attrgetter
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -16,6 +17,7 @@ from bft.rules.refusals import RefusalKind
 from bft.rules.versions import Rules
 from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
+from bft.service.scalars import moment_at
 from bft_crypto.names import member_of, tenant_of
 
 
@@ -128,21 +130,36 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     """Everything that a query may depend on: the client, and store, seq and time after the last ordered operation."""
 
     store: ReadStore
-    #: The agreed clock, a service's only clock: increases with every batch, and advances as time passes at correct
-    #: replicas.  The clock measures durations and is not a calendar, because outages of the cluster do not count.
+    #: The agreed clock: increases with every batch, and advances as time passes at correct replicas.  It measures
+    #: durations, as of a lease, and is not a calendar, because outages of the cluster do not count.  See `now`.
     time_ns: int
+    now_ns: int = 0  #: `now` in nanoseconds since 1970; 0 under version 1 of execution
     seq: int  #: of the batch, so shared by several operations; a restored cluster starts counting again
     #: In a cluster that was restored from a backup: offsets that the old cluster may have given out after the
     #: backup.  A client may remember such an offset, which never existed in the restored cluster.
     lost_offsets: range
     client: bytes  #: raw 32-byte Ed25519 public key
     client_name: str  #: as the client's certificate says
+    #: The person for whom the client calls a typed service, after the client's member: `north/alice`.  It is empty if
+    #: the client acts for itself, and in a timer.
+    user: str = ""
     grants: Grants | None  #: on keys; None while access control is disabled, when every client may use every key
     is_full: bool  #: the store has refused a write with `no_space`, and has no more space than it had then
     version: int  #: of the service's rules, in force at every replica: see `StateMachine.version`
     #: The names that the policy suspends.  A typed service refuses such operations and queries, and postpones such
     #: timers.  A service in bytes decides for itself what a name stands for.
     suspended: frozenset[str] = frozenset()
+
+    @property
+    def now(self) -> datetime:
+        """The date and time in UTC: the greatest wall clock of any batch so far, so it never steps back.
+
+        A faulty primary can move it up to 30 s (`clock_bound_ns`) from the correct replicas' clocks.  Raises
+        RuntimeError under version 1 of execution.
+        """
+        if not self.store.rules.has_calendar:
+            raise RuntimeError("`ctx.now` requires version 2 of execution: run `bft cluster upgrade`")
+        return moment_at(self.now_ns)
 
     @property
     def tenant(self) -> str:
@@ -191,6 +208,13 @@ class Context(ReadContext, frozen=True, kw_only=True):
         return ReadContext(**shared | {"store": ReadView(self.store)})
 
 
+class DueTimes(NamedTuple):
+    """When `on_due` is to be called next: as soon as either clock has reached its time.  None means never."""
+
+    time_ns: int | None = None  #: on the agreed clock
+    now_ns: int | None = None  #: in the calendar
+
+
 class StateMachine(ABC):
     """A service: a deterministic function over `ctx.store`; created once per process.
 
@@ -222,6 +246,10 @@ class StateMachine(ABC):
     def due_ns(self, store: ReadStore) -> int | None:
         """When something next expires, on the agreed clock: `on_due` is then called, even if no client asks."""
         return None
+
+    def due_times(self, store: ReadStore, version: int) -> DueTimes:
+        """As `due_ns`, for a service that also waits for dates.  Called from version 2 of execution on."""
+        return DueTimes(self.due_ns(store))
 
     def on_due(self, ctx: Context) -> None:  # noqa: B027 - most services have nothing to do
         """Write the changes that time alone causes; `ctx.client` is empty.

@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar, get_args, overload
 
 from bft.service.events import Offset, ServiceEvent
+from bft.service.keys import escaped, unescaped
 from bft.service.marks import require_version
 from bft.service.newer_values import Unknown
 from bft.service.state_machine import Context
-from bft.service.tables import escaped, unescaped
 from bft.service.values import Codec
 
 if TYPE_CHECKING:

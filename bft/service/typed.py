@@ -12,15 +12,17 @@ from msgspec.structs import asdict, replace
 from bft.errors import UnreadableResult
 from bft.rules.limits import TIMERS_PER_BATCH
 from bft.rules.refusals import RefusalKind, TypedRefusal
-from bft.service import timers
+from bft.service import migrations, timers
 from bft.service.calls import Method, malformed_call
 from bft.service.canonical import NAME, dumps_in_order
 from bft.service.declarations import Declarations
+from bft.service.refusal_codes import refusal_codes
 from bft.service.schema import summary_of
-from bft.service.state_machine import Context, ReadContext, ReadStore, StateMachine
-from bft.service.tables import Table
+from bft.service.state_machine import Context, DueTimes, ReadContext, ReadStore, StateMachine
+from bft.service.tables import Index, Migration, Table
 from bft.service.timers import Timer
 from bft.service.topics import Topic
+from bft.service.users import ACT_FOR_USERS, split_user
 
 if TYPE_CHECKING:
     from bft.proofs.receipt import Receipt
@@ -32,6 +34,7 @@ C = TypeVar("C", bound=ReadContext)
 C_contra = TypeVar("C_contra", bound=ReadContext, contravariant=True)
 
 DESCRIBE: Final = b'["$describe",{}]'  # the query for `Service.describe`
+WITH_OFFSET: Final = b'["$offset",'  # before a query and a bracket; the answer is `[next offset, result]`
 _HEAD_BYTES_MAX: Final = 68  # `["`, a name, `",`
 # Whether an inner operation gets its wrapper.  Under version 1 of execution it would add a frame that 0.1.0 lacks, and
 # so change the depth at which a recursion is refused.
@@ -163,6 +166,7 @@ def query(
 
 
 _AnyOperation = Operation[Any, ..., Any]
+_Member = Method | Table[Any, Any] | Topic[Any] | Index[Any, Any, Any] | Migration[Any, Any]
 
 
 class Service(StateMachine):
@@ -183,10 +187,15 @@ class Service(StateMachine):
         members = {name: getattr_static(cls, name) for base in reversed(cls.__mro__) for name in vars(base)}
         for name, member in members.items():  # also those of a base class that is no Service
             where = f"{cls.__name__}.{name}"
-            if isinstance(member, Method | Table | Topic):
+            if isinstance(member, Index | Migration) and not _is_beside_table(cls, member):
+                raise TypeError(f"{where} has to be declared in the same class as its table")
+            if isinstance(member, Method | Table | Topic | Index | Migration):
                 _declare(member, name, where, cls.version)
-            elif name in ("due_ns", "on_due", "postpone_due") and member is not vars(Service)[name]:
+            elif name in ("due_ns", "due_times", "on_due", "postpone_due") and member is not vars(Service)[name]:
                 raise TypeError(f"{where}: a Service has methods with @timer instead")
+        for table in [each for each in members.values() if isinstance(each, Table)]:
+            if hidden := [each.name for each in _parts_of(table) if members[each.name] is not each]:
+                raise TypeError(f"{cls.__name__}.{hidden[0]} replaces a part of the table {table.name}: rename it")
         cls._operations = {each.head: each for each in members.values() if isinstance(each, Operation)}
         cls._timers = {each.head: each for each in members.values() if isinstance(each, Timer)}
         cls._tables = {name: each for name, each in members.items() if isinstance(each, Table)}
@@ -220,6 +229,10 @@ class Service(StateMachine):
 
     def _execute(self, called: _AnyOperation, ctx: ReadContext, call: bytes) -> bytes:
         _has_savepoints.set(ctx.store.rules.undoes_inner_operations)
+        if call.endswith(b'"]') and ctx.store.rules.has_users:
+            call, user = split_user(call)
+            ctx.require(ACT_FOR_USERS)
+            ctx = replace(ctx, user=f"{ctx.member}/{user}")
         if called.role is not None:
             ctx.require(called.role)
         if called.name in ctx.suspended:
@@ -237,6 +250,8 @@ class Service(StateMachine):
         }
         if not documented:  # this answer may be ordered, so all code that knows the version has to give the same
             return dumps_in_order({"version": version, "operations": operations})
+        for name, described in operations.items():
+            described["refusals"] = refusal_codes(cls, getattr_static(cls, name).function)
         topics = {name: each.values.schema(version, documented=True) for name, each in cls._topics.items()}
         notes = {"title": cls.__name__, "description": summary_of(cls) or "", "topics": topics}
         return dumps_in_order({"version": version, "operations": operations, **notes})
@@ -258,15 +273,49 @@ class Service(StateMachine):
             for name, each in cls._topics.items()
         }
         scheduled = {each.name: each.declaration(version) for each in cls._timers.values()}
+        indexes = {
+            each.name: {"table": name, "unique": each.unique, "since": each.since, **_retirement(each, version)}
+            for name, table in cls._tables.items()
+            for each in table._indexes
+            if each.since <= version
+        }
+        conversions = {
+            each.name: {"table": name, "since": each.since}
+            for name, table in cls._tables.items()
+            for each in table._migrations
+            if each.since <= version
+        }
         parts = {"operations": operations, "tables": tables, "topics": topics, "timers": scheduled}
+        parts |= {"indexes": indexes, "migrations": conversions}
         return {kind: dict(sorted(named.items())) for kind, named in parts.items()}
 
-    # --- timers
+    # --- timers and migrations
 
     def due_ns(self, store: ReadStore) -> int | None:
         return timers.next_due_ns(store) if self._timers else None
 
+    def due_times(self, store: ReadStore, version: int) -> DueTimes:
+        due = timers.due_times(store) if self._timers else DueTimes()
+        pending = migrations.next_pending(self._tables.values(), store, version)
+        if pending is None or (due.time_ns is not None and due.time_ns < pending.progress.retry_ns):
+            return due
+        return due._replace(time_ns=pending.progress.retry_ns)
+
+    def _migration_in_turn(self, ctx: Context) -> migrations.Pending | None:
+        """The migration that `on_due` continues.  In every other batch the timers go first, so that neither starves."""
+        if not ctx.store.rules.has_calendar:
+            return None
+        pending = migrations.next_pending(self._tables.values(), ctx.store, ctx.version)
+        if pending is None or pending.progress.retry_ns > ctx.time_ns:
+            return None
+        # Also without timers, because the work decides where a slice ends, and a successor may add the first timer.
+        return None if ctx.seq % 2 and timers.is_any_due(ctx) else pending
+
     def on_due(self, ctx: Context) -> None:
+        pending = self._migration_in_turn(ctx)
+        if pending is not None:
+            migrations.migrate_slice(ctx, pending)
+            return
         first = timers.take_first(ctx)
         head, _, arguments = first.call.removesuffix(b"]").partition(b",")
         called = self._timers[head]
@@ -278,18 +327,32 @@ class Service(StateMachine):
         called.function(self, ctx, **asdict(called.arguments.read(ctx, arguments)))
 
     def postpone_due(self, ctx: Context) -> bool:
-        timers.postpone(ctx, timers.take_first(ctx))
+        pending = self._migration_in_turn(ctx)
+        if pending is None:
+            timers.postpone(ctx, timers.take_first(ctx))
+        else:
+            migrations.note_failure(ctx, pending)
         return True
 
 
-def _retirement(declared: Table[Any, Any] | Topic[Any], version: int) -> dict[str, bool]:
+def _parts_of(table: Table[Any, Any]) -> list[Index[Any, Any, Any] | Migration[Any, Any]]:
+    return [*table._indexes, *table._migrations]
+
+
+def _is_beside_table(service: type, part: Index[Any, Any, Any] | Migration[Any, Any]) -> bool:
+    """A subclass shares the table with its base class, so it cannot add to the table."""
+    bodies = [[id(each) for each in vars(base).values()] for base in service.__mro__]
+    return any(id(part) in body and id(part.table) in body for body in bodies)
+
+
+def _retirement(declared: Table[Any, Any] | Topic[Any] | Index[Any, Any, Any], version: int) -> dict[str, bool]:
     return {"retired": declared.retired is not None and version >= declared.retired}
 
 
 def declarations_of(service: StateMachine | type[StateMachine], version: int) -> Declarations:
     """Return what a service declares for one of its versions.  A service in bytes declares nothing."""
     made = service if isinstance(service, type) else type(service)
-    return (made if issubclass(made, Service) else Service)._declarations(version)  # noqa: SLF001 (this module's)
+    return (made if issubclass(made, Service) else Service)._declarations(version)
 
 
 def objections_to(service: StateMachine | type[StateMachine]) -> list[str]:
@@ -297,11 +360,11 @@ def objections_to(service: StateMachine | type[StateMachine]) -> list[str]:
     made = service if isinstance(service, type) else type(service)
     if not issubclass(made, Service):
         return []
-    methods = (*made._operations.values(), *made._timers.values())  # noqa: SLF001 (this module's)
+    methods = (*made._operations.values(), *made._timers.values())
     codecs = [
         *[codec for method in methods for codec in (method.arguments, method.result)],
-        *[table.rows for table in made._tables.values()],  # noqa: SLF001
-        *[topic.values for topic in made._topics.values()],  # noqa: SLF001
+        *[table.rows for table in made._tables.values()],
+        *[topic.values for topic in made._topics.values()],
     ]
     places = dict.fromkeys([place for codec in codecs for place in codec.computed_defaults])
     return [
@@ -311,11 +374,26 @@ def objections_to(service: StateMachine | type[StateMachine]) -> list[str]:
     ]
 
 
+def operation_name(service: StateMachine, call: bytes) -> str | None:
+    """Return the name of the typed operation or query that the call names; None if it names none."""
+    if not isinstance(service, Service):
+        return None
+    called = service._operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0])
+    return None if called is None else called.name
+
+
+def migrations_of(service: StateMachine, store: ReadStore, version: int) -> list[migrations.Report]:
+    """Return the progress of each table that has been migrated, or is being migrated."""
+    tables = service._tables.values() if isinstance(service, Service) else ()
+    reports = [migrations.report_on(table, store, version) for table in tables]
+    return [report for report in reports if report is not None]
+
+
 def queries_among(service: StateMachine, version: int, calls: Sequence[bytes]) -> list[bool]:
     """Return for each call whether it names a query of this version of a typed service; nothing for another service."""
     if not isinstance(service, Service):
         return []
-    operations = service._operations  # noqa: SLF001 (this module's)
+    operations = service._operations
     named = [operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0]) for call in calls]
     return [called is not None and called.is_query and called.exists_in(version) for called in named]
 
@@ -326,7 +404,7 @@ def timer_in(frames: Iterable[FrameType]) -> str:
     return "" if called is None else str(called.name)
 
 
-def _declare(member: Method | Table[Any, Any] | Topic[Any], name: str, where: str, version: int) -> None:
+def _declare(member: _Member, name: str, where: str, version: int) -> None:
     if not NAME.fullmatch(name) or name in _RESERVED or name in dir(Service):
         raise TypeError(f"{where}: a Service uses this name itself, or it is not up to 64 of A-Z a-z 0-9 _")
     if not hasattr(member, "name"):
@@ -336,7 +414,7 @@ def _declare(member: Method | Table[Any, Any] | Topic[Any], name: str, where: st
     if isinstance(member, Operation) and member.is_query and member.context_type is not ReadContext:
         raise TypeError(f"{where} is a query, so its `ctx` is a ReadContext; an @operation may write")
     declared = member.rows if isinstance(member, Table) else member.values if isinstance(member, Topic) else member
-    newest = max(declared.newest, member.retired or 1)
+    newest = max(declared.since if isinstance(declared, Index | Migration) else declared.newest, member.retired or 1)
     if newest > version:
         raise TypeError(f"{where} has something of version {newest}: set `version = {newest}`")
 
@@ -353,5 +431,5 @@ def stand_in(
     """An object with an attribute for each operation and topic of the service, for a client.  Raises TypeError."""
     if not (isinstance(service, type) and issubclass(service, Service)):
         raise TypeError(f"this takes a subclass of bft.service.Service, not {service!r}")
-    operations = {each.name: operation_for(each) for each in service._operations.values()}  # noqa: SLF001 (this module's)
-    return _StandIn(**operations, **{name: topic_for(each) for name, each in service._topics.items()})  # noqa: SLF001
+    operations = {each.name: operation_for(each) for each in service._operations.values()}
+    return _StandIn(**operations, **{name: topic_for(each) for name, each in service._topics.items()})

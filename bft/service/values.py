@@ -2,16 +2,19 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Final, Generic, TypeVar
 
 import msgspec.json
 from msgspec import inspect as kinds
 
+from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX
 from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import dumps, dumps_in_order, has_long_number, work_of
 from bft.service.newer_values import from_newer
 from bft.service.python_values import Predicate, predicate_for, require_python_type
+from bft.service.scalars import scalars_in, with_scalars, writer_for
 from bft.service.schema import Mismatch, Schema, SchemaWriter, without_later_fields
 from bft.service.state_machine import ReadContext
 
@@ -41,6 +44,11 @@ class Codec(Generic[T]):
             dumps_in_order(self.schema(self.newest, documented=True))  # a wrong default fails now, and not in a query
         except (LookupError, TypeError, ValueError) as error:
             raise TypeError(f"{where}: {error}") from None
+        self.write_scalars: Final = writer_for(self.schema(self.newest))
+        self._dumps: Final = dumps if self.write_scalars is None else self._dumps_with_scalars
+        versions = range(1, self.newest + 1)
+        # The first version that has to pay for scalars.  Code of an earlier version may not declare any.
+        self._scalars_since: Final = next((each for each in versions if writer_for(self.schema(each))), inf)
         self.decode: Final[Callable[[bytes], T]] = decoder.decode
         """Skips the fields of later versions.  Raises ValueError."""
 
@@ -64,14 +72,14 @@ class Codec(Generic[T]):
         Raises TypeError unless the value has the type, and ApplicationError `bad_value` if it has no encoding.
         """
         try:
-            data = dumps(value)
+            data = self._dumps(value)
         except ValueError:
             raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX) from None
         if len(data) > DIGITS_MAX and has_long_number(data):
             raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX)
         try:
             decoded = self.decode(data)
-            data = dumps(decoded)  # as the declared type: without the further fields of a subclass
+            data = self._dumps(decoded)  # as the declared type: without the further fields of a subclass
         except ValueError as error:
             raise TypeError(f"{self._where} has another type than declared: {error}") from None
         stripped = None
@@ -84,12 +92,26 @@ class Codec(Generic[T]):
         rules = ctx.store.rules
         if len(data) > rules.prices.free_json_bytes:
             ctx.store.charge(rules.prices.encoding + rules.prices.encoding_factor * work_of(data, rules.prices))
+        if ctx.version >= self._scalars_since:
+            ctx.store.charge(rules.prices.scalar_walk + rules.prices.scalar * scalars_in(data))
         # These checks have no price, because the code of the earlier version may not need them.
         if rules.checks_python_values and decoded != value:
             self.require_type(value)
         if self._has_later_choices and ctx.version < self.newest:
             self._require_allowed(stripped, ctx.version)
         return data
+
+    def canonical(self, value: T) -> bytes:
+        """As `encode`, for a client, and in the newest version.  Raises TypeError."""
+        self.require_type(value)
+        return self._dumps(self.decode(self._dumps(value)))
+
+    def _dumps_with_scalars(self, value: object) -> bytes:
+        plain = with_scalars(value)
+        try:
+            return dumps_in_order(self.write_scalars(plain) if self.write_scalars else plain)
+        except TypeError as error:
+            raise TypeError(f"{self._where} has another type than declared: {error}") from None
 
     def _require_allowed(self, value: object, version: int) -> None:
         if version not in self._predicates:
@@ -106,9 +128,9 @@ class Codec(Generic[T]):
 
     def receive(self, data: bytes) -> T:
         """As `decode`, for a client whose class may be older than the service.  Raises ValueError or TypeError."""
-        with suppress(ValueError):
+        with suppress(ApplicationError, TypeError, ValueError):
             value = self.decode(data)
-            if dumps(value) == data:
+            if self._dumps(value) == data:
                 return value
         converted: T = from_newer(msgspec.json.decode(data), self._kind)
         return converted

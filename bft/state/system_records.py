@@ -25,6 +25,7 @@ class SystemRecord(Enum):
     LONG_KEYS = b"execution/long-keys", _KEPT  # see `Store.long_keys`
     TIMER_PAUSE = b"execution/timer-pause", _DROPPED  # after `StateMachine.on_due` has failed
     WALL_CLOCK = b"clock", _KEPT
+    LATEST_WALL_CLOCK = b"latest-clock", _DROPPED  # if an earlier batch had a later time; a restore undoes a wrong step
     AGREED_CLOCK = b"agreed-clock", _KEPT
     SESSION = b"session/", _DROPPED  # a session's id is a position in the old cluster's history
     CACHED_OUTCOME = b"outcome/", _DROPPED  # of a session's request

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from datetime import datetime
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar
@@ -14,7 +15,9 @@ from bft.kv import as_bytes
 from bft.service import ROOT, Service, ServiceEvent, StateMachine, Topic
 from bft.service.events import EventsGone, Subscription, decode_answer
 from bft.service.results import Ok, decode_result
+from bft.service.scalars import in_utc, moment_at, nanoseconds_of
 from bft.service.typed import Operation, objections_to, stand_in
+from bft.service.users import for_user
 
 S = TypeVar("S", bound=Service)
 
@@ -48,6 +51,27 @@ class ServiceHarness:
         self._state.calls.interrupts = (KeyboardInterrupt,)
         self._seq = 0
         self.time_ns = 1_800_000_000 * SECOND  # the agreed time; an increase shows with the next call, see also `wait`
+        self._outage_ns = 0  # how far the calendar is ahead of the agreed time
+        self._state.position.now_ns = self.time_ns
+
+    @property
+    def now(self) -> datetime:
+        """The date and time that the service sees; it begins on 2027-01-15.
+
+        Setting it to a later time is an outage: the agreed clock does not count it, and the timers that are due run.
+        """
+        return moment_at(self._now_ns)
+
+    @now.setter
+    def now(self, moment: datetime) -> None:
+        if in_utc(moment) < self.now:
+            raise ValueError(f"the date never steps back: expected {self.now} or later, got {moment}")
+        self._outage_ns += max(0, nanoseconds_of(moment) - self._now_ns - 1)
+        self._execute_empty_batch(self.time_ns + 1)
+
+    @property
+    def _now_ns(self) -> int:
+        return self.time_ns + self._outage_ns
 
     @property
     def version(self) -> int:
@@ -57,16 +81,20 @@ class ServiceHarness:
     @version.setter
     def version(self, version: int) -> None:
         self._state.in_force.versions = self._state.in_force.versions._replace(service=version)
+        self._state.timers.on_state_changed()
 
-    def service(self, service: type[S], *, client: str = "alice") -> type[S]:
-        """The typed service as `client` sees it, like `bft.sync`'s.  A subscription ends with the last event so far."""
+    def service(self, service: type[S], *, client: str = "alice", user: str | None = None) -> type[S]:
+        """The typed service as `client` sees it, like `bft.sync`'s.  A subscription ends with the last event so far.
+
+        To act for a `user`, the client needs the role `ACT_FOR_USERS`: see `grant`.
+        """
 
         def subscribe(topic: Topic[Any], key: str | None = None, *, offset: int = 1) -> Iterator[object]:
             return map(topic.decode, self.subscribe(topic.prefix(key), offset=offset, client=client))
 
         typed: type[S] = stand_in(
             service,
-            lambda each: _Operation(each, partial(self.query if each.is_query else self.call, client=client)),
+            lambda each: _Operation(each, partial(self.query if each.is_query else self.call, client=client), user),
             lambda topic: SimpleNamespace(subscribe=partial(subscribe, topic), receipt=_no_receipt),
         )
         return typed
@@ -80,7 +108,9 @@ class ServiceHarness:
         self.time_ns += 1
         key = _key(client)
         return self._result(
-            self._state.apply(operation, client=key, client_name=client, seq=self._seq, time_ns=self.time_ns)
+            self._state.apply(
+                operation, client=key, client_name=client, seq=self._seq, time_ns=self.time_ns, now_ns=self._now_ns
+            )
         )
 
     def query(self, operation: bytes, *, client: str = "alice") -> bytes:
@@ -108,11 +138,15 @@ class ServiceHarness:
         until_ns = self.time_ns + round(seconds * SECOND)
         while self.time_ns < until_ns:
             due_ns = self._state.timers.due_ns
-            self._seq += 1
-            self.time_ns = min(until_ns, until_ns if due_ns is None else max(due_ns, self.time_ns + _IDLE_BATCH_GAP_NS))
-            self._state.pass_time(seq=self._seq, time_ns=self.time_ns)
-            self._state.finish_batch()
-            self._raise_bug()
+            next_ns = until_ns if due_ns is None else max(due_ns, self.time_ns + _IDLE_BATCH_GAP_NS)
+            self._execute_empty_batch(min(until_ns, next_ns))
+
+    def _execute_empty_batch(self, time_ns: int) -> None:
+        self._seq += 1
+        self.time_ns = time_ns
+        self._state.pass_time(seq=self._seq, time_ns=time_ns, now_ns=self._now_ns)
+        self._state.finish_batch()
+        self._raise_bug()
 
     def grant(self, client: str, role: str) -> None:
         """Give a client a role, and enable access control."""
@@ -140,13 +174,14 @@ class ServiceHarness:
 class _Operation:
     """See `bft.service.typed.BlockingOperation`."""
 
-    def __init__(self, operation: Operation[Any, ..., Any], send: Callable[[bytes], bytes]) -> None:
+    def __init__(self, operation: Operation[Any, ..., Any], send: Callable[[bytes], bytes], user: str | None) -> None:
+        self._user = user
         self._operation = operation
         self._send = send
         self.encode = operation.encode
 
     def __call__(self, /, *arguments: Any, **named: Any) -> Any:
-        return self._operation.decode(self._send(self.encode(*arguments, **named)))
+        return self._operation.decode(self._send(for_user(self.encode(*arguments, **named), self._user)))
 
     def with_receipt(self, /, *_: Any, **__: Any) -> NoReturn:
         _no_receipt()

@@ -407,6 +407,7 @@ def _of_an_own_service() -> Snapshot:
     state.pass_time(seq=1, time_ns=START_NS)
     state.in_force.upgrade(UpgradeCommand(FIRST, "c0de" * 10))
     state.in_force.releases.publish("c0de" * 10, member="north", in_force="c0de" * 10)
+    state.records.put(SystemRecord.LATEST_WALL_CLOCK, START_NS.to_bytes(8))
     state.finish_batch()
     state.checkpoints.take(1)
     snapshot = state.checkpoints.snapshot_at(1)

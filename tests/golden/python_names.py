@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from tests.golden.promises import REQUIRED, Promises
 
-MODULES: Final = ("bft", "bft.sync", "bft.service", "bft.testing")
+MODULES: Final = ("bft", "bft.sync", "bft.service", "bft.sealing", "bft.testing")
 #: The public part of `bft.kv`, as docs/reference/api.md lists it.
 KV_NAMES: Final = (
     *("encode_put", "decode_put", "encode_get", "decode_get", "encode_events", "decode_events", "Events"),
@@ -209,7 +209,7 @@ def _single_type(hint: Any) -> str:
     origin = typing.get_origin(hint)
     if isinstance(hint, list):  # the parameters of a Callable
         return f"[{', '.join(map(_type, hint))}]"
-    if origin in (typing.Final, typing.ClassVar):
+    if origin in (typing.Final, typing.ClassVar, typing.Annotated):
         return _type(typing.get_args(hint)[0])
     if origin is not None:
         name = _type_name(origin)

@@ -40,9 +40,9 @@ NOT_RULES = {
     "governance/policy.py": "_GRANTS_MAX",
     "governance/releases.py": "_DIGEST_BYTES",  # of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
+    "service/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits
     "service/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
-    "service/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next two do
-    "service/tables.py": "_NUMBER_END",
+    "service/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does
     "service/typed.py": "_HEAD_BYTES_MAX",
     "state/blocks.py": "CACHE_BYTES_MAX",
     "state/garbage.py": "WAITING_BYTES_MAX _BACKLOG_SHARE _NAMES_MIN",
@@ -61,6 +61,12 @@ UNREACHED = {
     *[kind for kind in RefusalKind if kind.name.startswith("RULE_")],
     *(TypedRefusal.RESULT_MISMATCH, TypedRefusal.ARGUMENT_NOT_ENCODABLE, TypedRefusal.ARGUMENTS_REJECTED),
     *(TypedRefusal.TOO_MANY_DIGITS, TypedRefusal.NOT_UNICODE, TypedRefusal.ARGUMENT_OF_ANOTHER_TYPE),
+}
+# The recorded service is one of 0.1, so it has no decimals, indexes or sealed values; see tests/unit/service for these.
+UNREACHED |= {
+    *(TypedRefusal.DECIMAL_TOO_LARGE, TypedRefusal.DUPLICATE, TypedRefusal.AMBIGUOUS, TypedRefusal.MIGRATING),
+    *(TypedRefusal.CURSOR_MALFORMED, TypedRefusal.OPENING_MISMATCH, TypedRefusal.SEALED_MALFORMED),
+    TypedRefusal.USER_MALFORMED,
 }
 
 

@@ -25,6 +25,7 @@ from bft.core.events import Event, Instant
 from bft.core.replica import Replica
 from bft.governance.pending_commands import CommandKind
 from bft.governance.policy import Policy
+from bft.governance.versions import FIRST, Versions
 from bft.kv import decode_get, encode_get
 from bft.node import Node
 from bft.node.identity import OwnIdentity
@@ -54,6 +55,7 @@ def make_cluster(
     service: str = KEY_VALUE,
     service_options: Any = None,
     durability: str = "fsync",
+    versions: Versions = FIRST,
     **parameters: Any,
 ) -> ClusterConfig:
     """Write the files of a cluster whose members take turns to run the replicas, `replica-0` and so on.
@@ -69,7 +71,16 @@ def make_cluster(
     )
     limits = Parameters(n=n, **parameters)
     cluster = ClusterConfig(
-        name, 0, service, founders, entries, limits, service_options or {}, threshold, policy=policy or Policy()
+        name,
+        0,
+        service,
+        founders,
+        entries,
+        limits,
+        service_options or {},
+        threshold,
+        policy=policy or Policy(),
+        versions=versions,
     )
     homes = [home_of(directory, member) for member in members] + [directory / f"replica-{i}" for i in range(n)]
     for home in {directory, *homes}:

@@ -1883,8 +1883,8 @@ MUTANTS = (
     Mutant(
         "bound: a replay marks a tenant as expensive",
         _EXECUTOR,
-        "if tenant is not None and (fresh or outcome is None):",
-        "if tenant is not None:",
+        "elif tenant is not None and (fresh or outcome is None):",
+        "elif tenant is not None:",
     ),
     Mutant(
         "bound: a small request is left out behind an expensive one",
@@ -2056,7 +2056,7 @@ MUTANTS = (
         " or exchange.vouchers is not None:",
         ":",
     ),
-    Mutant("dry run: ignores what is due", _EXECUTOR, " or (self.due_ns is not None and self.due_ns <= time_ns):", ":"),
+    Mutant("dry run: ignores what is due", _EXECUTOR, " or (due_ns is not None and due_ns <= time_ns):", ":"),
     Mutant("dry run: executes a request twice", _EXECUTOR, "            session.mark(m.number, m.acked)\n", ""),
     Mutant("dry run: marks the real session", _EXECUTOR, "replace(session, outcomes={})", "session"),
     Mutant("dry run: a result of any size", _EXECUTOR, " or size > EARLY_RESULT_BYTES_MAX", ""),
@@ -2214,8 +2214,8 @@ MUTANTS = (
     Mutant(
         "early replies: a dry run shows a key in the instant of its expiry",
         _EXECUTOR,
-        "self.due_ns <= time_ns",
-        "self.due_ns < time_ns",
+        "and due_ns <= time_ns",
+        "and due_ns < time_ns",
     ),
     Mutant(
         "rounds: only the last record decides whether a round waits",
@@ -2744,7 +2744,7 @@ MUTANTS = (
     Mutant(
         "typed: the fast path takes a later version's argument",
         "bft/service/calls.py",
-        "ctx.version >= self.arguments.newest and ",
+        " and ctx.version >= self.arguments.newest",
         "",
     ),
     Mutant(
@@ -2790,13 +2790,13 @@ MUTANTS = (
     Mutant(
         "typed: a subclass's fields are stored",
         "bft/service/values.py",
-        "data = dumps(decoded)",
-        "dumps(decoded)",
+        "data = self._dumps(decoded)",
+        "self._dumps(decoded)",
     ),
     Mutant(
         "typed: a stored number has any length", "bft/service/values.py", " and has_long_number(data)", " and False"
     ),
-    Mutant("typed: a slash in a key reaches into the next part", "bft/service/tables.py", '.replace(b"/", b"%2F")', ""),
+    Mutant("typed: a slash in a key reaches into the next part", "bft/service/keys.py", '.replace(b"/", b"%2F")', ""),
     Mutant(
         "typed: a page begins before its first part",
         "bft/service/tables.py",
@@ -2812,7 +2812,7 @@ MUTANTS = (
     Mutant(
         "typed: a tenant keeps its turn for timers",
         "bft/service/timers.py",
-        'max(following[0][0].split(b"/")[2], _time(ctx.time_ns))',
+        'max(following[0][0].split(b"/")[2], _time(clock_ns))',
         'following[0][0].split(b"/")[2]',
     ),
     Mutant(
@@ -2822,7 +2822,7 @@ MUTANTS = (
         "escaped(scheduled.client_name)",
     ),
     Mutant(
-        "typed: a timer can be set in the past", "bft/service/timers.py", "max(at_ns, ctx.time_ns + 1)", "max(at_ns, 0)"
+        "typed: a timer can be set in the past", "bft/service/timers.py", "max(at_ns, clock_ns + 1)", "max(at_ns, 0)"
     ),
     # --- a request's budget, and prices
     Mutant("a stretched request keeps the full limit of work", _REQUEST_BUDGET, "self.cost > self._amount:", "False:"),
@@ -2934,6 +2934,31 @@ MUTANTS = (
         "typed: a later value is stored",
         "bft/service/values.py",
         "if not self._predicates[version](value):",
+        "if False:",
+    ),
+    Mutant("date: steps back", "bft/execution/executor.py", "max(self.state.position.now_ns, wall_ns)", "wall_ns"),
+    Mutant(
+        "date: a restart forgets the greatest time",
+        "bft/execution/executor.py",
+        "int.from_bytes(latest or wall)",
+        "int.from_bytes(wall)",
+    ),
+    Mutant("users: any client may name one", "bft/service/typed.py", "ctx.require(ACT_FOR_USERS)", "pass"),
+    Mutant("index: an old entry stays", "bft/service/tables.py", "if new.get(index) != value:", "if False:"),
+    Mutant("index: is read before it is complete", "bft/service/tables.py", "if not is_filled and", "if False and"),
+    Mutant(
+        "migration: converts a row twice",
+        "bft/service/tables.py",
+        "if generation < each.since <= ctx.version]",
+        "if each.since <= ctx.version]",
+    ),
+    Mutant(
+        "pages: a cursor leads out of the range", "bft/service/pages.py", 'max(start, last + b"\\0")', 'last + b"\\0"'
+    ),
+    Mutant(
+        "sealed: any opening will do",
+        "bft/service/sealed.py",
+        "if self._commitment(opening, place) != sealed.commitment:",
         "if False:",
     ),
 )

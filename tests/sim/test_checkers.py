@@ -90,6 +90,7 @@ class World:
             disk=SimpleNamespace(saved_seq=4),
             id=replica,
             correct=True,
+            is_unapproved=False,
             core=core,
             state=state,
             executor=executor,

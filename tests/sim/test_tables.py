@@ -48,7 +48,7 @@ def test_results_that_are_forgotten_in_memory_alone_are_noticed(monkeypatch):
         self._dirty = written
 
     monkeypatch.setattr(Sessions, "_forget_outcomes", forget_in_memory)
-    with pytest.raises(Violation, match=r"two roots|another state"):
+    with pytest.raises(Violation, match=r"two roots|another state|holds .* result_bytes"):
         all(overflowing(seed) for seed in range(20))
 
 

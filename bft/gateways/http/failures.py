@@ -28,6 +28,8 @@ class HttpFailure(Exception):
         response = web.json_response(self.document, status=self.status)
         if "retry_after" in self.document:
             response.headers["Retry-After"] = str(self.document["retry_after"])
+        if self.status is HTTPStatus.UNAUTHORIZED:
+            response.headers["WWW-Authenticate"] = "Bearer"
         return response
 
 

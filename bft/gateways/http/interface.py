@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from base64 import b64encode
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -15,6 +16,7 @@ from aiohttp.http import HttpProcessingError
 from bft.client import Client, Progress, Receipt
 from bft.codec import Limits
 from bft.errors import ApplicationError, BftError, Overloaded
+from bft.gateways.http.browsers import Browsers
 from bft.gateways.http.failures import (
     HttpFailure,
     bad_request,
@@ -25,6 +27,7 @@ from bft.gateways.http.failures import (
 )
 from bft.gateways.http.openapi import document_of
 from bft.gateways.http.tickets import Tickets, no_such_call
+from bft.gateways.http.users import Login, TokenVerifier, unauthenticated
 from bft.gateways.http1 import write_in_slices
 from bft.gateways.limits import Exhausted, Limited, current
 from bft.gateways.listener import GatewayListener
@@ -33,8 +36,12 @@ from bft.ops.escaping import field
 from bft.ops.interface import Interface, interface_of, parse_json
 from bft.rules.limits import TOPIC_BYTES_MAX
 from bft.rules.refusals import DENIED
+from bft.service.canonical import loads
 from bft.service.events import ServiceEvent
+from bft.service.keys import unescaped
 from bft.service.loader import KEY_VALUE
+from bft.service.typed import WITH_OFFSET
+from bft.service.users import for_user
 
 # A call counts from the headers until the caller has taken the response.  The cluster's limits bound its bytes.
 LIMITS: Final = {Limited.CONNECTION: 4096, Limited.CALL: 512}
@@ -62,7 +69,16 @@ _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 class HttpInterface:
     """Serves the paths of docs/coding/http.md. A handler is cancelled when the handler's caller disconnects."""
 
-    def __init__(self, client: Client, listener: GatewayListener, tickets: Tickets) -> None:
+    def __init__(
+        self,
+        client: Client,
+        listener: GatewayListener,
+        tickets: Tickets,
+        users: TokenVerifier | None,
+        browsers: Browsers,
+    ) -> None:
+        self._users = users
+        self._browsers = browsers
         self._tickets = tickets
         self._client = client
         self._listener = listener
@@ -77,8 +93,10 @@ class HttpInterface:
             return await self._serve(request, handler)
 
         made = web.Application(middlewares=[serve], client_max_size=self._client.cluster.parameters.request_bytes_max)
+        made.on_response_prepare.append(self._browsers.add_headers)
         made.router.add_post("/call", self._call)
         made.router.add_post("/query", self._query)
+        made.router.add_route("*", "/{operation:[A-Za-z0-9_]+}/{form:receipt}", self._typed)
         made.router.add_get("/subscribe", self._subscribe, allow_head=False)
         made.router.add_get("/receipt", self._receipt, allow_head=False)
         for path, probe in (("/livez", self._livez), ("/readyz", self._readyz)):
@@ -123,7 +141,9 @@ class HttpInterface:
     # --- every request
 
     async def _serve(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
-        if refusal := self._listener.refusal({name.lower(): value for name, value in request.raw_headers}):
+        if self._browsers.is_preflight(request):
+            return web.Response(status=HTTPStatus.NO_CONTENT)
+        if refusal := self._refusal(request):
             return HttpFailure(HTTPStatus.FORBIDDEN, "web_page", refusal).response()
         try:
             hold = current.get().child(Limited.CALL)
@@ -138,6 +158,16 @@ class HttpInterface:
             sent.content_length = len(body)
             await write_in_slices(request, sent, body)  # here, so that a response that the caller does not read counts
             return sent
+
+    def _refusal(self, request: web.Request) -> str | None:
+        """A page cannot make a browser send a token that the page does not have, so with users any Host will do."""
+        if self._users is None:
+            return self._listener.refusal({name.lower(): value for name, value in request.raw_headers})
+        return None if self._browsers.allows(request) else "the gateway does not serve pages of this origin"
+
+    async def _login(self, request: web.Request) -> Login | None:
+        """Who calls; None if the gateway has no users.  Raises HttpFailure."""
+        return None if self._users is None else await self._users.login_of(request.headers.get("Authorization", ""))
 
     async def _livez(self, _: web.Request) -> web.Response:
         """The cluster is not asked, because a restart of the gateway would not bring a lost cluster back."""
@@ -156,22 +186,35 @@ class HttpInterface:
     # --- operations
 
     async def _call(self, request: web.Request) -> web.Response:
-        form, operation = await self._received(request)
-        return await self._execute(operation, form, _BYTES, is_query=False)
+        return await self._in_bytes(request, is_query=False)
 
     async def _query(self, request: web.Request) -> web.Response:
-        form, operation = await self._received(request)
-        return await self._execute(operation, form, _BYTES, is_query=True)
+        return await self._in_bytes(request, is_query=True)
+
+    async def _in_bytes(self, request: web.Request, *, is_query: bool) -> web.Response:
+        if self._users is not None:  # the bytes could name any user
+            raise HttpFailure(
+                HTTPStatus.FORBIDDEN, DENIED, "a gateway with users offers only the paths of /openapi.json"
+            )
+        form = _receipt_form(_parameters(request, "receipt"))
+        return await self._execute(await self._received(request), form, _BYTES, is_query=is_query)
 
     async def _typed(self, request: web.Request) -> web.Response:
         """What the known interface refuses is tried with the present one, because an upgrade may have added it."""
+        login = await self._login(request)
         name, known = request.match_info["operation"], self._interface
         interface = known if known is not None and name in known.operations else await self._fetch_interface()
         if interface is None or name not in interface.operations:
             raise web.HTTPMethodNotAllowed(request.method, ["GET"]) if name in _GET_ONLY else web.HTTPNotFound
         if request.method != "POST":
             raise web.HTTPMethodNotAllowed(request.method, ["POST"])
-        form, body = await self._received(request)
+        is_query = interface.operations[name].query
+        parameters = _parameters(request, "receipt", "offset") if is_query else _parameters(request, "receipt")
+        form = "json" if "form" in request.match_info else _receipt_form(parameters)
+        with_offset = _flag(parameters, "offset")
+        if with_offset and form is not None:
+            raise bad_request("ask either for a receipt or for the offset")
+        body = await self._received(request)
         try:
             arguments = parse_json(body or b"{}")
         except ValueError as error:
@@ -180,12 +223,18 @@ class HttpInterface:
             operation = interface.encode(name, arguments)
         except ApplicationError:
             operation = (await self._fetch_interface() or interface).encode(name, arguments)
-        return await self._execute(operation, form, _JSON, is_query=interface.operations[name].query)
+        operation = for_user(operation, None if login is None else login.user)
+        if not with_offset:
+            return await self._execute(operation, form, _JSON, is_query=is_query)
+        response = await self._execute(b"%s%s]" % (WITH_OFFSET, operation), None, _JSON, is_query=True)
+        offset, _, response.body = cast("bytes", response.body)[1:-1].partition(b",")
+        response.headers["Bft-Offset"] = offset.decode()
+        return response
 
     async def _openapi(self, _: web.Request) -> web.Response:
         if (interface := await self._fetch_interface()) is None:
             raise HttpFailure(HTTPStatus.NOT_FOUND, "not_found", "only a typed service has an OpenAPI document")
-        return web.json_response(document_of(interface))
+        return web.json_response(document_of(interface, None if self._users is None else self._users.discovery_url))
 
     async def _fetch_interface(self) -> Interface | None:
         if self._client.cluster.service != KEY_VALUE:
@@ -196,15 +245,12 @@ class HttpInterface:
                 raise unavailable(str(error)) from error
         return self._interface
 
-    async def _received(self, request: web.Request) -> tuple[str | None, bytes]:
-        """The form of the receipt, if one is wanted, and the body."""
-        form = _parameters(request, "receipt").get("receipt")
-        if form not in {None, "file", "json"}:
-            raise bad_request("write receipt=file or receipt=json")
+    async def _received(self, request: web.Request) -> bytes:
+        """The body."""
         if any(name in request.headers for name in _IDEMPOTENCY_KEYS):
             raise bad_request(_NO_IDEMPOTENCY)
         async with self._until_stopped(0, unavailable(_STOPS)):
-            return form, await _body(request)
+            return await _body(request)
 
     async def _execute(self, operation: bytes, form: str | None, content_type: str, *, is_query: bool) -> web.Response:
         client, proving = self._client, self._client.with_receipt
@@ -235,19 +281,19 @@ class HttpInterface:
 
     async def _receipt(self, request: web.Request) -> web.Response:
         """Every caller may subscribe as the gateway does, so the receipt of an event takes no ticket."""
+        await self._login(request)
         asked = _parameters(request, "seq", "ticket", "offset", "prefix", "fresh")
-        if (fresh := asked.pop("fresh", "false")) not in {"true", "false"}:
-            raise bad_request("write fresh=true or fresh=false")
+        fresh = _flag(asked, "fresh")
         if asked.keys() not in ({"seq", "ticket"}, {"offset"}, {"offset", "prefix"}):
             raise bad_request("use the path in a call's header Bft-Receipt, or give the offset of an event")
         try:
             async with self._until_stopped(0, unavailable(_STOPS)):
                 if "offset" in asked:
                     offset = _number("offset", asked["offset"], 1, _OFFSET_MAX)
-                    body = (await self._client.event_receipt(offset, _prefix(asked), fresh=fresh == "true")).encode()
+                    body = (await self._client.event_receipt(offset, _prefix(asked), fresh=fresh)).encode()
                 else:
                     seq = _number("seq", asked["seq"], 1, _OFFSET_MAX)
-                    body = (await self._receipt_of_call(seq, asked["ticket"], fresh=fresh == "true")).encode()
+                    body = (await self._receipt_of_call(seq, asked["ticket"], fresh=fresh)).encode()
         except BftError as error:
             raise failure_of_receipt(error) from error
         return web.Response(body=body, content_type=_BYTES, headers={"Cache-Control": "no-store"})
@@ -262,6 +308,7 @@ class HttpInterface:
     # --- events
 
     async def _subscribe(self, request: web.Request) -> web.StreamResponse:
+        login = await self._login(request)
         prefix, first = _subscription(request)
         stream = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
         try:
@@ -270,6 +317,8 @@ class HttpInterface:
                 self._told[id(request)] = first - 1
                 async with aclosing(_frames(self._client.subscribe(prefix, offset=first, progress=True))) as frames:
                     async for frame, offset in frames:
+                        if login is not None and time.time() > login.expires:
+                            raise unauthenticated("the token has expired: subscribe again with a new one")
                         if not stream.prepared:
                             await stream.prepare(request)
                             await stream.write(b"id: %d\n\n" % (first - 1))  # for a resumption before the first event
@@ -319,6 +368,21 @@ def _parameters(request: web.Request, *known: str) -> dict[str, str]:
     if len(parameters) < len(pairs) or parameters.keys() - known:
         raise bad_request(f"this path takes no parameter but {' and '.join(known)}, and none twice")
     return parameters
+
+
+def _receipt_form(parameters: dict[str, str]) -> str | None:
+    form = parameters.get("receipt")
+    if form not in {None, "file", "json"}:
+        raise bad_request("write receipt=file or receipt=json")
+    return form
+
+
+def _flag(parameters: dict[str, str], name: str) -> bool:
+    """Remove a parameter that is true or false."""
+    value = parameters.pop(name, "false")
+    if value not in {"true", "false"}:
+        raise bad_request(f"write {name}=true or {name}=false")
+    return value == "true"
 
 
 async def _body(request: web.Request) -> bytes:
@@ -382,5 +446,16 @@ def _frame(event: ServiceEvent | Progress) -> bytes:
         return b"id: %d\n\n" % event.offset
     offset, topic, data = event
     # JSON has no line breaks, so the data of an event cannot pose as another event.
-    document = json.dumps({"offset": offset, **field("topic", topic), **field("data", data)})
+    document = json.dumps(
+        {"offset": offset, **field("topic", topic), **field("data", data), **_typed_event(topic, data)}
+    )
     return f"id: {offset}\ndata: {document}\n\n".encode()
+
+
+def _typed_event(topic: bytes, data: bytes) -> dict[str, object]:
+    """The topic's name, the key and the value, if the event has the form that a typed service gives it."""
+    try:
+        name, key, rest = topic.split(b"/")
+        return {} if rest else {"name": name.decode(), "key": unescaped(key), "value": loads(data)}
+    except ValueError:
+        return {}

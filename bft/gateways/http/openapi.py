@@ -7,17 +7,17 @@ from bft.service.declarations import BOUND_KEYWORDS
 from bft.service.schema import Schema
 
 _JSON: Final = "application/json"
-_FAILURE: Final[Schema] = {
-    "type": "object",
-    "properties": {
-        "code": {"type": "string"},
-        "message": {"type": "string"},
-        "executed": {"type": "string", "enum": ["no", "maybe", "yes"]},
-    },
-    "required": ["code", "message", "executed"],
-}
+_STRING: Final[Schema] = {"type": "string"}
+_INTEGER: Final[Schema] = {"type": "integer", "format": "int64"}
+_OWN_CODES: Final = (  # of the gateway, and of any typed service
+    *("bad_argument", "bad_key", "bad_method", "bad_operation", "bad_request", "bad_value", "disk_full", "duplicate"),
+    *("events_gone", "internal", "migrating", "no_receipt", "no_space", "not_found", "not_happened", "not_signed_yet"),
+    *("overloaded", "permission_denied", "receipt_gone", "result_lost", "shared_request", "suspended", "too_deep"),
+    *("too_large", "too_much_work", "too_slow", "unauthenticated", "unavailable", "unknown_outcome", "web_page"),
+)
 _FAILURES: Final = {
     "400": "The body is no JSON, or the request is malformed.",
+    "401": "The gateway requires a valid token of its OpenID Connect provider.",
     "403": "The gateway's client does not have the role.",
     "404": "The service no longer has the operation.",
     "408": "The body came too slowly.",
@@ -43,61 +43,144 @@ _RECEIPT_FAILURES: Final = {
     "503": "The replicas have not signed it yet, or do not answer. Try again later.",
 }
 _TICKET: Final = {"Bft-Receipt": {"description": "The path of the call's receipt.", "schema": {"type": "string"}}}
+_OFFSET: Final = {
+    "Bft-Offset": {"description": "With offset=true: subscribe from here to get every later event.", "schema": _INTEGER}
+}
+_SUBSCRIPTION_PARAMETERS: Final[dict[str, tuple[Schema, str]]] = {
+    "prefix": (_STRING, "A topic's name and a slash, and then perhaps a key and a slash."),
+    "offset": (_INTEGER, "Of the first event; by default the subscription begins with the next event."),
+}
+_SUBSCRIPTION_FAILURES: Final = {
+    "400": "The request is malformed.",
+    "403": "The service does not let the gateway's client subscribe to these topics.",
+    "410": "The replicas no longer keep the events from this offset on.",
+    "503": "The cluster does not answer. Try again later.",
+}
 
 
-def document_of(interface: Interface) -> dict[str, Any]:
-    """A path for each operation.  Records become components, so that generators give them their names."""
+def document_of(interface: Interface, discovery_url: str | None = None) -> dict[str, Any]:
+    """Two paths for each operation.  Records and enumerations become components, so that generators name them.
+
+    `discovery_url` is that of the OpenID Connect provider, if callers need its tokens.
+    """
     components = _Components()
-    results = {name: components.extracted(each.result) for name, each in interface.operations.items()}
-    for schema in interface.topics.values():
-        components.extracted(schema)
+    codes = {code for each in interface.operations.values() for code in each.refusals}
+    components.extracted(_failure(sorted([*codes, *set(_OWN_CODES) - codes])), "Failure")
+    results = {name: components.extracted(each.result, name) for name, each in interface.operations.items()}
+    proven = {
+        name: components.extracted(_proven(name, each.result), name) for name, each in interface.operations.items()
+    }
+    events = [_event(name, schema) for name, schema in interface.topics.items()]
+    event = components.extracted({"anyOf": events} if len(events) > 1 else events[0], "event") if events else _STRING
     components.end_results()
-    paths = {}
+    paths: dict[str, dict[str, Any]] = {}
     for name, each in interface.operations.items():
-        body = components.extracted(each.arguments | {"title": f"{_camel_case(name)}Arguments"})
+        body = components.extracted(each.arguments | {"title": f"{_camel_case(name)}Arguments"}, name)
         paths[f"/{name}"] = {"post": _operation(name, each, body, results[name])}
+        paths[f"/{name}/receipt"] = {"post": _operation_with_receipt(name, each, body, proven[name])}
     paths.setdefault("/receipt", {})["get"] = _receipt()
-    return {
+    paths.setdefault("/subscribe", {})["get"] = _subscription(event)
+    document: dict[str, Any] = {
         "openapi": "3.1.0",
         "info": {"title": interface.title, "description": interface.description, "version": str(interface.version)},
         "paths": paths,
         "components": {"schemas": components.schemas},
     }
+    if discovery_url is not None:
+        scheme = {"type": "http", "scheme": "bearer", "description": f"A token of the provider at {discovery_url}"}
+        document["components"]["securitySchemes"] = {"user": scheme}
+        document["security"] = [{"user": []}]
+    return document
+
+
+def _record(title: str, **properties: Schema) -> Schema:
+    return {"type": "object", "title": title, "properties": properties, "required": list(properties)}
+
+
+def _failure(codes: list[str]) -> Schema:
+    code = {"type": "string", "title": "FailureCode", "enum": codes}
+    executed = {"type": "string", "enum": ["no", "maybe", "yes"], "x-closed": True}
+    return _record("Failure", code=code, message=_STRING, executed=executed)
+
+
+def _proven(name: str, result: Schema) -> Schema:
+    value = {} if result.get("type") == "null" else {"result": result}
+    return _record(f"{_camel_case(name)}WithReceipt", **value, receipt_base64=_STRING, seq=_INTEGER)
+
+
+def _event(name: str, value: Schema) -> Schema:
+    tag = {"type": "string", "enum": [name]}
+    return _record(f"{_camel_case(name)}Event", name=tag, key=_STRING, value=value, offset=_INTEGER)
 
 
 class _Components:
     """The named schemas of a document."""
 
     def __init__(self) -> None:
-        self.schemas: dict[str, Schema] = {"Failure": _FAILURE}
+        self.schemas: dict[str, Schema] = {}
         self._of_results: frozenset[str] | None = None  # their names, once the arguments follow
 
     def end_results(self) -> None:
         """The further schemas are those of arguments."""
         self._of_results = frozenset(self.schemas)
 
-    def extracted(self, schema: Schema) -> Schema:
-        """The schema with a reference in place of each record.
+    def extracted(self, schema: Schema, place: str) -> Schema:
+        """The schema with a reference in place of each record and enumeration.  `place` names a nameless enumeration.
 
         Arguments are closed: they take no unknown field.  Results and events are open to what a newer version may add.
         So a record that is used in both has two components, such as Booking and BookingInput.
         """
         schema = _opened(schema) if self._of_results is None else dict(schema)
+        if "default" in schema:  # for some generators a field with a default is always there
+            schema["x-default"] = schema.pop("default")
         if schema.get("type") == "integer":
             schema["format"] = "int64"  # otherwise generators take 32 bits
+        if len(schema.get("enum", ())) > 1 and not schema.pop("x-closed", False):
+            return self._enumeration(schema, place)
         for keyword in schema.keys() & {"items", "additionalProperties"}:
-            schema[keyword] = self.extracted(schema[keyword])
-        for keyword in schema.keys() & {"anyOf", "prefixItems"}:
-            schema[keyword] = [self.extracted(each) for each in schema[keyword]]
+            schema[keyword] = self.extracted(schema[keyword], place)
+        if "prefixItems" in schema:
+            schema["prefixItems"] = [self.extracted(each, place) for each in schema["prefixItems"]]
+        if "anyOf" in schema:
+            return self._union(schema, place)
         if "properties" not in schema:
             return schema
-        schema["properties"] = {name: self.extracted(each) for name, each in schema["properties"].items()}
-        schema.pop("default", None)
-        title = "".join([c for c in schema.pop("title", "") if c.isascii() and c.isalnum()]) or "Record"
+        schema["properties"] = {name: self.extracted(each, name) for name, each in schema["properties"].items()}
+        schema.pop("x-default", None)
+        title = _identifier(schema.pop("title", "")) or "Record"
         if self._of_results is not None:
             schema["additionalProperties"] = False
             if title in self._of_results:
                 title += "Input"
+        return self._reference(title, schema)
+
+    def _enumeration(self, schema: Schema, place: str) -> Schema:
+        """One component for equal values.  A result may also have a value that a newer version has added."""
+        values = {"type": schema.pop("type"), "enum": schema.pop("enum")}
+        title = _identifier(schema.pop("title", ""))
+        equal = [name for name, each in self.schemas.items() if each == values]
+        named = self._reference(title or next(iter(equal), _camel_case(place) or "Choice"), values)
+        notes: Schema = {keyword: schema[keyword] for keyword in ("description", "x-default") if keyword in schema}
+        return named | notes if self._of_results is not None else {"anyOf": [named, {"type": values["type"]}], **notes}
+
+    def _union(self, schema: Schema, place: str) -> Schema:
+        """Several records in a union differ in their first field, which becomes the discriminator."""
+        members = schema.pop("anyOf")
+        records = [each for each in members if "properties" in each]
+        tags = [next(iter(each["properties"].items())) for each in records] if len(records) > 1 else []
+        if not tags or any(tag["type"] != "string" for _, tag in tags):
+            return schema | {"anyOf": self._members(members, place)}
+        references = self._members(records, place)
+        mapping = {tag["enum"][0]: each["$ref"] for (_, tag), each in zip(tags, references, strict=True)}
+        tagged = {"oneOf": references, "discriminator": {"propertyName": tags[0][0], "mapping": mapping}}
+        others = self._members([each for each in members if "properties" not in each], place)
+        return schema | ({"anyOf": [tagged, *others]} if others else tagged)
+
+    def _members(self, members: list[Schema], place: str) -> list[Schema]:
+        extracted = [self.extracted(each, place) for each in members]
+        return [leaf for each in extracted for leaf in each.get("anyOf", [each])]
+
+    def _reference(self, title: str, schema: Schema) -> Schema:
         name, number = title, 1
         while self.schemas.setdefault(name, schema) != schema:
             number += 1
@@ -106,16 +189,15 @@ class _Components:
 
 
 def _opened(schema: Schema) -> Schema:
-    """The schema of a result without its bounds, and with its values only as documentation, because both may grow.
-
-    A single value stays binding: it is the tag by which a client tells the members of a union apart.
-    """
+    """The schema of a result without its bounds, because they may become wider."""
     is_tuple = "prefixItems" in schema
     opened = {keyword: value for keyword, value in schema.items() if keyword not in BOUND_KEYWORDS or is_tuple}
     opened.pop("propertyNames", None)
-    if len(opened.get("enum", ())) > 1:
-        opened["x-extensible-enum"] = opened["examples"] = opened.pop("enum")
     return opened
+
+
+def _identifier(title: str) -> str:
+    return "".join([character for character in title if character.isascii() and character.isalnum()])
 
 
 def _camel_case(name: str) -> str:
@@ -129,12 +211,31 @@ def _success(result: Schema) -> dict[str, Any]:
 
 
 def _operation(name: str, signature: Signature, arguments: Schema, result: Schema) -> dict[str, Any]:
-    notes = ["Only reads."] * signature.query + [f"Takes the role {signature.role}."] * (signature.role is not None)
-    return {
+    notes = [signature.description]
+    if signature.query:
+        notes.append("Only reads.")
+    if signature.role is not None:
+        notes.append(f"Takes the role {signature.role}.")
+    if signature.refusals:
+        notes.append(f"The service may refuse with: {', '.join(signature.refusals)}.")
+    operation: dict[str, Any] = {
         "operationId": name,
-        "description": "\n\n".join(filter(None, [signature.description, *notes])),
+        "description": "\n\n".join(filter(None, notes)),
         "requestBody": {"required": bool(signature.arguments["required"]), "content": {_JSON: {"schema": arguments}}},
-        "responses": {"200": _success(result) | ({} if signature.query else {"headers": _TICKET})} | _failed(_FAILURES),
+        "responses": {"200": _success(result) | {"headers": _OFFSET if signature.query else _TICKET}}
+        | _failed(_FAILURES),
+    }
+    if signature.query:
+        operation["parameters"] = _in_query({"offset": ({"type": "boolean"}, "Ask for the header Bft-Offset.")})
+    return operation
+
+
+def _operation_with_receipt(name: str, signature: Signature, arguments: Schema, result: Schema) -> dict[str, Any]:
+    return {
+        "operationId": f"{name}-with-receipt",
+        "description": f"As {name}, with a receipt for `bft receipt verify`.",
+        "requestBody": {"required": bool(signature.arguments["required"]), "content": {_JSON: {"schema": arguments}}},
+        "responses": {"200": _success(result)} | _failed(_FAILURES),
     }
 
 
@@ -143,12 +244,29 @@ def _receipt() -> dict[str, Any]:
     return {
         "operationId": "get-receipt-afterwards",  # no operation's name has a hyphen
         "description": "The receipt of an earlier call or of an event, for `bft receipt verify`.",
-        "parameters": [
-            {"name": name, "in": "query", "schema": schema, "description": text}
-            for name, (schema, text) in _RECEIPT_PARAMETERS.items()
-        ],
+        "parameters": _in_query(_RECEIPT_PARAMETERS),
         "responses": {"200": {"description": "The receipt's file.", "content": file}} | _failed(_RECEIPT_FAILURES),
     }
+
+
+def _subscription(event: Schema) -> dict[str, Any]:
+    stream = {
+        "description": "Server-sent events, with this as `data`.",
+        "content": {"text/event-stream": {"schema": event}},
+    }
+    return {
+        "operationId": "subscribe-to-events",
+        "description": "The service's events, once and in order. To resume, send the last `id` as Last-Event-ID.",
+        "parameters": _in_query(_SUBSCRIPTION_PARAMETERS),
+        "responses": {"200": stream} | _failed(_SUBSCRIPTION_FAILURES),
+    }
+
+
+def _in_query(parameters: dict[str, tuple[Schema, str]]) -> list[dict[str, Any]]:
+    return [
+        {"name": name, "in": "query", "schema": schema, "description": text}
+        for name, (schema, text) in parameters.items()
+    ]
 
 
 def _failed(failures: dict[str, str]) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 import logging
 import secrets
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, cast
@@ -13,8 +13,10 @@ from aiohttp.http import HttpProcessingError
 from bft.client import Client, ClientSettings, connect
 from bft.client.identity import identity_directory, load_identity
 from bft.gateways.credentials import GatewayCredentials
+from bft.gateways.http.browsers import Browsers
 from bft.gateways.http.interface import LIMITS, HttpInterface
 from bft.gateways.http.tickets import Tickets
+from bft.gateways.http.users import Provider, TokenVerifier
 from bft.gateways.http1 import SERVER_OPTIONS
 from bft.gateways.listener import GatewayListener
 from bft.gateways.process import GRACE_S, begin
@@ -34,6 +36,8 @@ async def run(
     timeout: float,
     credentials: GatewayCredentials | None,
     ready: Callable[[], object],
+    provider: Provider | None = None,
+    origins: Sequence[str] = (),
 ) -> None:
     """Serve HTTP at `address` until SIGINT or SIGTERM; `ready` is called when callers may connect.
 
@@ -42,18 +46,32 @@ async def run(
     async with connect(directory, identity=identity, timeout=timeout, settings=SERVING) as client:
         stop = begin(client, credentials)
         key = load_identity(identity_directory(directory, identity)).key
-        async with listening(client, GatewayListener(address, credentials), secret=key.to_pem()):
+        async with listening(
+            client, GatewayListener(address, credentials), secret=key.to_pem(), provider=provider, origins=origins
+        ):
             ready()
             await stop.wait()
 
 
 @asynccontextmanager
-async def listening(client: Client, listener: GatewayListener, *, secret: bytes | None = None) -> AsyncIterator[None]:
+async def listening(
+    client: Client,
+    listener: GatewayListener,
+    *,
+    secret: bytes | None = None,
+    provider: Provider | None = None,
+    origins: Sequence[str] = (),
+) -> AsyncIterator[None]:
     """Serve HTTP until the block ends.  Raises as `GatewayListener.listen` does.
 
-    `secret` is for the tickets of receipts; without it they hold only as long as the block lasts.
+    `secret` is for the tickets of receipts; without it they hold only as long as the block lasts.  With `provider` each
+    caller needs a token, and pages of the `origins` may call; it then also raises as `TokenVerifier.start` does.
     """
-    interface = HttpInterface(client, listener, Tickets(secret or secrets.token_bytes()))
+    users = None if provider is None else TokenVerifier(provider)
+    if users is not None:
+        await users.start()
+    browsers = Browsers(() if users is None else origins)
+    interface = HttpInterface(client, listener, Tickets(secret or secrets.token_bytes()), users, browsers)
     runner = web.AppRunner(interface.application(), logger=_log, shutdown_timeout=GRACE_S, **SERVER_OPTIONS)
     await runner.setup()
     try:

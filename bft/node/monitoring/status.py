@@ -16,11 +16,13 @@ from bft.config import ReplicaConfig
 from bft.config.runtime import Runtime
 from bft.config.status import (
     CERTIFICATES_MAX,
+    DECLARED_MAX,
     CertificateEnd,
     JournalExtent,
     OpenProposal,
     QuotaUse,
     Refusals,
+    ServiceStatus,
     Software,
     StatusDocument,
 )
@@ -39,6 +41,7 @@ from bft.protocol.samples import Standing
 from bft.rounds.accounts import Account, Resource
 from bft.rounds.ports import Remote
 from bft.rounds.rounds import Rounds
+from bft.service import Service
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
@@ -94,6 +97,32 @@ class StatusReport:
         code = self.runtime.code if in_force.rules.binds_release else in_force.own.source_code
         return {"python": self.runtime.python, "code": code}
 
+    def _service(self) -> ServiceStatus | None:
+        state = self.executor.state
+        if not isinstance(state.calls.service, Service):
+            return None
+        counts = state.calls.counts
+        names = sorted({name for name, _ in counts})[:DECLARED_MAX]
+        reports = [] if self.core.repairing else state.reads.migrations()[:DECLARED_MAX]
+        return {
+            "version": state.in_force.versions.service,
+            "operations": {
+                name: {"calls": counts[name, True] + counts[name, False], "refusals": counts[name, False]}
+                for name in names
+            },
+            "migrations": {
+                each.table: {
+                    "version": each.version,
+                    "is_complete": each.is_complete,
+                    "rows_done": each.rows_done,
+                    "rows_left": each.rows_left,
+                    "duplicates": each.duplicates,
+                    "failing_key": each.failing_key,
+                }
+                for each in reports
+            },
+        }
+
     def document(self) -> StatusDocument:
         """The status as JSON: numbers, texts, lists and objects."""
         core, counters, config = self.core, self.observations.counters, self.config
@@ -111,6 +140,7 @@ class StatusReport:
             "runtime": self._software(),
             "release": self.releases.status(),
             "approved_code": self.releases.code_in_force(),
+            "service": self._service(),
             "service_failures": self.watch.failures(),
             "pid": os.getpid(),
             "uptime_s": round((time.monotonic_ns() - self.started_ns) / 1e9, 3),

@@ -137,6 +137,22 @@ function showStore(store) {
   byId("store").replaceChildren(made("div", { class: "bar" }, used), made("p", {}, text));
 }
 
+function showService(service) {
+  byId("service").hidden = service === null;
+  if (service === null) return;
+  byId("version").textContent = `version ${service.version}`;
+  const operations = Object.entries(service.operations).map(([name, { calls, refusals }]) =>
+    made("li", {}, made("strong", {}, name), `${number(calls)} calls, ${number(refusals)} refused`),
+  );
+  byId("operations").replaceChildren(...(operations.length ? operations : [made("li", {}, "No call since the replicas started")]));
+  const migrating = Object.entries(service.migrations).filter(([, { is_complete: isComplete }]) => !isComplete);
+  byId("migrations").replaceChildren(
+    ...migrating.map(([table, { rows_done: done, rows_left: left }]) =>
+      made("li", {}, made("progress", { value: done, max: done + left }), ` Migrating ${table}: ${number(done)} of ${number(done + left)} rows`),
+    ),
+  );
+}
+
 function showProposals({ proposals, threshold }) {
   const items = (proposals ?? []).map(({ id, kind, proposer, approvals, until }) => {
     const deadline = new Date(1000 * until).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
@@ -231,6 +247,7 @@ function show(now) {
   byId("verdict").className = colourOf(now);
   byId("findings").replaceChildren(...now.findings.map((finding) => made("li", {}, finding)));
   byId("replicas").replaceChildren(...now.replicas.map((replica) => cardOf(replica, now)));
+  showService(now.service);
   showCharts(now.figures);
   showStore(now.figures.store);
   showProposals(now.figures);

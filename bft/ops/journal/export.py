@@ -29,6 +29,10 @@ _TRANSACTION_BYTES: Final = 4 << 20  # of records and entries
 _ENTRY_BYTES: Final = 200
 _BUSY_S: Final = 30.0
 _INTEGER_MAX: Final = (1 << 63) - 1
+_USERS: Final = (  # also in a file of 0.1
+    "CREATE TABLE IF NOT EXISTS users (seq INTEGER, place INTEGER, position INTEGER, user TEXT, "
+    "PRIMARY KEY (seq, place, position))"
+)
 _SCHEMA: Final = """
 CREATE TABLE journal (origin TEXT, size INTEGER, root TEXT);
 CREATE TABLE exported (first INTEGER PRIMARY KEY, last INTEGER);
@@ -93,6 +97,7 @@ def _open(database: sqlite3.Connection, archive: Archive, path: Path) -> list[ra
     marks = database.execute("SELECT * FROM pragma_application_id, pragma_user_version").fetchone()
     if marks != (_APPLICATION, FORMAT_VERSION):
         raise ConfigurationError(f"{path} is no export of a journal by this version of bft: name a new file")
+    database.execute(_USERS)
     found, size, root = database.execute("SELECT origin, size, root FROM journal").fetchone() or (None, 0, "")
     if found != origin:
         raise ConfigurationError(f"{path} has the journal {found}, and the archive has {origin}: name a new file")
@@ -152,6 +157,8 @@ def _rows(batch: JournalBatch, config: ClusterConfig) -> Iterator[tuple[str, tup
             refusal = done.result if isinstance(done.result, NotOk) else None
             result = (None, refusal.code, refusal.message) if refusal else (_dumps(told.result), None, None)
             yield "operations", (*where, done.client, told.kind, told.name, _dumps(told.arguments), *result)
+            if told.user:
+                yield "users", (done.seq, done.place, done.position, told.user)
             for action, key, value, revision, end in told.writes:
                 yield "writes", (*where, action, _text(key), _text(value), min(revision, _INTEGER_MAX), _text(end))
 

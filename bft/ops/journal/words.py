@@ -43,6 +43,7 @@ class Described(NamedTuple):
     result: Any  #: None after a refusal
     keys: tuple[Keys, ...] = ()  #: that an operation of the key-value service names
     writes: tuple[KeyChange, ...] = ()  #: likewise, that it made
+    user: str = ""  #: of the client's member, for whom a typed call was made
 
 
 def describe(done: JournalOperation, config: ClusterConfig) -> Described:
@@ -57,7 +58,7 @@ def describe(done: JournalOperation, config: ClusterConfig) -> Described:
             arguments = _fields(found.operation)
             return Described(how, name_of(found.operation), arguments, as_json(found.result), found.keys, found.writes)
     elif (call := call_in(done.operation)) is not None:
-        return Described(how, *call, None if value is None else typed_value(value))
+        return Described(how, call.name, call.arguments, None if value is None else typed_value(value), user=call.user)
     return Described(how, None, as_json(done.operation), as_json(value))
 
 
@@ -139,6 +140,8 @@ def operation_lines(done: JournalOperation, described: Described) -> Iterator[st
         asked = ascii(arguments)
     else:
         asked = f"{described.name}({', '.join([f'{name}={value!a}' for name, value in arguments.items()])})"
+        if described.user:
+            asked = f"for its user {described.user}: {asked}"
     asked = "query " * (described.kind == "query") + _cut(asked)
     if isinstance(done.result, NotOk):
         yield f"{asked} -> error {plain(done.result.code)}: {_cut(plain(done.result.message))}"

@@ -14,6 +14,7 @@ from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
 from bft.ops.status.observation import Observation, check_certificate, denial, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings
+from bft.ops.status.service import migration_findings, service_report
 from bft.ops.status.waits import Overdue, find_overdue, request_timeout_ms
 from bft.protocol.parameters import Parameters
 
@@ -68,6 +69,7 @@ def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> 
         "overdue": verdict.overdue and asdict(verdict.overdue),
         "summary": verdict.summary,
         "findings": verdict.findings,
+        "service": service_report(observations, quorums),
         "replicas": rows,
     }
 
@@ -94,6 +96,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         *_runtimes(reachable),
         *_unapproved(reachable, quorums),
         *release_findings(reachable, quorums),
+        *migration_findings(reachable, quorums),
         *_failures(reachable, quorums),
         *_states(reachable, quorums),
         *_convicted(reachable),

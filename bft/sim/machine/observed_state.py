@@ -146,8 +146,8 @@ class ObservedState(ReplicatedState):
         self.set_initial_versions(self.in_force.versions, _APPROVED)
         self.in_force.use_release(OwnRelease(_APPROVED if is_approved else _NOT_APPROVED))
 
-    def pass_time(self, *, seq: int, time_ns: int) -> None:
-        super().pass_time(seq=seq, time_ns=time_ns)
+    def pass_time(self, *, seq: int, time_ns: int, now_ns: int | None = None) -> None:
+        super().pass_time(seq=seq, time_ns=time_ns, now_ns=now_ns)
         if self._has_ballast:
             ballast.change(self._store.application, seq)
         if self.stray_value:

@@ -131,7 +131,7 @@ def test_no_result_is_foretold_from_the_very_instant_in_which_a_key_expires(befo
     """Otherwise an early reply would show a key that the execution finds expired."""
     executor = BatchExecutor(Parameters(n=4), SymbolicMemberKeys(), ReplicatedState(kv.KeyValue()))
     executor.execute(Batch(BEGIN_NS, (register(), operation(1, kv.encode_put(b"a", b"1", 1)))))
-    assert executor.due_ns is not None
-    batch = Batch(executor.due_ns - before_ns, (operation(2, kv.encode_get(b"a")),))
+    assert executor.state.timers.due_ns is not None
+    batch = Batch(executor.state.timers.due_ns - before_ns, (operation(2, kv.encode_get(b"a")),))
     foretold = executor.dry_run(batch)
     assert foretold == executor.execute(batch).outcomes[:is_foretold]

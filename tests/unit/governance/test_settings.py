@@ -149,10 +149,10 @@ def test_a_lower_limit_removes_the_history_of_an_idle_cluster(command):
     oldest = kv.encode_events(2, b"key")
     cluster.now_ns += 3600 * SECOND
     before = cluster.call("ada", oldest)
-    assert cluster.executor.due_ns is None
+    assert cluster.executor.state.timers.due_ns is None
     cluster.agree(SETTINGS, command)
     for _ in range(100):
-        if (due_ns := cluster.executor.due_ns) is not None and due_ns <= cluster.now_ns:
+        if (due_ns := cluster.executor.state.timers.due_ns) is not None and due_ns <= cluster.now_ns:
             cluster.execute()
     assert isinstance(before, Ok)
     assert cluster.call("ada", oldest) != before

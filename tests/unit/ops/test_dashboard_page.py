@@ -28,7 +28,7 @@ def replica(number: int) -> dict[str, Any]:
 def answer(time: float, *findings: str, **figures: Any) -> dict[str, Any]:
     """The content of `cluster.json` at that time."""
     replicas = [replica(number) for number in range(N)]
-    verdict = {"progress": True, "tolerates": 1, "summary": "makes progress", "findings": findings}
+    verdict = {"progress": True, "tolerates": 1, "summary": "makes progress", "findings": findings, "service": None}
     empty = {"now": time, "interval_s": 2, "points": [], "events": [], "store": None, "proposals": [], "threshold": 3}
     return {"cluster": "demo", "epoch": 0, "n": N, "replicas": replicas, "figures": empty | figures} | verdict
 

@@ -160,9 +160,22 @@ def test_a_typed_call_and_its_result_read_alike_in_the_terminal_and_in_the_page(
         for result in [encode_ok(dumps_in_order(each))]
     ]
     for at, ((call, arguments), verdict) in enumerate(zip(TYPED_CALLS.items(), by_page(vectors), strict=True)):
-        for text in (verify(vectors[at], tmp_path / str(at))[1], verdict.text):
-            assert f" {call}\n" in text
-            assert f" {json.dumps(arguments, separators=(',', ':'))}\n" in text
+        told = verify(vectors[at], tmp_path / str(at))[1]
+        assert (f" {call}\n" in told, f" {call}\n" in verdict.text) == (True, True)
+        assert f" {json.dumps(arguments, separators=(',', ':'))}\n" in told
+        for name, value in arguments.items():  # of the call, and of the answer
+            assert verdict.text.count(f"· {name}: {json.dumps(value, separators=(',', ':'))}\n") == 2
+
+
+@pytest.mark.needs("node")
+def test_the_terminal_and_the_page_name_the_user_of_a_call(tmp_path):
+    world = Consortium(tmp_path)
+    cluster = world.toml.replace(KEY_VALUE.encode(), b"ledger:Ledger")
+    vector = world.true(
+        world.receipt(0, world.request(b'["pay",{},"alice"]'), results=(encode_ok(b"1"),)), cluster=cluster
+    )
+    for text in (verify(vector, tmp_path / "files")[1], by_page([vector])[0].text):
+        assert "for its user alice" in text.replace(":", "")
 
 
 @pytest.mark.needs("node")

@@ -94,8 +94,8 @@ def test_the_service_itself_cannot_store_a_value_before_its_version():
         ("note: str = ''; balance: int = 0", "another order: keep the order balance, note"),
         ("balance: int = 1; note: str = ''", r"the default of rows.row\.balance changes from 0 to 1"),
         ("balance: int; note: str = ''", "changes from 0 to none"),
-        ("balance: int = 0; note: bytes = b''", r"rows\.note changes from str to bytes"),
-        ("balance: Annotated[int, Meta(ge=0)] = 0; note: str = ''", "may only become wider"),
+        ("balance: int = 0; note: bytes = b''", r"rows\.row\.note changes from str to bytes"),
+        ("balance: Annotated[int, Meta(ge=0)] = 0; note: str = ''", "check a narrower one in the operation"),
     ],
 )
 def test_a_change_of_a_record_is_refused_with_the_field_and_the_way_to_write_it(fields, told):
@@ -252,3 +252,11 @@ def test_the_check_of_determinism_finds_what_differs_between_two_imports(tmp_pat
     monkeypatch.syspath_prepend(tmp_path)
     with pytest.raises(AssertionError, match=told):
         check_determinism("change:Change", [b'["coin",{}]'])
+
+
+@pytest.mark.parametrize("end", [b',""]', b',"a b"]', b',"a\\""]', b',"a","b"]', b'"]', b',"%s"]' % (b"a" * 256)])
+def test_a_call_with_a_malformed_user_is_refused(end):
+    harness = ServiceHarness(release().Shop())
+    harness.grant("alice", "act-for-users")
+    with pytest.raises(ApplicationError, match="a user's name has"):
+        harness.call(b'["put",{"row":1}' + end)

@@ -63,7 +63,8 @@ class Page(Record, Generic[T]):
     [
         (float, "a float"),
         (Decimal, "a Decimal"),
-        (datetime, "a datetime"),
+        (Annotated[datetime, Meta(tz=False)], "always has a zone"),
+        (dict[datetime, int], "none of"),
         (list[set[int]], "a set"),
         (frozenset[int], "a set"),
         (Any, "Any"),

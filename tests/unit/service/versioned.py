@@ -7,7 +7,10 @@ from types import ModuleType
 from typing import Any
 
 _HEAD = """
-import dataclasses, enum, time, msgspec
+import dataclasses, decimal, enum, time, msgspec
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from uuid import UUID
 from typing import Annotated, Literal
 from bft.service import *
 

@@ -6,11 +6,13 @@ from typing import Any
 
 import msgspec
 import pytest
+from auction import Auction
 
 from bft.gateways.http.openapi import document_of
 from bft.ops.interface import Interface
 from bft.service import ReadContext, Service, query
 from tests.registry import Registry
+from tests.unit.service.versioned import release
 
 
 def document_for(service: type[Service], *, documented: bool = True) -> dict[str, Any]:
@@ -22,7 +24,7 @@ def success_of(document: dict[str, Any], name: str) -> Any:
 
 
 def test_each_operation_has_a_path_and_a_timer_has_none():
-    assert list(document_for(Registry)["paths"]) == [
+    assert [path for path in document_for(Registry)["paths"] if path.count("/") == 1] == [
         "/audit",
         "/echo",
         "/find",
@@ -31,6 +33,7 @@ def test_each_operation_has_a_path_and_a_timer_has_none():
         "/remove",
         "/shapes",
         "/receipt",
+        "/subscribe",
     ]
 
 
@@ -44,8 +47,6 @@ def test_every_reference_has_its_component(documented):
 
 def test_a_record_is_closed_as_an_argument_and_open_as_a_result():
     schemas = document_for(Registry)["components"]["schemas"]
-    records = {name.removesuffix("Input") for name in schemas if not name.endswith("Arguments")}
-    assert records == {"Circle", "Failure", "Item", "Place", "Square"}
     assert schemas["ItemInput"]["additionalProperties"] is False
     assert "additionalProperties" not in schemas["Item"]
 
@@ -53,8 +54,32 @@ def test_a_record_is_closed_as_an_argument_and_open_as_a_result():
 def test_a_result_may_get_further_values_and_wider_bounds():
     schemas = document_for(Registry)["components"]["schemas"]
     taken, given = json.dumps(schemas["ItemInput"]), json.dumps(schemas["Item"])
-    assert ('"enum"' in taken, '"pattern"' in taken) == (True, True)
-    assert ('"enum"' in given, '"pattern"' in given, '"x-extensible-enum"' in given) == (False, False, True)
+    assert ('"pattern"' in taken, '"pattern"' in given) == (True, False)
+
+
+def test_an_enumeration_has_one_name_and_is_open_only_in_a_result():
+    types = "class Colour(enum.Enum): RED = 'red'; BLUE = 'blue'\nclass Row(Record): a: Colour; b: Colour | None"
+    schemas = document_for(release("Row", types=types).Shop)["components"]["schemas"]
+    named = {"$ref": "#/components/schemas/Colour"}
+    assert json.dumps(schemas).count('"blue"') == 1
+    assert schemas["RowInput"]["properties"] == {"a": named, "b": {"anyOf": [named, {"type": "null"}]}}
+    assert schemas["Row"]["properties"]["a"] == {"anyOf": [named, {"type": "string"}]}
+
+
+def test_a_union_of_records_has_a_discriminator():
+    schemas = document_for(release("Cash | Card").Shop)["components"]["schemas"]
+    mapping = {name: f"#/components/schemas/{name}Input" for name in ("Card", "Cash")}
+    assert schemas["PutArguments"]["properties"]["row"]["discriminator"] == {"propertyName": "type", "mapping": mapping}
+
+
+def test_the_document_has_the_codes_of_an_operation_and_of_its_helpers():
+    document = document_for(Auction)
+    assert "may refuse with: no_lot, too_late." in document["paths"]["/bid"]["post"]["description"]
+    assert {"too_late", "bad_argument"} < set(document["components"]["schemas"]["FailureCode"]["enum"])
+
+
+def test_no_argument_has_the_keyword_default_which_makes_it_required_for_a_generator():
+    assert '"default"' not in json.dumps(document_for(Auction))
 
 
 def test_different_records_with_one_name_are_two_components_and_a_result_may_grow():

@@ -1,0 +1,69 @@
+"""Seals a value so that only the named members can open it.  The service declares the `bft.service.Seal`.
+
+>>> from bft.service import Seal
+>>> price, key = Seal("price", int), SealingKey.generate()
+>>> sealed, opening = seal(price, 70, ("vase", "north"), {"south": key.public})
+>>> unseal(price, sealed, ("vase", "north"), key) == (70, opening)
+True
+"""
+
+import secrets
+from collections.abc import Mapping
+from typing import Final, TypeVar
+
+from bft.errors import ApplicationError, InvalidArgument, VerificationFailed
+from bft.rules.limits import SEALED_BYTES_MAX
+from bft.service.sealed import Opening, Place, Seal, Sealed
+from bft_crypto.sealing import SealingKey, encrypt
+
+__all__ = ["SealingKey", "seal", "unseal"]
+
+T = TypeVar("T")
+
+_SALT_BYTES: Final = 32
+_BLOCK_BYTES: Final = 256  # the JSON is padded to a multiple, so that a box does not show how many digits a price has
+_INFO: Final = b"bft-sealed-v1"
+
+
+def seal(kind: Seal[T], value: T, place: Place, readers: Mapping[str, bytes]) -> tuple[Sealed, Opening]:
+    """Return the sealed value for the service, and the opening, which stays secret until the value is revealed.
+
+    `readers` has the public key of each member that may open the value.  Raises TypeError for a value of another type,
+    and InvalidArgument for a value of more than 4 KiB or an unusable key.
+    """
+    json = kind._values.canonical(value)
+    if len(json) > SEALED_BYTES_MAX:
+        raise InvalidArgument(f"a sealed value has at most {SEALED_BYTES_MAX} bytes as JSON, and this has {len(json)}")
+    opening = Opening(secrets.token_bytes(_SALT_BYTES), json.decode())
+    plaintext = opening.salt + json + b" " * (-len(json) % _BLOCK_BYTES)
+    boxes = {}
+    for member, public in readers.items():
+        try:
+            boxes[member] = encrypt(plaintext, public, _INFO + kind._label(place))
+        except ValueError:
+            raise InvalidArgument(f"the sealing key of {member} is unusable: leave that member out") from None
+    return Sealed(kind._commitment(opening, place), boxes), opening
+
+
+def unseal(kind: Seal[T], sealed: Sealed, place: Place, *keys: SealingKey) -> tuple[T, Opening]:
+    """Return the value, and the opening with which the reader can reveal it.  Pass earlier keys too.
+
+    Every reader that succeeds gets the value that `Seal.reveal` accepts.  Raises VerificationFailed if the value was
+    sealed for other keys or another place, or if whoever sealed it has cheated.
+    """
+    for key in keys:
+        for box in sealed.boxes.values():
+            plaintext = key.decrypt(box, _INFO + kind._label(place))
+            if plaintext is not None:
+                return _checked(kind, sealed, place, plaintext)
+    raise VerificationFailed(f"cannot open the {kind.name}: it was not sealed for these keys and the place {place!r}")
+
+
+def _checked(kind: Seal[T], sealed: Sealed, place: Place, plaintext: bytes) -> tuple[T, Opening]:
+    opening = Opening(plaintext[:_SALT_BYTES], plaintext[_SALT_BYTES:].rstrip(b" ").decode(errors="replace"))
+    if kind._commitment(opening, place) != sealed.commitment or len(opening.json) > SEALED_BYTES_MAX:
+        raise VerificationFailed(f"the {kind.name} is forged: its box has another value than its commitment")
+    try:
+        return kind._value_in(opening), opening
+    except ApplicationError as error:
+        raise VerificationFailed(f"the {kind.name} is malformed: {error.message}") from None

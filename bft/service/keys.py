@@ -1,0 +1,149 @@
+"""FROZEN: the bytes of a table's key, and of a value in an index.  docs/reference/typed-encoding.md has the rules."""
+
+from collections.abc import Callable
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from msgspec import inspect as kinds
+
+from bft.rules.limits import DECIMAL_DIGITS_MAX, INDEX_EXPONENT_BIAS, KEY_DIGITS_MAX
+from bft.rules.refusals import TypedRefusal
+from bft.service import scalars
+
+_NUMBER_END: Final = 10**KEY_DIGITS_MAX
+_DECIMAL_END: Final = 10**DECIMAL_DIGITS_MAX
+_INVERTED: Final = bytes(range(255, -1, -1))
+
+# --- tables
+
+
+class KeyPart(NamedTuple):
+    """One part of a table's key."""
+
+    type: str  # for the declarations
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+
+
+def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
+    """Return the encoding of a part of this type.  Raises TypeError."""
+    kind = kinds.AnyType() if declared is ... else kinds.type_info(declared)
+    match kind.type if isinstance(kind, kinds.Metadata) else kind:
+        case kinds.IntType():
+            return KeyPart("integer", _number_key, _number_in)
+        case kinds.StrType():
+            return KeyPart("string", str.encode, bytes.decode) if is_last else KeyPart("string", escaped, unescaped)
+    schema = scalars.schema_of(kind, f"a key of {where}")
+    if schema is None:
+        raise TypeError(
+            f"a key of {where} is a str, an int, a Decimal, a datetime, a date, a timedelta, a UUID, or a tuple of a "
+            "fixed number of them"
+        )
+    name, encode, decode = _scalar_part(schema["format"], schema.get("x-places", 0))
+
+    def checked(value: object) -> bytes:
+        scalars.require_type(value, schema)
+        return encode(value)
+
+    return KeyPart(name, checked, decode)
+
+
+def _scalar_part(name: str, places: int) -> KeyPart:
+    """Each of these has a fixed width, and so sorts as its values do."""
+    match name:
+        case "date-time":
+            return KeyPart(name, _moment_key, lambda text: datetime.fromisoformat(text.decode()))
+        case "date":
+            return KeyPart(name, lambda day: day.isoformat().encode(), lambda text: date.fromisoformat(text.decode()))
+        case "uuid":
+            return KeyPart(name, lambda each: UUID.__str__(each).encode(), lambda text: UUID(text.decode()))
+        case "duration":
+            step = scalars.MICROSECOND
+            return KeyPart(name, lambda length: _number_key(length // step), lambda text: _number_in(text) * step)
+    return KeyPart(
+        f"decimal with {places} places",
+        lambda number: _decimal_key(scalars.scaled(number, places)),
+        lambda text: scalars.unscaled(_number_in(text, _DECIMAL_END), places),
+    )
+
+
+def _number_key(number: int) -> bytes:
+    """Twenty digits, which sort as the numbers do."""
+    if type(number) is not int:
+        raise TypeError(f"this part of a key is an int, not {type(number).__name__}")
+    if not -_NUMBER_END <= number < _NUMBER_END:
+        raise TypedRefusal.KEY_NUMBER.error(digits_max=KEY_DIGITS_MAX)
+    return b"%020d" % number if number >= 0 else b"-%020d" % (number + _NUMBER_END)
+
+
+def _decimal_key(whole: int) -> bytes:
+    return b"%038d" % whole if whole >= 0 else b"-%038d" % (whole + _DECIMAL_END)
+
+
+def _number_in(text: bytes, end: int = _NUMBER_END) -> int:
+    return int(text[1:]) - end if text[:1] == b"-" else int(text)
+
+
+def _moment_key(moment: datetime) -> bytes:
+    return datetime.isoformat(scalars.in_utc(moment), timespec="microseconds").encode().removesuffix(b"+00:00") + b"Z"
+
+
+def escaped(part: str) -> bytes:
+    """A part of a key or topic without a slash, so that no client can reach into another part."""
+    return str.encode(part).replace(b"%", b"%25").replace(b"/", b"%2F")
+
+
+def unescaped(part: bytes) -> str:
+    """The inverse of `escaped`."""
+    return part.replace(b"%2F", b"/").replace(b"%25", b"%").decode()
+
+
+# --- indexes
+
+
+def sortable(value: object) -> bytes:  # noqa: PLR0911 - one case a type
+    """Return bytes that sort as the values do, and of which none is the beginning of another.  Raises TypeError.
+
+    The first byte tells the type, and is never 255.  None comes first, and an Enum sorts as its value.
+    """
+    match value:
+        case None:
+            return b"\x01"
+        case Enum():
+            return sortable(value.value)
+        case str():
+            return b"s" + _terminated(str.encode(value))
+        case bytes():
+            return b"b" + _terminated(value)
+        case int() | Decimal():
+            return _sortable_number(Decimal(value))
+        case datetime():
+            return b"t" + _moment_key(value)
+        case date():
+            return b"d" + date.isoformat(value).encode()
+        case timedelta():
+            return b"l" + _number_key(value // scalars.MICROSECOND)
+        case UUID():
+            return b"u" + value.bytes
+    raise TypeError(
+        "a value in an index must be a str, bytes, an int, a Decimal, a datetime, a date, a timedelta, a UUID, an Enum "
+        f"or a flat tuple of them, got {type(value).__name__}"
+    )
+
+
+def _terminated(data: bytes) -> bytes:
+    return data.replace(b"\0", b"\0\xff") + b"\0\x01"
+
+
+def _sortable_number(number: Decimal) -> bytes:
+    """The sign, the position of the first digit, and the digits without the last zeros."""
+    if not number.is_finite():
+        raise TypeError(f"a value in an index must be a number, got {number}")
+    if not number:
+        return b"n1"
+    digits = bytes(number.as_tuple().digits).rstrip(b"\0").hex().encode()[1::2]
+    magnitude = (number.adjusted() + INDEX_EXPONENT_BIAS).to_bytes(4) + digits + b"\0"
+    return b"n0" + magnitude.translate(_INVERTED) if number.is_signed() else b"n2" + magnitude

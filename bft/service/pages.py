@@ -1,0 +1,71 @@
+"""`Page`: a part of a table or an index, with a cursor that a client can hold."""
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Final, Generic, TypeVar
+
+from bft.rules.limits import PAGE_ROW_BYTES_MAX, PAGE_ROWS_MAX, PAGE_WORK_MAX, STORE_KEY_BYTES_MAX
+from bft.rules.refusals import TypedRefusal
+from bft.service.canonical import work_of
+from bft.service.scalars import scalars_in
+from bft.service.schema import Record
+from bft.service.state_machine import ReadContext
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+_CURSOR: Final = re.compile(f"(?:[0-9a-f]{{2}}){{0,{STORE_KEY_BYTES_MAX}}}")
+
+
+class Item(Record, Generic[K, V]):
+    """A row with its key."""
+
+    key: K
+    row: V
+
+
+class Page(Record, Generic[K, V]):
+    """Some rows of a table or an index; a query may return it as it is.  The last page has no cursor."""
+
+    items: list[Item[K, V]]
+    cursor: str | None
+
+
+def after_cursor(cursor: str | None, prefix: bytes, start: bytes, end: bytes, *, reverse: bool) -> tuple[bytes, bytes]:
+    """Return the part of a range that follows the cursor, which cannot lead out of it.  Raises ApplicationError."""
+    if cursor is None:
+        return start, end
+    if not _CURSOR.fullmatch(cursor):
+        raise TypedRefusal.CURSOR_MALFORMED.error()
+    last = prefix + bytes.fromhex(cursor)
+    return (start, min(end, last)) if reverse else (max(start, last + b"\0"), end)
+
+
+def page_size(limit: int) -> int:
+    """Return the most rows of a page for which a client may have asked with any number."""
+    return min(max(limit, 1), PAGE_ROWS_MAX)
+
+
+def page_of(
+    ctx: ReadContext,
+    rows: Iterator[tuple[bytes, bytes, bytes]],
+    limit: int,
+    decode: Callable[[ReadContext, bytes, bytes], tuple[K, V]],
+) -> Page[K, V]:
+    """Collect a page from the cursor, the key and the data of each of up to `limit` + 1 rows.
+
+    The page ends early enough for the query to return it, whatever other clients have written into the rows.
+    """
+    prices = ctx.store.rules.prices
+    items: list[Item[K, V]] = []
+    last = b""
+    size = work = 0
+    for cursor, key, data in rows:
+        size += len(key) + len(data)
+        decoding = work_of(data, prices)
+        work += decoding + prices.encoding_factor * decoding + prices.scalar * scalars_in(data)
+        if len(items) == limit or (items and (size > PAGE_ROW_BYTES_MAX or work > PAGE_WORK_MAX)):
+            return Page(items, last.hex())
+        items.append(Item(*decode(ctx, key, data)))
+        last = cursor
+    return Page(items, None)

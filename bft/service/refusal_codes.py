@@ -1,0 +1,48 @@
+"""Finds the codes with which a method may refuse, for the documentation of a service.  No result depends on them."""
+
+import dis
+from collections.abc import Callable, Iterator
+from inspect import getattr_static
+from itertools import pairwise
+from types import CodeType, FunctionType
+from typing import Any
+
+from bft.errors import ApplicationError
+
+
+def refusal_codes(service: type, method: Callable[..., Any]) -> list[str]:
+    """Return each constant code in ``ApplicationError("code", ...)``, in the method and in what it calls by name.
+
+    The search covers the service's methods and the functions of their modules, so the list may be incomplete.
+    """
+    codes: set[str] = set()
+    seen: set[FunctionType] = set()
+    waiting = [method]
+    while waiting:
+        function = waiting.pop()
+        if not isinstance(function, FunctionType) or function in seen:
+            continue
+        seen.add(function)
+        for code in _with_nested(function.__code__):
+            codes.update(_raised_in(code, function.__globals__))
+            for name in code.co_names:
+                member = getattr_static(service, name, None) or function.__globals__.get(name)
+                called = getattr(member, "function", member)  # of an operation
+                if isinstance(called, FunctionType) and not called.__module__.startswith("bft."):
+                    waiting.append(called)
+    return sorted(codes)
+
+
+def _with_nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _with_nested(constant)
+
+
+def _raised_in(code: CodeType, names: dict[str, Any]) -> Iterator[str]:
+    steps = [step for step in dis.get_instructions(code) if step.opname not in ("EXTENDED_ARG", "PUSH_NULL")]
+    for first, second in pairwise(steps):
+        is_error = first.opname == "LOAD_GLOBAL" and names.get(first.argval) is ApplicationError
+        if is_error and second.opname == "LOAD_CONST" and isinstance(second.argval, str):
+            yield second.argval

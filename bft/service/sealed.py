@@ -1,0 +1,92 @@
+"""Values that only some members can read, and that a service can check when somebody reveals them.
+
+This is the service's part, which has no secret.  `bft.sealing` seals and opens.  docs/coding/private-values.md has the
+construction.
+"""
+
+from typing import Annotated, Final, Generic, TypeAlias, TypeVar
+
+from msgspec import Meta
+
+from bft.rules.limits import MEMBERS_MAX, SEALED_BYTES_MAX
+from bft.rules.refusals import TypedRefusal
+from bft.service.canonical import NAME, dumps_in_order, loads, values_in, work_of
+from bft.service.schema import Mismatch, Record, conform
+from bft.service.state_machine import ReadContext
+from bft.service.values import Codec
+from bft_crypto.digests import tagged
+
+T = TypeVar("T")
+
+Place: TypeAlias = tuple[str | int, ...]
+PublicKey: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]  #: of a member, for sealed values
+_Hash: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
+_Box: TypeAlias = Annotated[bytes, Meta(max_length=SEALED_BYTES_MAX + 512)]
+_Member: TypeAlias = Annotated[str, Meta(max_length=64)]
+
+
+class Sealed(Record):
+    """A commitment to a value, and the value encrypted for each member that may open it."""
+
+    commitment: _Hash
+    boxes: Annotated[dict[_Member, _Box], Meta(max_length=MEMBERS_MAX)]
+
+
+class Opening(Record):
+    """Reveals a sealed value: the value as JSON, and the salt of its commitment."""
+
+    salt: _Hash
+    json: Annotated[str, Meta(max_length=SEALED_BYTES_MAX)]
+
+
+class Seal(Generic[T]):
+    """A kind of sealed value, declared beside the service: ``BID = Seal("bid", Bid)``.
+
+    Each value is sealed for a *place*, such as ``(lot, bidder)``.  It can be neither opened nor revealed for another
+    place, so a place has to name whoever may submit the value.
+    """
+
+    def __init__(self, name: str, declared: type[T]) -> None:
+        if not NAME.fullmatch(name):
+            raise TypeError(f"invalid name {name!r} of a Seal: expected up to 64 of A-Z a-z 0-9 _")
+        self.name: Final = name
+        self._values: Final[Codec[T]] = Codec(declared, name)
+        if self._values.newest > 1:  # a value is sealed under one version, and may be revealed under another
+            raise TypeError(f"the type of the Seal {name} cannot change with a version: declare another Seal")
+
+    def reveal(self, ctx: ReadContext, sealed: Sealed, opening: Opening, place: Place) -> T:
+        """Return the value that was sealed for this place.
+
+        Raises ApplicationError: `bad_opening` for any other value, salt or place, and `bad_argument` if the sealed
+        value does not fit the type.
+        """
+        data = opening.json.encode()
+        prices = ctx.store.rules.prices
+        ctx.store.charge(
+            prices.call + prices.check_factor * work_of(data, prices) + prices.checked_value * values_in(data)
+        )
+        if self._commitment(opening, place) != sealed.commitment:
+            raise TypedRefusal.OPENING_MISMATCH.error(name=self.name)
+        return self._value_in(opening)
+
+    # --- shared with `bft.sealing`
+
+    def _label(self, place: Place) -> bytes:
+        """The name and the place as JSON, to which the commitment and each box are bound."""
+        if type(place) is not tuple or any(type(part) not in (str, int) for part in place):
+            raise TypeError(f"a place must be a tuple of strings and integers, got {place!r}")
+        return dumps_in_order([self.name, *place])
+
+    def _commitment(self, opening: Opening, place: Place) -> bytes:
+        """SHA-256 of the place, the salt and the value."""
+        return tagged(b"bft-sealed-v1", self._label(place), opening.salt, opening.json.encode())
+
+    def _value_in(self, opening: Opening) -> T:
+        """Check what a client has sealed as strictly as an argument.  Raises ApplicationError."""
+        try:
+            checked = conform(loads(opening.json.encode()), self._values.schema(1), self.name)
+            return self._values.decode(dumps_in_order(checked))
+        except Mismatch as mismatch:
+            raise mismatch.refusal from None
+        except ValueError:
+            raise TypedRefusal.SEALED_MALFORMED.error(name=self.name) from None

@@ -1,0 +1,179 @@
+"""A sealed-bid auction.  docs/coding/auction.md runs it with its web page."""
+
+from datetime import datetime, timedelta
+from decimal import Decimal
+from typing import Annotated, Literal
+from uuid import UUID
+
+from bft.service import (
+    ApplicationError,
+    Context,
+    Meta,
+    Opening,
+    Page,
+    PublicKey,
+    ReadContext,
+    Record,
+    Seal,
+    Sealed,
+    Service,
+    Table,
+    Topic,
+    operation,
+    places,
+    query,
+    since,
+    timer,
+)
+
+Money = Annotated[Decimal, places(2, gt=0)]
+Title = Annotated[str, Meta(min_length=1, max_length=80)]
+Name = Annotated[str, Meta(max_length=320)]
+Status = Literal["open", "closed", "settled"]
+
+
+class Bid(Record):
+    """What a bidder seals."""
+
+    price: Money
+
+
+class Lot(Record):
+    """Something for sale.  Its notary is the member that can open the bids."""
+
+    title: Title
+    seller: str
+    notary: str
+    floor: Money
+    closes: datetime
+    settles: datetime
+    status: Status = "open"
+    winner: str | None = None
+    price: Money | None = None
+    fee: Annotated[Annotated[Decimal, places(2)], since(2)] = Decimal(0)
+
+
+BID = Seal("bid", Bid)
+FEE_RATE = Decimal("0.015")
+
+
+def with_fee(_id: UUID, lot: Lot, _version: int) -> Lot:
+    """Version 2 charges a fee, also for the lots that were settled before."""
+    if lot.status == "settled" and lot.price is not None:
+        lot.fee = round(lot.price * FEE_RATE, 2)
+    return lot
+
+
+def caller(ctx: ReadContext) -> str:
+    """The person who calls, or the program if it acts for itself."""
+    return f"user {ctx.user}" if ctx.user else ctx.client_name
+
+
+class Auction(Service):
+    """Sells lots to the highest bidder.  No operator learns a price before the bidding has ended."""
+
+    version = 2
+
+    lots = Table[UUID, Lot]()
+    by_status = lots.index(lambda lot: (lot.status, lot.closes))
+    by_winner = lots.index(lambda lot: lot.winner if lot.status == "settled" else None, since=2)
+    fees = lots.migration(with_fee, since=2)
+    bids = Table[tuple[UUID, str], Sealed]()
+    keys = Table[str, PublicKey]()
+    news = Topic[Lot]()
+
+    @operation(role="notary")
+    def set_key(self, ctx: Context, key: PublicKey) -> None:
+        """Publish or replace the key with which bids are sealed for the caller's member."""
+        self.keys.put(ctx, ctx.member, key)
+
+    @operation(role="trader")
+    def offer(
+        self, ctx: Context, id: UUID, title: Title, notary: Name, floor: Money, closes: datetime, reveal: timedelta
+    ) -> Lot:
+        """Take bids until `closes`.  They can then be revealed for as long as `reveal` says."""
+        if self.lots.has(ctx, id):
+            raise ApplicationError("exists", "a lot has this id")
+        if not self.keys.has(ctx, notary):
+            raise ApplicationError("no_notary", "that member has not published a key")
+        if not (ctx.now < closes <= ctx.now + timedelta(days=90) and timedelta(0) < reveal <= timedelta(days=7)):
+            raise ApplicationError("bad_time", "a lot closes within 90 days, and is settled within 7 more")
+        lot = Lot(title, caller(ctx), notary, floor, closes, settles=closes + reveal)
+        self.advance.schedule(ctx, lot.closes, id=id)
+        self.advance.schedule(ctx, lot.settles, id=id)
+        return self._save(ctx, id, lot)
+
+    @operation(role="trader")
+    def bid(self, ctx: Context, id: UUID, sealed: Sealed) -> None:
+        """Place or replace the caller's bid, which is sealed for the place (lot, bidder)."""
+        lot = self._lot(ctx, id)
+        if ctx.now >= lot.closes:
+            raise ApplicationError("too_late", "the bidding has ended")
+        self.bids.put(ctx, (id, caller(ctx)), sealed)
+
+    @operation
+    def reveal(self, ctx: Context, id: UUID, bidder: Name, opening: Opening) -> Lot:
+        """Reveal a bid.  Only its bidder and the notary have the opening.  Of equal bids, the first revealed wins."""
+        lot = self._lot(ctx, id)
+        sealed = self.bids.get(ctx, (id, bidder))
+        if sealed is None:
+            raise ApplicationError("no_bid", "that bidder has placed no bid")
+        if not lot.closes <= ctx.now < lot.settles:
+            raise ApplicationError("not_now", "bids are revealed between the close and the settlement")
+        price = BID.reveal(ctx, sealed, opening, (str(id), bidder)).price
+        if price >= lot.floor and (lot.price is None or price > lot.price):
+            lot.winner = bidder
+            lot.price = price
+        return self._save(ctx, id, lot)
+
+    @timer
+    def advance(self, ctx: Context, id: UUID) -> None:
+        """Close or settle the lot."""
+        lot = self._lot(ctx, id)
+        lot.status = "settled" if ctx.now >= lot.settles else "closed"
+        self._save(ctx, id, with_fee(id, lot, ctx.version) if ctx.version >= 2 else lot)
+
+    @query
+    def lot(self, ctx: ReadContext, id: UUID) -> Lot | None:
+        """One lot."""
+        return self.lots.get(ctx, id)
+
+    @query
+    def find(self, ctx: ReadContext, status: Status = "open", cursor: str | None = None) -> Page[UUID, Lot]:
+        """The lots with this status; the one that closes first comes first."""
+        return self.by_status.page(ctx, status, cursor=cursor)
+
+    @query(since=2)
+    def won(self, ctx: ReadContext, cursor: str | None = None) -> Page[UUID, Lot]:
+        """The lots that the caller has won."""
+        return self.by_winner.page(ctx, caller(ctx), cursor=cursor)
+
+    @query
+    def sealed_bids(self, ctx: ReadContext, id: UUID, cursor: str | None = None) -> Page[tuple[UUID, str], Sealed]:
+        """The bids on a lot, for its notary to open."""
+        return self.bids.page(ctx, id, cursor=cursor)
+
+    @query
+    def key(self, ctx: ReadContext, member: Name) -> PublicKey | None:
+        """The key for which to seal a bid."""
+        return self.keys.get(ctx, member)
+
+    @query
+    def whoami(self, ctx: ReadContext) -> str:
+        """The caller's name as a bidder."""
+        return caller(ctx)
+
+    def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
+        """Everybody may follow the lots."""
+        return True
+
+    def _lot(self, ctx: ReadContext, id: UUID) -> Lot:
+        lot = self.lots.get(ctx, id)
+        if lot is None:
+            raise ApplicationError("no_lot", "no lot has this id")
+        return lot
+
+    def _save(self, ctx: Context, id: UUID, lot: Lot) -> Lot:
+        self.lots.put(ctx, id, lot)
+        self.news.emit(ctx, str(id), lot)
+        return lot

@@ -1,0 +1,69 @@
+"""An upgrade migrates a table on real replicas, which serve meanwhile."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.harness import Cluster, kill, stop, wait_until
+from tests.e2e.shop import ShopCode, call, make_shop
+
+pytestmark = pytest.mark.e2e
+
+ROWS = 3000
+FILLING = """
+    rows = Table[int, int]()
+
+    @operation
+    def fill(self, ctx: Context, start: int) -> None:
+        for key in range(start, start + 1000):
+            self.rows.put(ctx, key, key)
+
+    @operation
+    def drop(self, ctx: Context, key: int) -> None:
+        self.rows.delete(ctx, key)
+"""
+MIGRATING = """
+    halved = rows.migration(lambda key, row, version: row // 2 + 0 // (key - 2500), since=2)
+    by_value = rows.index(lambda row: row, since=2)
+
+    @query(since=2)
+    def below(self, ctx: ReadContext, stop: int) -> int:
+        return self.by_value.count(ctx, stop=stop)
+"""
+
+
+def test_a_migration_survives_a_kill_and_a_failing_row_and_is_replayed(tmp_path: Path, code: ShopCode) -> None:
+    def install(version: int, members: str) -> None:
+        code.install(version=version)
+        source = code.directory / "shop.py"
+        source.write_text(source.read_text() + members)
+
+    install(1, FILLING)
+    shop = make_shop(tmp_path / "c")
+    try:
+        shop.up()
+        for start in range(0, ROWS, 1000):
+            call(shop, "fill", f"start={start}")
+        install(2, FILLING + MIGRATING)
+        shop.bft("cluster", "upgrade", shop.directory)
+        kill(shop, 3)
+        wait_until(lambda: f"fails at the row rows/{2500:020d}" in str(shop.status()["findings"]))
+        assert "migrating the table rows to version 2: 2,500 of 3,000 rows" in shop.bft(
+            "cluster", "status", shop.directory
+        )
+        assert "migrating" in call(shop, "below", "stop=10", code=1)
+        shop.up()
+        kill(shop, 1)
+        call(shop, "drop", "key=2500")
+        wait_until(lambda: shop.status()["service"]["migrations"]["rows"]["is_complete"])
+        assert call(shop, "below", "stop=10") == "20"
+        assert "equal: " in replayed(shop, tmp_path / "archive")
+    finally:
+        stop(shop)
+
+
+def replayed(shop: Cluster, archive: Path) -> str:
+    shop.bft("journal", "sync", archive, "--fresh", "--cluster", shop.directory)
+    return shop.bft(
+        "journal", "replay", archive, "--releases", shop.directory / "releases", "--cluster", shop.directory
+    )

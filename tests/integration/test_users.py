@@ -1,0 +1,210 @@
+"""A gateway calls for the users of an OpenID Connect provider, and serves the pages of some origins: on real nodes."""
+
+import hmac
+import json
+import time
+from base64 import b64decode, urlsafe_b64encode
+from collections.abc import AsyncIterator, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import aiohttp
+import jwt
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+from auction import Auction
+from cryptography.hazmat.primitives.asymmetric import ec
+
+import bft
+from bft.errors import ConfigurationError
+from bft.gateways.http import users
+from bft.gateways.http.run import listening
+from bft.gateways.http.users import Provider, TokenVerifier
+from bft.gateways.listener import GatewayListener
+from bft.governance.policy import Policy
+from bft.governance.versions import Versions
+from bft.ops.free_addresses import free_base_port
+from bft.proofs.receipt import Receipt
+from bft.service import ACT_FOR_USERS
+from bft.service.canonical import readable_call
+from tests.integration.harness import PATIENT, add_client, make_cluster
+from tests.integration.test_sdk_nodes import cluster_on_a_thread
+
+ORIGIN = "https://shop.example"
+ROLES = (ACT_FOR_USERS, "trader", "notary")
+
+
+class Issuer:
+    """The two documents of a provider, and its tokens."""
+
+    def __init__(self) -> None:
+        self.url = ""
+        self.fetches = 0
+        self.rotate()
+
+    def rotate(self) -> None:
+        self.key = ec.generate_private_key(ec.SECP256R1())
+        self.kid = uuid4().hex
+
+    async def discovery(self, _: web.Request) -> web.Response:
+        return web.json_response({"issuer": self.url, "jwks_uri": f"{self.url}/keys"})
+
+    async def keys(self, _: web.Request) -> web.Response:
+        self.fetches += 1
+        public = jwt.algorithms.ECAlgorithm.to_jwk(self.key.public_key(), as_dict=True)
+        return web.json_response({"keys": [public | {"kid": self.kid}]})
+
+    def claims(self, **changes: Any) -> dict[str, Any]:
+        claims = {"iss": self.url, "aud": "auction", "sub": "alice", "exp": int(time.time()) + 600} | changes
+        return {name: value for name, value in claims.items() if value is not None}
+
+    def bearer(self, **changes: Any) -> dict[str, str]:
+        token = jwt.encode(self.claims(**changes), self.key, "ES256", headers={"kid": self.kid})
+        return {"Authorization": f"Bearer {token}"}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    directory = tmp_path_factory.mktemp("cluster")
+    rules = [("access-control",), *[("role", role) for role in ROLES], *[("grant", "portal", role) for role in ROLES]]
+    make_cluster(
+        directory,
+        durability="memory",
+        service="auction:Auction",
+        policy=Policy(rules),
+        versions=Versions(2, 2),
+        **PATIENT,
+    )
+    add_client(directory, "portal")
+    with cluster_on_a_thread(directory):
+        yield directory
+
+
+@pytest.fixture
+async def issuer() -> AsyncIterator[Issuer]:
+    made, application = Issuer(), web.Application()
+    application.router.add_get("/.well-known/openid-configuration", made.discovery)
+    application.router.add_get("/keys", made.keys)
+    async with TestServer(application) as server:
+        made.url = f"http://127.0.0.1:{server.port}"
+        yield made
+
+
+@pytest.fixture
+async def http(cluster: Path, issuer: Issuer) -> AsyncIterator[aiohttp.ClientSession]:
+    address, provider = f"127.0.0.1:{free_base_port(1)}", Provider(issuer.url, "auction")
+    async with (
+        bft.connect(cluster, identity="portal") as client,
+        listening(client, GatewayListener(address, None), provider=provider, origins=[ORIGIN]),
+        aiohttp.ClientSession(f"http://{address}") as session,
+    ):
+        yield session
+
+
+async def status_of(http: aiohttp.ClientSession, headers: dict[str, str], line: str = "POST /whoami") -> int:
+    async with http.request(*line.split(), headers=headers) as response:
+        return response.status
+
+
+async def test_the_service_sees_the_user_within_the_member_and_the_receipt_names_the_user(http, issuer, cluster):
+    async with http.post("/whoami/receipt", headers=issuer.bearer(sub="south/bob")) as response:
+        document = await response.json()
+    proven = Receipt.decode(b64decode(document["receipt_base64"])).verify(cluster)
+    assert (document["result"], readable_call(proven.operation)) == (
+        "user owner/south/bob",
+        "for its user south/bob: whoami()",
+    )
+
+
+async def test_a_client_without_the_role_cannot_name_a_user(cluster):
+    async with bft.connect(cluster, identity="test") as client:
+        with pytest.raises(bft.ApplicationError, match="does not have the role act-for-users"):
+            await client.service(Auction, user="alice").whoami()
+
+
+async def test_a_token_with_any_wrong_claim_is_refused(http, issuer):
+    wrong: list[dict[str, Any]] = [{"iss": "https://other.example"}, {"aud": "other"}, {"aud": None}, {"exp": None}]
+    wrong += [
+        {"exp": int(time.time()) - 60},
+        {"nbf": int(time.time()) + 600},
+        {"sub": None},
+        {"sub": 'a"b'},
+        {"sub": ""},
+    ]
+    assert [await status_of(http, issuer.bearer(**each)) for each in [{}, *wrong]] == [200, *[401] * len(wrong)]
+
+
+async def test_a_token_that_the_provider_has_not_signed_is_refused(http, issuer):
+    def encoded(part: bytes) -> str:
+        return urlsafe_b64encode(part).rstrip(b"=").decode()
+
+    tokens = ["", "x", "a.b.c", jwt.encode(issuer.claims(), Issuer().key, "ES256", headers={"kid": issuer.kid})]
+    for algorithm in ("none", "HS256", "RS256", ["ES256"]):
+        parts = ({"alg": algorithm, "kid": issuer.kid}, issuer.claims())
+        signed = ".".join([encoded(json.dumps(part).encode()) for part in parts])
+        tokens.append(f"{signed}.{encoded(hmac.digest(b'', signed.encode(), 'sha256'))}")
+    assert {await status_of(http, {"Authorization": f"Bearer {token}"}) for token in tokens} == {401}
+
+
+async def test_only_the_probes_and_the_document_need_no_token_and_bytes_cannot_be_sent(http, issuer):
+    lines = (
+        "POST /whoami",
+        "POST /whoami/receipt",
+        "GET /subscribe",
+        "GET /receipt?offset=1",
+        "GET /livez",
+        "GET /openapi.json",
+    )
+    assert [await status_of(http, {}, line) for line in lines] == [401, 401, 401, 401, 200, 200]
+    assert [await status_of(http, issuer.bearer(), line) for line in ("POST /call", "POST /query")] == [403, 403]
+
+
+async def test_unknown_keys_do_not_flood_the_provider_and_a_rotation_is_followed(http, issuer, monkeypatch):
+    monkeypatch.setattr(users, "_FETCH_GAP_S", 3600)
+    old = issuer.bearer()
+    issuer.rotate()
+    assert ({await status_of(http, issuer.bearer()) for _ in range(5)}, issuer.fetches) == ({401}, 1)
+    monkeypatch.setattr(users, "_FETCH_GAP_S", 0)
+    assert [await status_of(http, each) for each in (issuer.bearer(), old)] == [200, 401]
+
+
+async def test_keys_are_not_fetched_without_tls_from_another_machine():
+    with pytest.raises(ConfigurationError, match="https"):
+        await TokenVerifier(Provider("http://id.example", "auction")).start()
+
+
+async def test_a_page_of_the_origin_may_read_answers_and_errors_and_another_page_may_not(http, issuer):
+    for method, headers, status in (("OPTIONS", {}, 204), ("POST", issuer.bearer(), 200), ("POST", {}, 401)):
+        async with http.request(method, "/whoami", headers=headers | {"Origin": ORIGIN}) as response:
+            assert (response.status, response.headers["Access-Control-Allow-Origin"]) == (status, ORIGIN)
+        async with http.request(method, "/whoami", headers=headers | {"Origin": f"{ORIGIN}.other.example"}) as response:
+            assert (response.status, response.headers.get("Access-Control-Allow-Origin")) == (403, None)
+
+
+async def test_a_subscription_from_a_querys_offset_gets_each_later_event_as_json_and_an_idle_cluster_keeps_a_date(
+    http, issuer
+):
+    async def offer(closes: datetime) -> str:
+        lot = {"id": str(uuid4()), "title": "a vase", "notary": "owner", "floor": "5", "reveal": "PT1H"}
+        async with http.post("/offer", json=lot | {"closes": closes.isoformat()}, headers=issuer.bearer()) as response:
+            assert response.status == 200, await response.text()
+        return lot["id"]
+
+    async with http.post("/set_key", json={"key": "A" * 43 + "="}, headers=issuer.bearer()):
+        earlier = await offer(datetime.now(UTC) + timedelta(days=1))
+    async with http.post("/find?offset=true", headers=issuer.bearer()) as response:
+        offset, page = response.headers["Bft-Offset"], await response.json()
+    later = await offer(datetime.now(UTC) + timedelta(seconds=5))
+    events: list[dict[str, Any]] = []
+    async with http.get(f"/subscribe?offset={offset}", headers=issuer.bearer()) as response:
+        while len(events) < 2:
+            line = await response.content.readline()
+            events += [json.loads(line[6:])] if line.startswith(b"data: ") else []
+    assert [(item["key"], item["row"]["floor"]) for item in page["items"]] == [(earlier, "5.00")]
+    assert [(each["name"], each["key"], each["value"]["status"]) for each in events] == [
+        ("news", later, "open"),
+        ("news", later, "closed"),
+    ]

@@ -1,0 +1,362 @@
+"""A table keeps its indexes, gives pages, and is migrated in slices that no operation can notice."""
+
+from datetime import UTC
+from decimal import Decimal
+from textwrap import dedent
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from bft.execution.replicated_state import ReplicatedState
+from bft.rules.limits import MIGRATION_ROWS_MAX
+from bft.service import ApplicationError
+from bft.service.keys import sortable
+from bft.testing import DeclarationsDiffer, ServiceHarness, check_declarations
+from tests.unit.service.versioned import release
+
+ROWS = 2 * MIGRATION_ROWS_MAX
+TYPES = """
+class Row(Record):
+    owner: str
+    tons: int = 0
+
+def doubled(key, row, version):
+    if row.tons == 13 and version < 3:
+        raise ValueError("unlucky")
+    return Row(row.owner, 2 * row.tons)
+"""
+MEMBERS = """
+items = Table[int, Row]()
+by_owner = items.index(lambda row: row.owner or None)
+{more}
+
+@operation
+def save(self, ctx: Context, rows: list[tuple[int, Row]]) -> None:
+    for key, row in rows: self.items.put(ctx, key, row)
+
+@operation
+def drop(self, ctx: Context, key: int) -> int:
+    self.items.delete(ctx, key)
+    return ctx.store.work
+
+@query
+def row(self, ctx: ReadContext, key: int) -> Row | None:
+    return self.items.get(ctx, key)
+
+@query
+def ask(self, ctx: ReadContext, expression: str) -> str:
+    return repr(eval(expression))
+
+@query
+def page(self, ctx: ReadContext, owner: str | None, cursor: str | None, limit: int, reverse: bool) -> Page[int, Row]:
+    if owner is None:
+        return self.items.page(ctx, cursor=cursor, limit=limit, reverse=reverse)
+    return self.by_owner.page(ctx, owner, cursor=cursor, limit=limit, reverse=reverse)
+"""
+BY_TONS = "by_tons = items.index(lambda row: row.tons, since=2)"
+DOUBLING = "doubling = items.migration(doubled, since=2)"
+
+
+def code(*more: str, version: int = 2) -> Any:
+    return release(version=version, types=TYPES, more=MEMBERS.format(more="\n".join(more)))
+
+
+class Store:
+    """A service that begins with version 1 in force."""
+
+    def __init__(self, *more: str, version: int = 2) -> None:
+        self.module = code(*more, version=version)
+        self.harness = ServiceHarness(self.module.Shop())
+        self.harness.version = 1
+        self.state: ReplicatedState = self.harness._state
+        self.shop: Any = self.harness.service(self.module.Shop)
+
+    def save(self, rows: dict[int, tuple[Any, ...]]) -> None:
+        pairs = [(key, self.module.Row(*fields)) for key, fields in rows.items()]
+        for start in range(0, len(pairs), 200):
+            self.shop.save(pairs[start : start + 200])
+
+    def keys(self, index: str, arguments: str = "") -> list[int]:
+        return list(eval(self.shop.ask(f"[key for key, _ in self.{index}.items(ctx, {arguments})]")))  # noqa: S307
+
+    def wait_through_failures(self, seconds: int) -> None:
+        self.state.calls.on_bug = lambda _: None
+        self.harness.wait(seconds)
+
+
+def code_of(call: Any, *arguments: Any) -> str:
+    with pytest.raises(ApplicationError) as refused:
+        call(*arguments)
+    return refused.value.code
+
+
+# --- indexes
+
+NUMBERS = st.integers() | st.decimals(allow_nan=False, allow_infinity=False)
+SORTABLE = [st.text("\0\1a/ÿ😀"), st.binary(), NUMBERS, st.dates(), st.timedeltas(), st.uuids()]
+
+
+@given(st.sampled_from([*SORTABLE, st.datetimes(timezones=st.just(UTC))]).flatmap(lambda each: st.tuples(*[each] * 4)))
+def test_the_bytes_of_tuples_sort_as_the_tuples_do(values):
+    one, other = values[:2], values[2:]
+    encoded = [b"".join(map(sortable, each)) for each in (one, other)]
+    assert (encoded[0] < encoded[1], encoded[0] == encoded[1]) == (one < other, one == other)
+
+
+def test_equal_numbers_have_equal_bytes():
+    assert sortable(100) == sortable(Decimal("100.00")) == sortable(Decimal("1e2"))
+
+
+def test_an_index_follows_puts_and_deletes_and_leaves_out_none():
+    store = Store()
+    store.save({1: ("b",), 2: ("a/",), 3: ("a",), 4: ("",), 5: ("a",)})
+    store.save({3: ("c",)})
+    store.shop.drop(1)
+    assert (store.keys("by_owner"), store.keys("by_owner", "'a'")) == ([5, 2, 3], [5])
+
+
+def test_an_index_of_tuples_has_leading_parts_and_a_range_of_the_next():
+    store = Store("both = items.index(lambda row: (row.owner, row.tons))")
+    store.save({1: ("a", 10), 2: ("a", -9), 3: ("a", 9), 4: ("ab", 9), 5: ("a", 100)})
+    assert store.keys("both", "'a', start=9, stop=100, reverse=True") == [1, 3]
+    assert store.shop.ask("self.both.count(ctx, 'a'), self.both.get(ctx, ('ab', 9))[0]") == "(4, 4)"
+
+
+def test_a_unique_index_refuses_a_duplicate_and_frees_a_value_that_has_changed():
+    store = Store("once = items.index(lambda row: row.tons, unique=True)")
+    store.save({1: ("a", 1)})
+    assert code_of(store.save, {2: ("b", 1)}) == "duplicate"
+    store.save({1: ("c", 1)})
+    store.save({1: ("c", 2), 2: ("b", 1)})
+    assert store.keys("once") == [2, 1]
+
+
+def test_an_index_is_charged_but_not_before_its_version():
+    plain, indexed = Store(), Store(BY_TONS)
+    costs = []
+    for version in (1, 2):
+        for store in (plain, indexed):
+            store.harness.version = version
+            store.save({1: ("a", 1)})
+            costs.append(store.shop.drop(1))
+    assert costs[0] == costs[1] == costs[2] < costs[3]
+    assert indexed.keys("by_tons") == []
+
+
+def test_code_with_a_later_index_and_migration_has_the_same_state_as_the_earlier_code():
+    old, new = Store(), Store(BY_TONS, DOUBLING)
+    for store in (old, new):
+        store.save({1: ("a", 1)})
+        store.harness.wait(1)
+    assert old.state.root() == new.state.root()
+
+
+# --- pages
+
+
+@pytest.mark.parametrize("owner", [None, "a"])
+@pytest.mark.parametrize("reverse", [False, True])
+def test_the_pages_have_each_row_once_and_the_last_has_no_cursor(owner, reverse):
+    store = Store()
+    store.save({key: ("ab"[key % 2],) for key in range(12)})
+    pages = [store.shop.page(owner, None, 3, reverse)]
+    while pages[-1].cursor is not None:
+        pages.append(store.shop.page(owner, pages[-1].cursor, 3, reverse))
+    expected = sorted(range(0, 12, 2 if owner else 1), reverse=reverse)
+    assert ([item.key for page in pages for item in page.items], len(pages)) == (expected, len(expected) // 3)
+
+
+def test_no_cursor_leads_to_the_rows_of_another_value():
+    store = Store()
+    store.save({1: ("a",), 2: ("b",), 3: ("c",)})
+    for cursor, reverse in (("", False), ("00", False), ("ff", True)):
+        assert [item.key for item in store.shop.page("b", cursor, 9, reverse).items] == [2]
+    assert code_of(store.shop.page, "b", "zz", 9, False) == "bad_argument"
+
+
+def test_a_page_is_bounded_whatever_limit_a_client_asks_for():
+    store = Store()
+    store.save({key: ("a" * (3000 if key < 100 else 1),) for key in range(1200)})
+    assert [len(store.shop.page(None, None, limit, True).items) for limit in (-5, 10**9)] == [1, 1000]
+    assert 1 < len(store.shop.page(None, None, 1000, False).items) < 100
+
+
+# --- migrations
+
+
+def test_an_operation_sees_every_row_migrated_exactly_once_and_no_index_before_it_is_complete():
+    store = Store(BY_TONS, DOUBLING)
+    store.save(dict.fromkeys(range(ROWS), ("a", 1)))
+    store.harness.version = 2
+    store.save({ROWS - 1: ("a", 5)})
+    (report,) = store.state.reads.migrations()
+    assert (report.is_complete, report.rows_done + report.rows_left) == (False, ROWS)
+    assert [store.shop.row(key).tons for key in (0, ROWS - 2, ROWS - 1)] == [2, 2, 5]
+    assert code_of(store.keys, "by_tons") == "migrating"
+    assert store.keys("by_owner", "limit=1") == [0]
+    store.harness.wait(1)
+    assert (store.keys("by_tons", "5"), store.shop.ask("self.by_tons.count(ctx, 2)")) == ([ROWS - 1], str(ROWS - 1))
+    assert store.state.timers.due_ns is None or store.state.timers.due_ns > store.harness.time_ns
+
+
+@settings(max_examples=10, deadline=None)
+@given(st.lists(st.tuples(st.integers(0, 599), st.none() | st.integers(0, 3)), max_size=6))
+def test_writes_during_a_migration_leave_the_index_equal_to_the_table(writes):
+    store = Store(BY_TONS, DOUBLING)
+    store.save(dict.fromkeys(range(600), ("a", 1)))
+    expected = dict.fromkeys(range(600), 2)
+    store.harness.version = 2
+    for key, tons in writes:
+        if tons is None:
+            store.shop.drop(key)
+            expected.pop(key, None)
+        else:
+            store.save({key: ("b", tons)})
+            expected[key] = tons
+    store.harness.wait(1)
+    assert store.keys("by_tons") == sorted(expected, key=lambda key: (expected[key], key))
+
+
+def test_a_replica_that_adopts_the_state_in_the_middle_of_a_migration_continues_alike():
+    store = Store(BY_TONS, DOUBLING)
+    store.save(dict.fromkeys(range(ROWS), ("a", 1)))
+    store.harness.version = 2
+    store.shop.drop(0)
+    state, other = store.state, ReplicatedState(store.module.Shop())
+    seq, time_ns = state.position.seq, state.position.time_ns
+    state.checkpoints.take(seq)
+    snapshot = state.checkpoints.snapshot_at(seq)
+    assert snapshot is not None
+    other.checkpoints.restore(seq, snapshot.export())
+    for step in range(1, 20):
+        for each in (state, other):
+            each.pass_time(seq=seq + step, time_ns=time_ns + step)
+            each.finish_batch()
+        assert state.root() == other.root()
+    assert other.reads.migrations()[0].is_complete
+
+
+@pytest.mark.parametrize("remedy", ["delete the row", "replace the row", "a new version"])
+def test_a_migration_that_raises_waits_at_that_row_until_either_remedy(remedy):
+    store = Store(BY_TONS, DOUBLING, version=3)
+    store.save({key: ("a", 13 if key == 77 else 1) for key in range(100)})
+    store.harness.version = 2
+    store.wait_through_failures(5)
+    assert store.state.reads.migrations()[0].failing_key == f"items/{77:020d}"
+    assert (code_of(store.shop.row, 77), store.shop.row(99).tons) == ("internal", 2)
+    if remedy == "a new version":
+        store.harness.version = 3
+    elif remedy == "delete the row":
+        store.shop.drop(77)
+    else:
+        store.save({77: ("a", 26)})
+    store.harness.wait(65)
+    assert store.keys("by_tons", "26") == ([] if remedy == "delete the row" else [77])
+
+
+def test_a_migration_cannot_change_a_value_in_an_earlier_index():
+    store = Store("earlier = items.index(lambda row: row.tons)", DOUBLING)
+    store.save({1: ("a", 1)})
+    store.harness.version = 2
+    with pytest.raises(ApplicationError) as failed:
+        store.shop.row(1)
+    assert "changes a value in the index earlier" in str(failed.value.__cause__)
+
+
+def test_a_new_unique_index_keeps_and_reports_old_duplicates_and_admits_no_new_one():
+    store = Store("once = items.index(lambda row: row.tons, unique=True, since=2)")
+    store.save({key: ("a", max(key, 1)) for key in range(ROWS)})
+    store.harness.version = 2
+    assert code_of(store.save, {-1: ("a", ROWS - 1)}) == "migrating"
+    store.save({ROWS - 1: ("b", ROWS - 1)})
+    store.harness.wait(1)
+    assert (store.state.reads.migrations()[0].duplicates, store.keys("once", "1")) == (1, [0, 1])
+    assert code_of(store.shop.ask, "self.once.get(ctx, 1)") == code_of(store.save, {-1: ("a", 1)}) == "duplicate"
+    store.save({0: ("b", 1)})
+
+
+def test_a_retired_index_gives_its_space_back():
+    store = Store("gone = items.index(lambda row: row.tons, retired=2)")
+    store.save({key: ("a", key) for key in range(10)})
+    store.harness.version = 2
+    store.harness.wait(1)
+    assert store.shop.ask("ctx.store.count(b'$indexes/gone/', b'$indexes/gone0')[0]") == "0"
+
+
+def test_timers_and_a_migration_both_advance():
+    again = dedent("""
+    @timer
+    def again(self, ctx: Context) -> None:
+        ctx.store.charge(1 << 20)
+        self.again.schedule(ctx, 0)
+        self.rows.put(ctx, "runs", self.rows.get(ctx, "runs", 0) + 1)
+    """)
+    store = Store(BY_TONS, again, "@operation\ndef begin(self, ctx: Context) -> None: self.again.schedule(ctx, 0)")
+    store.save(dict.fromkeys(range(ROWS), ("a", 1)))
+    store.shop.begin()
+    store.harness.version = 2
+    store.harness.wait(0.1)
+    assert (store.shop.get(), store.state.reads.migrations()[0].rows_done > 0) == ([2], True)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "advice"),
+    [
+        ("", "extra = items.index(lambda row: row.tons)", "the index extra of items is new: give it `since=2`"),
+        ("extra = items.index(lambda row: row.tons)", "", "the index extra is gone"),
+        ("extra = items.index(lambda row: 1)", "extra = items.index(lambda row: 1, unique=True)", "extra changes"),
+    ],
+)
+def test_an_index_changes_only_with_a_version(old, new, advice):
+    with pytest.raises(DeclarationsDiffer, match=advice):
+        check_declarations(code(new).Shop, code(old, version=1).Shop)
+    check_declarations(code(old, BY_TONS, DOUBLING).Shop, code(old, version=1).Shop)
+
+
+def test_a_subclass_cannot_add_an_index_to_the_table_of_its_base():
+    base = code().Shop
+    with pytest.raises(TypeError, match="same class as its table"):
+        type("Derived", (base,), {"extra": base.items.index(lambda row: row.tons)})
+
+
+def test_the_state_and_the_work_of_indexes_and_a_migration_are_frozen():
+    """Once 0.2.0 is released, other values require a new version of execution."""
+    store = Store(BY_TONS, DOUBLING)
+    store.save({key: ("ab"[key % 2], key - 20) for key in range(-600, 30)})
+    store.harness.version = 2
+    work = store.shop.drop(0)
+    rows_of_slice = store.state.reads.migrations()[0].rows_done
+    store.harness.wait(1)
+    assert (work, rows_of_slice, store.state.root().hex()[:16]) == (27036, 140, "3d6719ae36288fdc")
+
+
+def test_a_successor_that_adds_the_first_timer_ends_each_slice_at_the_same_row():
+    for length in range(1, 400, 57):
+        stores = Store(BY_TONS), Store(BY_TONS, "@timer\ndef later(self, ctx: Context) -> None: pass")
+        for store in stores:
+            store.save(dict.fromkeys(range(400), ("a" * length, 1)))
+            store.harness.version = 2
+            store.harness.wait(0.05)
+        assert stores[0].state.root() == stores[1].state.root()
+
+
+def test_a_new_table_cannot_come_with_an_index_that_is_retired_already():
+    with pytest.raises(DeclarationsDiffer, match="the index gone of more is new"):
+        check_declarations(code("more = Table[int, int]()", "gone = more.index(int, retired=2)").Shop, code().Shop)
+
+
+@pytest.mark.parametrize("row", ["[0] * 20_000", "[date(2026, 1, 1)] * 1000"])
+def test_rows_that_take_much_work_end_a_page_early(row):
+    more = f"""
+    @operation
+    def fill(self, ctx: Context, key: str) -> None: self.rows.put(ctx, key, {row})
+    @query
+    def page(self, ctx: ReadContext) -> Page[str, list[int | date]]: return self.rows.page(ctx)
+    """
+    service = release("list[int | date]", more=more).Shop
+    shop: Any = ServiceHarness(service()).service(service)
+    for key in range(20):
+        shop.fill(str(key))
+    assert shop.page().cursor is not None

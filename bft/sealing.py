@@ -37,11 +37,14 @@ def seal(kind: Seal[T], value: T, place: Place, readers: Mapping[str, bytes]) ->
     opening = Opening(secrets.token_bytes(_SALT_BYTES), json.decode())
     plaintext = opening.salt + json + b" " * (-len(json) % _BLOCK_BYTES)
     boxes = {}
+    info = _INFO + kind._label(place)
     for member, public in readers.items():
         try:
-            boxes[member] = encrypt(plaintext, public, _INFO + kind._label(place))
-        except ValueError:
-            raise InvalidArgument(f"the sealing key of {member} is unusable: leave that member out") from None
+            boxes[member] = encrypt(plaintext, public, info)
+        except (TypeError, ValueError):
+            raise InvalidArgument(
+                f"the sealing key of {member} is missing or unusable: leave that member out"
+            ) from None
     return Sealed(kind._commitment(opening, place), boxes), opening
 
 

@@ -249,6 +249,7 @@ class TypedRefusal(_Template):
     QUERY_WRITES = BAD_OPERATION, "{name} may write, so it is no query: call it"
     VALUE_NOT_ENCODABLE = "bad_value", "an integer has at most {digits_max} digits, and a string is valid Unicode"
     DECIMAL_TOO_LARGE = "bad_value", "a decimal has at most {digits_max} digits, including its places"
+    ROW_MISSING = "not_found", "the table {table} has no row with this key"
     DUPLICATE = "duplicate", "another row has the same value in the index {index}"
     AMBIGUOUS = "duplicate", "several rows have this value in the index {index}"
     MIGRATING = "migrating", "the index {index} is still being filled after an upgrade: try again later"

@@ -285,7 +285,14 @@ def _of_record(properties: dict[str, _Schema]) -> Writer | None:
     def write_fields(record: Any) -> Any:
         if not isinstance(record, dict):
             return record
-        return record | {name: write(record[name]) for name, write in writers if name in record}
+        written = dict(record)
+        for name, write in writers:
+            try:
+                if name in record:
+                    written[name] = write(record[name])
+            except TypeError as error:
+                raise TypeError(f"in {name}, {error}") from None
+        return written
 
     return write_fields if writers else None
 

@@ -101,7 +101,8 @@ class SchemaWriter:
         except NameError as error:
             raise TypeError(f"{where}: {error}: define the type before the service") from None
         except (TypeError, ValueError) as error:
-            raise TypeError(f"{where}: {error}") from None
+            advice = ": bound a Decimal as in places(2, ge=0)" if "Decimal" in str(error) else ""
+            raise TypeError(f"{where}: {error}{advice}") from None
         schema = self._of(kind, where, 0)
         _require_values(schema, where)
         return schema

@@ -78,6 +78,7 @@ class Table(Generic[K, V]):
         self._indexes: Final[list[Index[Any, K, V]]] = []  # by name
         self._migrations: Final[list[Migration[K, V]]] = []  # by version
         self._steps: Final[set[int]] = set()  # the versions in which either of them changes
+        self._parts_made = 0  # indexes and migrations, including those that were given no name
 
     def declare(self, name: str, where: str) -> None:
         """Called when the service's class is defined.  Raises TypeError."""
@@ -100,6 +101,7 @@ class Table(Generic[K, V]):
         `value_of` may depend only on the row, and must never change.  It returns a value or a flat tuple, or None to
         leave the row out.  With `unique`, `put` refuses a second row with the same value, with `duplicate`.
         """
+        self._parts_made += 1
         return Index(self, value_of, unique=unique, since=since, retired=retired)
 
     def migration(self, convert: Callable[[K, V, int], V], *, since: int) -> Migration[K, V]:
@@ -108,6 +110,7 @@ class Table(Generic[K, V]):
         ``convert(key, row, version)`` returns the new row, and may depend only on its arguments.  `version` is the one
         in force, for a later correction.  It must not change a row's value in an index that existed before.
         """
+        self._parts_made += 1
         return Migration(self, convert, since)
 
     # --- single rows
@@ -125,6 +128,14 @@ class Table(Generic[K, V]):
         if data is None:
             return default
         return self._current(ctx, key, data) if self._steps else self.rows.read(ctx, data)
+
+    def require(self, ctx: ReadContext, key: K) -> V:
+        """The row under `key`.  Refuses the operation with ApplicationError `not_found` if there is none."""
+        data = ctx.store.get(self._key(key))
+        self._charge_key(ctx)
+        if data is None:
+            raise TypedRefusal.ROW_MISSING.error(table=self.name)
+        return self._current(ctx, key, data)
 
     def has(self, ctx: ReadContext, key: K) -> bool:
         """Whether there is a row under `key`."""
@@ -241,7 +252,10 @@ class Table(Generic[K, V]):
         after = self._values_of(ctx, row, ctx.version)
         for index in self._indexes:
             if index._exists_in(generation) and index._exists_in(ctx.version) and before.get(index) != after.get(index):
-                raise TypeError(f"a migration changes a value in the index {index.name}: retire it, and add another")
+                raise TypeError(
+                    f"a migration changes a value in the index {index.name}: give a new index the migration's `since`, "
+                    "or retire an old one and add another"
+                )
         return row
 
     def _put_with_indexes(self, ctx: Context, key: K, row: V) -> None:
@@ -437,7 +451,18 @@ class Index(Generic[T, K, V]):
         shared = self._prefix + self._parts(ctx, leading)
         first = b"" if start is None else self._parts(ctx, (start,))
         end = b"\xff" if stop is None else self._parts(ctx, (stop,))
+        if start is not None or stop is not None:
+            self._require_type_of_part(ctx, shared, [each for each in (start, stop) if each is not None])
         return shared + first, shared + end
+
+    def _require_type_of_part(self, ctx: ReadContext, shared: bytes, bounds: list[object]) -> None:
+        """A bound of another type than the entries would select all of them, or none."""
+        entry = next(ctx.store.range(shared + sortable(None) + b"\xff", shared + b"\xff", limit=1), None)
+        for bound in bounds:
+            if entry is not None and sortable(bound)[0] != entry[0][len(shared)]:
+                raise TypeError(
+                    f"the index {self.name} has values of another type than the bound, a {type(bound).__name__}"
+                )
 
     def _rows(
         self, ctx: ReadContext, start: bytes, end: bytes, *, limit: int | None, reverse: bool

@@ -194,6 +194,10 @@ class Service(StateMachine):
             elif name in ("due_ns", "due_times", "on_due", "postpone_due") and member is not vars(Service)[name]:
                 raise TypeError(f"{where}: a Service has methods with @timer instead")
         for table in [each for each in members.values() if isinstance(each, Table)]:
+            if table._parts_made > len(_parts_of(table)):
+                raise TypeError(
+                    f"{cls.__name__}.{table.name} has an index or a migration without a name: assign it to one"
+                )
             if hidden := [each.name for each in _parts_of(table) if members[each.name] is not each]:
                 raise TypeError(f"{cls.__name__}.{hidden[0]} replaces a part of the table {table.name}: rename it")
         cls._operations = {each.head: each for each in members.values() if isinstance(each, Operation)}

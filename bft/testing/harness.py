@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar
@@ -22,6 +22,7 @@ from bft.service.users import for_user
 S = TypeVar("S", bound=Service)
 
 SECOND: Final = 10**9
+_EARLIER_OUTAGES_NS: Final = 400 * 3600 * SECOND  # so that a test notices a time that is taken from the wrong clock
 _IDLE_BATCH_GAP_NS: Final = SECOND // 40  # as in an idle cluster
 
 
@@ -51,12 +52,12 @@ class ServiceHarness:
         self._state.calls.interrupts = (KeyboardInterrupt,)
         self._seq = 0
         self.time_ns = 1_800_000_000 * SECOND  # the agreed time; an increase shows with the next call, see also `wait`
-        self._outage_ns = 0  # how far the calendar is ahead of the agreed time
-        self._state.position.now_ns = self.time_ns
+        self._outage_ns = _EARLIER_OUTAGES_NS  # how far the calendar is ahead of the agreed time
+        self._state.position.now_ns = self._now_ns
 
     @property
     def now(self) -> datetime:
-        """The date and time that the service sees; it begins on 2027-01-15.
+        """The date and time that the service sees; it begins on 2027-02-01.
 
         Setting it to a later time is an outage: the agreed clock does not count it, and the timers that are due run.
         """
@@ -133,8 +134,10 @@ class ServiceHarness:
             events += page.events
             asked = asked._replace(since=page.next)
 
-    def wait(self, seconds: float) -> None:
+    def wait(self, seconds: float | timedelta) -> None:
         """Let time pass as in an idle cluster: `on_due` is called whenever something is due.  Raises as `call` does."""
+        if isinstance(seconds, timedelta):
+            seconds = seconds.total_seconds()
         until_ns = self.time_ns + round(seconds * SECOND)
         while self.time_ns < until_ns:
             due_ns = self._state.timers.due_ns

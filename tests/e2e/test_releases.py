@@ -75,6 +75,7 @@ def test_a_changed_rule_that_nobody_approved_answers_no_client_even_after_a_chec
     assert ("equal: " in told, "NEVER APPROVED" in told) == (True, True)
 
 
+@pytest.mark.slow
 def test_a_replica_that_missed_an_upgrade_follows_with_either_release_and_executes_with_the_new_one(
     found: Found, code: ShopCode, tmp_path: Path
 ) -> None:
@@ -114,6 +115,7 @@ def test_a_replica_that_missed_an_approval_learns_of_it_without_a_checkpoint(fou
     assert call(shop, "sell", "item=vase") == "100"
 
 
+@pytest.mark.slow
 def test_a_changed_result_without_a_version_takes_effect_as_the_refusal_advises(found: Found, code: ShopCode) -> None:
     shop = found()
     shop.up()
@@ -165,6 +167,7 @@ def test_code_that_renames_a_field_does_not_start_and_the_old_code_starts_again(
     assert call(shop, "sell", "item=vase") == "200"
 
 
+@pytest.mark.slow
 def test_two_programs_in_zip_files_have_two_digests(
     found: Found, code: ShopCode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -214,6 +217,7 @@ def test_an_override_ends_a_crash_and_shows_in_the_status_and_the_journal_until_
     assert not json.loads((shop.replica(0) / "data" / "release.json").read_text())["override"]
 
 
+@pytest.mark.slow
 def test_resume_overrides_the_approval_to_end_a_halt(found: Found, code: ShopCode, tmp_path: Path) -> None:
     code.install(refund="self.refunded.put(ctx, item, time.time_ns())")
     shop = found()

@@ -66,7 +66,7 @@ UNREACHED = {
 UNREACHED |= {
     *(TypedRefusal.DECIMAL_TOO_LARGE, TypedRefusal.DUPLICATE, TypedRefusal.AMBIGUOUS, TypedRefusal.MIGRATING),
     *(TypedRefusal.CURSOR_MALFORMED, TypedRefusal.OPENING_MISMATCH, TypedRefusal.SEALED_MALFORMED),
-    TypedRefusal.USER_MALFORMED,
+    *(TypedRefusal.USER_MALFORMED, TypedRefusal.ROW_MISSING),
 }
 
 

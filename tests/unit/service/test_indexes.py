@@ -360,3 +360,22 @@ def test_rows_that_take_much_work_end_a_page_early(row):
     for key in range(20):
         shop.fill(str(key))
     assert shop.page().cursor is not None
+
+
+def test_a_bound_of_another_type_than_the_entries_is_a_bug_and_selects_nothing():
+    store = Store()
+    store.save({1: ("a",)})
+    assert code_of(store.keys, "by_owner", "stop=ctx.now") == "internal"
+
+
+@pytest.mark.parametrize("part", ["items.index(str, unique=True)", "items.migration(doubled, since=2)"])
+def test_an_index_or_a_migration_without_a_name_is_refused(part):
+    with pytest.raises(TypeError, match="without a name"):
+        code(part)
+
+
+def test_a_required_row_is_returned_or_refuses_the_operation():
+    store = Store()
+    store.save({1: ("a", 7)})
+    assert store.shop.ask("self.items.require(ctx, 1).tons") == "7"
+    assert code_of(store.shop.ask, "self.items.require(ctx, 2)") == "not_found"

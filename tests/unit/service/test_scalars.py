@@ -173,3 +173,16 @@ def test_a_refused_decimal_leaves_no_flag_that_a_later_call_could_see():
     with pytest.raises(ApplicationError, match="must be a decimal"):
         harness.call(b'["put",{"row":"%s.%s"}]' % (b"1" * 30, b"1" * 60))
     assert not shop.flags()
+
+
+def test_an_error_names_the_field_with_the_wrong_value():
+    module = release("Row", types=f"class Row(Record): net: {MONEY}; tax: {MONEY}")
+    with pytest.raises(ApplicationError, match="in row, in tax, expected a Decimal with at most 2 places"):
+        module.Shop.put.encode(module.Row(Decimal(1), Decimal("0.195")))
+
+
+def test_the_two_clocks_of_the_harness_differ_so_that_a_test_notices_the_wrong_one():
+    harness, _ = shop_of("int")
+    harness.wait(timedelta(days=1))
+    assert harness.now == datetime(2027, 2, 2, tzinfo=UTC)
+    assert harness.now.timestamp() * 10**9 - harness.time_ns > 10**15

@@ -142,7 +142,7 @@ function showService(service) {
   if (service === null) return;
   byId("version").textContent = `version ${service.version}`;
   const operations = Object.entries(service.operations).map(([name, { calls, refusals }]) =>
-    made("li", {}, made("strong", {}, name), `${number(calls)} calls, ${number(refusals)} refused`),
+    made("li", {}, made("strong", {}, name), `${number(calls)} ${calls === 1 ? "call" : "calls"}, ${number(refusals)} refused`),
   );
   byId("operations").replaceChildren(...(operations.length ? operations : [made("li", {}, "No call since the replicas started")]));
   const migrating = Object.entries(service.migrations).filter(([, { is_complete: isComplete }]) => !isComplete);

@@ -113,7 +113,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
         damages=sometimes(0.3, 2),
         low_disks=sometimes(0.05),
         crash_stop=tuple(sorted(stopped)),
-        unapproved=(releases.choice(correct),) if releases.random() < 0.08 else (),
+        unapproved=(releases.choice(correct),) if releases.random() < 0.08 and not is_keyed else (),
         latecomers=tuple(sorted(latecomers)),
         transfer_delay_ns=chance.choice((0, interval_ns, interval_ns * 3 // 2)),
         liars=liars,

@@ -74,11 +74,10 @@ def test_no_correct_primary_is_deposed_as_slow_while_two_of_seven_are_down_and_f
     assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 
 
-def test_the_same_floods_alone_cause_no_view_change_if_the_batches_have_their_default_limits():
+def test_the_same_floods_alone_cause_no_view_change():
     """The seed's cuts and restarts make more than f replicas fail for a while, which doubles the timeouts."""
     drawn = replace(SimOptions.draw(208, 7), asymmetric_cuts=0, restarts=0, planned_stops=0)
-    limits = tuple(limit for limit in drawn.limits if limit[0] != "batch_cost_max")
-    ran = Simulation(replace(drawn, limits=limits, batch_requests_max=256))
+    ran = Simulation(drawn)
     ran.watch(10 * SECOND)
     assert not any(ran.checker.causes.values())
     assert all(client.done for client in ran.clients[: drawn.clients])

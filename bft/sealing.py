@@ -7,6 +7,7 @@
 True
 """
 
+import math
 import secrets
 from collections.abc import Mapping
 from typing import Final, TypeVar
@@ -35,7 +36,8 @@ def seal(kind: Seal[T], value: T, place: Place, readers: Mapping[str, bytes]) ->
     if len(json) > SEALED_BYTES_MAX:
         raise InvalidArgument(f"a sealed value has at most {SEALED_BYTES_MAX} bytes as JSON, and this has {len(json)}")
     opening = Opening(secrets.token_bytes(_SALT_BYTES), json.decode())
-    plaintext = opening.salt + json + b" " * (-len(json) % _BLOCK_BYTES)
+    blocks = math.ceil(len(json) / _BLOCK_BYTES)
+    plaintext = opening.salt + json.ljust(blocks * _BLOCK_BYTES)
     boxes = {}
     info = _INFO + kind._label(place)
     for member, public in readers.items():
@@ -52,7 +54,7 @@ def unseal(kind: Seal[T], sealed: Sealed, place: Place, *keys: SealingKey) -> tu
     """Return the value, and the opening with which the reader can reveal it.  Pass earlier keys too.
 
     Every reader that succeeds gets the value that `Seal.reveal` accepts.  Raises VerificationFailed if the value was
-    sealed for other keys or another place, or if whoever sealed it has cheated.
+    sealed for other keys or another place, or if its author has cheated.
     """
     for key in keys:
         for box in sealed.boxes.values():

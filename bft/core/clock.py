@@ -251,7 +251,9 @@ class AgreedClock:
         if self._due_ns(0) is None or not self.hears_quorum():  # no timer while the clock stands still
             return None
         reading_ns = self.propose_ns()
-        return max(0, (self._due_ns(self._context.wall_ns - reading_ns) or 0) - reading_ns)
+        lead_ns = self._context.wall_ns - reading_ns
+        due_ns = self._due_ns(lead_ns) or 0
+        return max(0, due_ns - reading_ns)
 
     def is_due(self, batch: Batch, log: MessageLog) -> bool:
         """Whether the service needs another primary's batch even if the batch is empty.

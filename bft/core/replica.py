@@ -285,9 +285,8 @@ class Replica:
         self._follow_timeouts()
         if not self._repair.under_way:
             self._early_replies.send()
-        if (
-            self._leadership_transfer.is_due or self._requested_view_change is not None
-        ):  # the last batch was executed just now
+        # The last batch was executed just now.
+        if self._leadership_transfer.is_due or self._requested_view_change is not None:
             self._change_view()
         self._arm_timers()
         self._is_settled = True

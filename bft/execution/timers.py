@@ -67,7 +67,11 @@ class ServiceTimers:
         if workspace.keys.rules.has_calendar:
             arguments = (workspace.read_view, workspace.in_force.versions.service)
             due = calls.guarded(
-                calls.service.due_times, arguments, check=_checked_times, on_failure=self._never_due, is_ordered=True
+                calls.service.due_ns_by_clock,
+                arguments,
+                check=_checked_times,
+                on_failure=self._never_due,
+                is_ordered=True,
             )
         else:
             due = calls.guarded(

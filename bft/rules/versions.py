@@ -24,7 +24,7 @@ class Rules:
     records_queries: bool  # the result and the cost of an ordered query are part of the state and the journal
     undoes_inner_operations: bool  # an operation that another one calls is a savepoint
     checks_python_values: bool  # and not only their JSON
-    has_calendar: bool  # `ctx.now`, and the timers and migrations of `StateMachine.due_times`
+    has_calendar: bool  # `ctx.now`, and the timers and migrations of `StateMachine.due_ns_by_clock`
     fixes_arithmetic: bool  # each call into a service begins with the same context for decimals
     has_users: bool  # a typed call may name a user: see `bft.service.users`
 

@@ -42,13 +42,13 @@ def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
             f"a key of {where} is a str, an int, a Decimal, a datetime, a date, a timedelta, a UUID, or a tuple of a "
             "fixed number of them"
         )
-    name, encode, decode = _scalar_part(schema["format"], schema.get("x-places", 0))
+    part = _scalar_part(schema["format"], schema.get("x-places", 0))
 
     def checked(value: object) -> bytes:
         scalars.require_type(value, schema)
-        return encode(value)
+        return part.encode(value)
 
-    return KeyPart(name, checked, decode)
+    return part._replace(encode=checked)
 
 
 def _scalar_part(name: str, places: int) -> KeyPart:

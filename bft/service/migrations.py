@@ -42,11 +42,14 @@ def next_pending(tables: Iterable[Table[Any, Any]], store: ReadStore, version: i
 def migrate_slice(ctx: Context, pending: Pending) -> None:
     """Convert the next rows.  Raises whatever a migration or an index raises."""
     table, progress = pending
-    start, rows, duplicates = progress.start, 0, 0
+    start = progress.start
+    rows = 0
+    duplicates = 0
     complete = progress.target
     for key, data in table._stored(ctx.store, progress.start):
         if rows == progress.slice_rows or (rows and ctx.store.work + ctx.store.keeping_work >= MIGRATION_WORK_MAX):
-            start, complete = key, progress.complete
+            start = key
+            complete = progress.complete
             break
         duplicates += table._migrate_row(ctx, key, data)
         rows += 1

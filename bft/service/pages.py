@@ -59,7 +59,8 @@ def page_of(
     prices = ctx.store.rules.prices
     items: list[Item[K, V]] = []
     last = b""
-    size = work = 0
+    size = 0
+    work = 0
     for cursor, key, data in rows:
         size += len(key) + len(data)
         decoding = work_of(data, prices)

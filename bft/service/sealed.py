@@ -43,7 +43,7 @@ class Seal(Generic[T]):
     """A kind of sealed value, declared beside the service: ``BID = Seal("bid", Bid)``.
 
     Each value is sealed for a *place*, such as ``(lot, bidder)``.  It can be neither opened nor revealed for another
-    place, so a place has to name whoever may submit the value.
+    place, so a place has to name the party that submits the value.
     """
 
     def __init__(self, name: str, declared: type[T]) -> None:

@@ -247,7 +247,7 @@ class StateMachine(ABC):
         """When something next expires, on the agreed clock: `on_due` is then called, even if no client asks."""
         return None
 
-    def due_times(self, store: ReadStore, version: int) -> DueTimes:
+    def due_ns_by_clock(self, store: ReadStore, version: int) -> DueTimes:
         """As `due_ns`, for a service that also waits for dates.  Called from version 2 of execution on."""
         return DueTimes(self.due_ns(store))
 

@@ -87,14 +87,14 @@ def next_due_ns(store: ReadStore, queues: _Queues = _BY_AGREED_CLOCK) -> int | N
     return None if turn is None else int(turn[0].split(b"/")[1])
 
 
-def due_times(store: ReadStore) -> DueTimes:
+def due_ns_by_clock(store: ReadStore) -> DueTimes:
     """When the first call is due on each clock."""
     return DueTimes(next_due_ns(store), next_due_ns(store, _BY_DATE))
 
 
 def is_any_due(ctx: Context) -> bool:
     """Whether `take_first` may be called now."""
-    due = due_times(ctx.store)
+    due = due_ns_by_clock(ctx.store)
     return (due.time_ns is not None and due.time_ns <= ctx.time_ns) or (
         due.now_ns is not None and due.now_ns <= ctx.now_ns
     )
@@ -103,7 +103,7 @@ def is_any_due(ctx: Context) -> bool:
 def _longest_overdue(ctx: Context) -> tuple[_Queues, int]:
     """The queues whose first turn has waited longer, and the time on their clock."""
     if ctx.store.rules.has_calendar:
-        due = due_times(ctx.store)
+        due = due_ns_by_clock(ctx.store)
         if due.now_ns is not None and (due.time_ns is None or ctx.now_ns - due.now_ns > ctx.time_ns - due.time_ns):
             return _BY_DATE, ctx.now_ns
     return _BY_AGREED_CLOCK, ctx.time_ns

@@ -191,7 +191,7 @@ class Service(StateMachine):
                 raise TypeError(f"{where} has to be declared in the same class as its table")
             if isinstance(member, Method | Table | Topic | Index | Migration):
                 _declare(member, name, where, cls.version)
-            elif name in ("due_ns", "due_times", "on_due", "postpone_due") and member is not vars(Service)[name]:
+            elif name in ("due_ns", "due_ns_by_clock", "on_due", "postpone_due") and member is not vars(Service)[name]:
                 raise TypeError(f"{where}: a Service has methods with @timer instead")
         for table in [each for each in members.values() if isinstance(each, Table)]:
             if table._parts_made > len(_parts_of(table)):
@@ -298,8 +298,8 @@ class Service(StateMachine):
     def due_ns(self, store: ReadStore) -> int | None:
         return timers.next_due_ns(store) if self._timers else None
 
-    def due_times(self, store: ReadStore, version: int) -> DueTimes:
-        due = timers.due_times(store) if self._timers else DueTimes()
+    def due_ns_by_clock(self, store: ReadStore, version: int) -> DueTimes:
+        due = timers.due_ns_by_clock(store) if self._timers else DueTimes()
         pending = migrations.next_pending(self._tables.values(), store, version)
         if pending is None or (due.time_ns is not None and due.time_ns < pending.progress.retry_ns):
             return due

@@ -22,7 +22,7 @@ class SealingKey:
 
     def __init__(self, key: X25519PrivateKey) -> None:
         self._key: Final = key
-        self.public: Final = key.public_key().public_bytes_raw()  #: 32 bytes, for whoever seals a value
+        self.public: Final = key.public_key().public_bytes_raw()  #: 32 bytes, for the clients that seal values
 
     @classmethod
     def generate(cls) -> Self:

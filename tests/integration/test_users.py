@@ -1,5 +1,6 @@
 """A gateway calls for the users of an OpenID Connect provider, and serves the pages of some origins: on real nodes."""
 
+import asyncio
 import hmac
 import json
 import time
@@ -169,6 +170,18 @@ async def test_unknown_keys_do_not_flood_the_provider_and_a_rotation_is_followed
     assert ({await status_of(http, issuer.bearer()) for _ in range(5)}, issuer.fetches) == ({401}, 1)
     monkeypatch.setattr(users, "_FETCH_GAP_S", 0)
     assert [await status_of(http, each) for each in (issuer.bearer(), old)] == [200, 401]
+
+
+async def test_a_provider_that_hangs_delays_no_user_whose_key_is_known(issuer, monkeypatch):
+    verifier = TokenVerifier(Provider(issuer.url, "auction"))
+    await verifier.start()
+    answers = asyncio.Event()
+    monkeypatch.setattr(verifier, "start", answers.wait)
+    monkeypatch.setattr(users, "_REFRESH_S", 0)
+    monkeypatch.setattr(users, "_FETCH_GAP_S", 0)
+    login = await asyncio.wait_for(verifier.login_of(issuer.bearer()["Authorization"]), 30)
+    answers.set()
+    assert login.user == "alice"
 
 
 async def test_keys_are_not_fetched_without_tls_from_another_machine():

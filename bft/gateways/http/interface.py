@@ -166,7 +166,7 @@ class HttpInterface:
         return None if self._browsers.allows(request) else "the gateway does not serve pages of this origin"
 
     async def _login(self, request: web.Request) -> Login | None:
-        """Who calls; None if the gateway has no users.  Raises HttpFailure."""
+        """Return the caller's login, or None if the gateway has no users.  Raises HttpFailure."""
         return None if self._users is None else await self._users.login_of(request.headers.get("Authorization", ""))
 
     async def _livez(self, _: web.Request) -> web.Response:

@@ -34,7 +34,7 @@ _log: Final = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Provider:
-    """Whose tokens a gateway accepts."""
+    """The OpenID Connect provider whose tokens a gateway accepts."""
 
     issuer: str
     audience: str
@@ -103,8 +103,12 @@ class TokenVerifier:
         algorithm = header.get("alg")
         if algorithm not in _ALGORITHMS:
             raise jwt.InvalidAlgorithmError(f"expected a signature with one of {', '.join(_ALGORITHMS)}")
-        if self._key_for(header) is None or time.monotonic() > self._fetched_at + _REFRESH_S:
-            await self._refresh()
+        age_s = time.monotonic() - self._fetched_at
+        must_wait = self._key_for(header) is None or age_s > _KEYS_LIFE_S
+        if must_wait or age_s > _REFRESH_S:
+            self._begin_refresh()
+        if must_wait and self._fetching is not None:
+            await asyncio.shield(self._fetching)
         if time.monotonic() > self._fetched_at + _KEYS_LIFE_S:
             raise unavailable(f"the gateway cannot fetch the keys of {self.provider.issuer}")
         key = self._key_for(header)
@@ -127,12 +131,11 @@ class TokenVerifier:
                 return key
         return None
 
-    async def _refresh(self) -> None:
-        """All requests that wait share one fetch, which does not end with the request that began it."""
-        if time.monotonic() >= self._tried_at + _FETCH_GAP_S and (self._fetching is None or self._fetching.done()):
+    def _begin_refresh(self) -> None:
+        """All requests share one fetch, which outlives the request that started it."""
+        is_fetching = self._fetching is not None and not self._fetching.done()
+        if not is_fetching and time.monotonic() >= self._tried_at + _FETCH_GAP_S:
             self._fetching = asyncio.ensure_future(self._fetch_again())
-        if self._fetching is not None:
-            await asyncio.shield(self._fetching)
 
     async def _fetch_again(self) -> None:
         try:

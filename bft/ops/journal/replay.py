@@ -98,7 +98,9 @@ def replay_archive(
         with closing(Reexecution(archive.epochs, blocks, base, first, service)) as run:
             history = ReleaseHistory() if run.service == KEY_VALUE else history_of(archive)
             choice = ReleaseChoice(run.service, history, releases, is_trial=bool(service))
-            requests, compared, time_ns = 0, first, 0
+            requests = 0
+            compared = first
+            time_ns = 0
             for batch in archive.batches(first + 1, last):
                 choice.prepare(run)
                 execute_checked(run, batch, choice)

@@ -51,7 +51,7 @@ def migration_findings(observations: Sequence[Observation], quorums: Quorums) ->
     migrations = (service_report(observations, quorums) or {}).get("migrations", {})
     return [
         f"the migration of the table {table} fails at the row {each['failing_key']}, and the replicas' logs say why: "
-        "delete that row, or correct the migration in a new version"
+        "the row is unchanged, so correct the migration in a new version"
         for table, each in migrations.items()
         if each["failing_key"]
     ]

@@ -3,6 +3,7 @@
 from datetime import datetime
 
 from bft.execution.executor import BatchExecutor
+from bft.execution.position import restored_state
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import FIRST
 from bft.protocol.messages import Batch
@@ -12,6 +13,8 @@ from bft.service import operation as marked
 from bft.service.results import Ok, decode_result
 from bft.service.scalars import moment_at
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
 from tests.unit.core.requests import operation, register
 
 BEGIN_NS = 10**18
@@ -102,3 +105,17 @@ def test_a_timer_for_a_past_date_runs_in_the_next_batch_although_the_date_stands
     told(30, executor, Diary.remind.encode(moment_at(0)))
     told(0, executor)
     assert rung_at(executor) == b"30"
+
+
+def test_a_restore_undoes_a_wrong_step_of_the_date():
+    executor = started()
+    told(365 * 86_400, executor)
+    told(60, executor)
+    executor.checkpoint()
+    backup = executor.state.checkpoints.snapshot_at(executor.last_executed)
+    assert backup is not None
+    initial = restored_state(Snapshot.from_export(Blocks(), backup.export()), now_ns=2 * BEGIN_NS)
+    restored = BatchExecutor(Parameters(n=4), SymbolicMemberKeys(), ReplicatedState(Diary()))
+    restored.state.checkpoints.restore(0, initial.export())
+    restored.adopt(0)
+    assert restored.state.position.now_ns == BEGIN_NS + 60 * SECOND

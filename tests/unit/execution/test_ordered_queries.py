@@ -10,7 +10,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import FIRST
 from bft.protocol.messages import Authenticated, Batch, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.rules.prices import SMALL
+from bft.rules.prices import SMALL, VERSION_2
 from bft.service import OPERATION_WORK_MAX, Context, ReadContext, Service, StateMachine, typed
 from bft.service.results import Ok, decode_result
 from bft.sim.signatures.symbolic import SymbolicMemberKeys
@@ -97,7 +97,8 @@ def test_an_ordered_query_sees_the_writes_of_its_batch_and_gets_no_early_reply()
 def test_an_ordered_query_has_the_limits_and_the_cost_of_a_call(expensive):
     asked, called = [executor_of(Evaluating()).execute(batch(make(1, *[expensive] * 9))) for make in (query, operation)]
     assert sent(asked)[0].results == called.outcomes[0].results
-    assert asked.surpluses[0][1] == pytest.approx(called.surpluses[0][1], rel=0.001)  # but for the price of a refusal
+    refusal_cost = VERSION_2.refusal // VERSION_2.work_per_cost_unit  # only a call has writes to roll back
+    assert called.surpluses[0][1] - asked.surpluses[0][1] in (0, refusal_cost)
 
 
 def test_the_work_of_an_ordered_query_does_not_depend_on_earlier_fast_reads():

@@ -178,7 +178,8 @@ def test_no_cursor_leads_to_the_rows_of_another_value():
 
 def test_a_page_is_bounded_whatever_limit_a_client_asks_for():
     store = Store()
-    store.save({key: ("a" * (3000 if key < 100 else 1),) for key in range(1200)})
+    store.save(dict.fromkeys(range(100), ("a" * 3000,)))
+    store.save(dict.fromkeys(range(100, 1200), ("a",)))
     assert [len(store.shop.page(None, None, limit, True).items) for limit in (-5, 10**9)] == [1, 1000]
     assert 1 < len(store.shop.page(None, None, 1000, False).items) < 100
 

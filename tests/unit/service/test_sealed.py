@@ -1,4 +1,4 @@
-"""Only the named members open a sealed value, and whoever seals it cannot show two values."""
+"""Only the named members open a sealed value, and its author cannot show two values."""
 
 from typing import Annotated
 
@@ -42,7 +42,9 @@ def test_a_sealed_value_of_another_type_is_refused():
 
 
 def test_equal_values_have_different_commitments_and_different_values_have_boxes_of_equal_length():
-    one, same, large = [seal(PRICE, price, PLACE, READERS)[0] for price in (1, 1, 10**100)]
+    one, _ = seal(PRICE, 1, PLACE, READERS)
+    same, _ = seal(PRICE, 1, PLACE, READERS)
+    large, _ = seal(PRICE, 10**100, PLACE, READERS)
     assert one.commitment != same.commitment
     assert len(one.boxes["south"]) == len(large.boxes["south"])
 

@@ -13,13 +13,13 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from pathlib import Path
 from traceback import format_exception
-from typing import Any
+from typing import Any, NamedTuple
 
 from bft.config.release_import import LoadedService
 from bft.execution.event_log import is_event, readable_event
@@ -30,11 +30,10 @@ from bft.service.loader import load_service
 from bft.service.results import Ok, decode_result
 from bft.service.typed import objections_to
 from bft.state.store import application_key
-from bft.testing.harness import grant
+from bft.testing.harness import grant, set_version
 
 _CLIENTS = ("client-0", "client-1", "client-2")
 _Senders = dict[str, list[str]]  # the roles of each client
-_Step = bytes | int  # an operation, or a batch without one, that many seconds after the last operation
 _EPOCH_NS = 1_800_000_000 * 10**9
 _BATCH = 4  # operations at one sequence number and agreed time
 _WAITS = 30  # batches after the last operation; each waits twice as long, so the last comes after 17 years
@@ -43,6 +42,11 @@ _SHOWN_BYTES = 80
 
 class NotDeterministic(AssertionError):
     """Two executions differed; the text names the operation and the difference."""
+
+
+class _Step(NamedTuple):
+    action: bytes | int  # an operation, or a batch without one, that many seconds after the last operation
+    version: int | None = None  # of the service; None for the newest
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,11 +78,14 @@ def check_determinism(
     clients: Sequence[str] = _CLIENTS,
     roles: Sequence[str] = (),
     pythons: Sequence[str | Path] = (),
+    earlier: Mapping[int, Sequence[bytes]] | None = None,
 ) -> bytes:
     """The state's Merkle root after ``operations``, if the root and every result are the same under all conditions.
 
     The conditions differ in the hash seed, the time zone, fresh or cached byte code, and restarts of the service
     between operations.  After the last operation, years pass in 30 batches, so that the timers run.
+
+    To check migrations, give ``earlier`` the operations that run first, under each earlier version of the service.
 
     Each condition runs in a separate process and empty directory.  ``service`` is a class that can be imported, or the
     name "package.module:Class".  The ``clients`` send the operations in turn, and have the given ``roles``; for a typed
@@ -94,9 +101,11 @@ def check_determinism(
     name = service if isinstance(service, str) else _name_of(service)
     senders = {client: list(roles) for client in clients}
     reference, *others = (*CONDITIONS, *map(_under, pythons))
-    steps: list[_Step] = [*operations, *[1 << wait for wait in range(_WAITS)]]
+    calls = [_Step(each, version) for version, before in sorted((earlier or {}).items()) for each in before]
+    calls += [_Step(each) for each in operations]
+    steps = [*calls, *[_Step(1 << wait) for wait in range(_WAITS)]]
     expected = _execute(name, steps, senders, reference)
-    if all(refusals := [refusal for _, _, refusal, _ in expected[: len(operations)]]):
+    if all(refusals := [refusal for _, _, refusal, _ in expected[: len(calls)]]):
         why = f"every operation is refused, the first with {refusals[0]}" if refusals else "there is no operation"
         raise ValueError(f"nothing of {name} was checked: {why}; if the operations need roles, name them in `roles`")
     for condition in others:
@@ -109,7 +118,7 @@ def check_determinism(
         for number, (first, second) in enumerate(zip(expected, found, strict=True)):
             if first != second:
                 raise NotDeterministic(_difference(name, steps[: number + 1], senders, reference, condition))
-    return bytes(expected[len(operations) - 1][1])
+    return bytes(expected[len(calls) - 1][1])
 
 
 def _under(python: str | Path) -> Condition:
@@ -144,7 +153,9 @@ def _execute(name: str, steps: Sequence[_Step], senders: _Senders, condition: Co
 
     Or, with `items` the last result and the whole state instead.
     """
-    task = pack_strict([name, list(steps), senders, condition.restart_every, condition.is_cached, items])
+    task = pack_strict(
+        [name, [list(step) for step in steps], senders, condition.restart_every, condition.is_cached, items]
+    )
     environment = os.environ | {
         "PYTHONHASHSEED": condition.hash_seed,
         "TZ": condition.time_zone,
@@ -185,9 +196,9 @@ def _difference(name: str, steps: Sequence[_Step], senders: _Senders, first: Con
 
 
 def _named(number: int, step: _Step) -> str:
-    if isinstance(step, int):
-        return f"a timer, at most {step} s after the last operation"
-    return f"operation {number}, {_short(step)}"
+    if isinstance(step.action, int):
+        return f"a timer or a migration, at most {step.action} s after the last operation"
+    return f"operation {number}, {_short(step.action)}"
 
 
 def _short(value: bytes | None) -> str:
@@ -198,7 +209,7 @@ def _short(value: bytes | None) -> str:
 
 def _run(name: str, steps: Sequence[_Step], senders: _Senders, restart_every: int, *, items: bool) -> Any:
     length = restart_every or len(steps)
-    count = sum(isinstance(step, bytes) for step in steps)
+    count = sum(isinstance(step.action, bytes) for step in steps)
     trail: list[Any] = []
     result, blocks, records = b"", None, []
     for first in range(0, len(steps), length):
@@ -236,18 +247,23 @@ def _run_incarnation(
         for client, roles in senders.items():
             for role in roles:
                 grant(state, client, role)
-    declared = state.in_force.encoded_declarations(state.in_force.versions.service)
+    newest = state.calls.service.version
+    declared = state.in_force.encoded_declarations(newest)
     trail = []
     result = b""
     for number, step in steps:
-        if isinstance(step, int):
-            state.pass_time(seq=number + 1, time_ns=_EPOCH_NS + ((operations - 1) // _BATCH + 1 + step) * 10**9)
+        if step.version is not None and not 1 <= step.version < newest:
+            sys.exit(f"invalid version {step.version} in `earlier`: expected one before the service's, {newest}")
+        set_version(state, step.version or newest)
+        if isinstance(step.action, int):
+            seconds = (operations - 1) // _BATCH + 1 + step.action
+            state.pass_time(seq=number + 1, time_ns=_EPOCH_NS + seconds * 10**9)
             state.finish_batch()
             result, refusal = b"", ""
         else:
             seq, client = number // _BATCH + 1, list(senders)[number % len(senders)]
             key, time_ns = sha256(client.encode()).digest(), _EPOCH_NS + seq * 10**9
-            result = state.apply(step, client=key, client_name=client, seq=seq, time_ns=time_ns)
+            result = state.apply(step.action, client=key, client_name=client, seq=seq, time_ns=time_ns)
             refusal = "" if isinstance(told := decode_result(result), Ok) else f"{told.code}: {told.message}"
         if bugs:
             sys.exit(f"{_named(number, step)}, fails with `internal`:\n{''.join(format_exception(bugs[0]))}")
@@ -268,5 +284,5 @@ def main() -> None:
     with closing(LoadedService(name, as_cached=is_cached)) as code:
         if objections := objections_to(code.cls):
             sys.exit(objections[0])
-        answer.write(pack_strict(_run(name, steps, senders, restart_every, items=items)))
+        answer.write(pack_strict(_run(name, [_Step(*step) for step in steps], senders, restart_every, items=items)))
     answer.flush()

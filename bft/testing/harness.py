@@ -81,8 +81,7 @@ class ServiceHarness:
 
     @version.setter
     def version(self, version: int) -> None:
-        self._state.in_force.versions = self._state.in_force.versions._replace(service=version)
-        self._state.timers.on_state_changed()
+        set_version(self._state, version)
 
     def service(self, service: type[S], *, client: str = "alice", user: str | None = None) -> type[S]:
         """The typed service as `client` sees it, like `bft.sync`'s.  A subscription ends with the last event so far.
@@ -204,6 +203,12 @@ def grant(state: ReplicatedState, client: str, role: str) -> None:
     """Give a client a role, and enable access control."""
     rules: list[Rule] = [("access-control",), ("grant", client, role), *([("role", role)] if role != ROOT else [])]
     state.set_policy(Policy([*state.in_force.policy.rules, *rules]))
+
+
+def set_version(state: ReplicatedState, version: int) -> None:
+    """Put a version of the service in force."""
+    state.in_force.versions = state.in_force.versions._replace(service=version)
+    state.timers.on_state_changed()
 
 
 def _key(client: str) -> bytes:

@@ -50,6 +50,20 @@ def services(tmp_path, monkeypatch) -> Iterator[str]:
                 def apply(self, ctx, operation):
                     ctx.require("teller")
                     return super().apply(ctx, operation)
+            class Upgraded(Service):
+                version = 2
+                rows = Table[str, int]()
+                doubled = rows.migration(lambda key, row, version: 2 * row, since=2)
+                @operation
+                def keep(self, ctx: Context, key: str) -> None:
+                    self.rows.put(ctx, key, 1)
+            class Hashed(Service):
+                version = 2
+                rows = Table[str, int]()
+                hashed = rows.migration(lambda key, row, version: hash(key), since=2)
+                @operation
+                def keep(self, ctx: Context, key: str) -> None:
+                    self.rows.put(ctx, key, 1)
             class Later(Service):
                 times = Table[str, int]()
                 @operation
@@ -117,7 +131,7 @@ def test_what_only_a_role_may_do_is_checked_when_the_role_is_named(services):
 
 @pytest.mark.campaign
 def test_a_timer_that_is_due_a_day_later_is_checked(services):
-    with pytest.raises(NotDeterministic, match=r"a timer, .* leaves key b'times/now'"):
+    with pytest.raises(NotDeterministic, match=r"a timer or a migration, .* leaves key b'times/now'"):
         check_determinism(f"{services}:Later", [b'["plan",{}]'])
 
 
@@ -164,3 +178,20 @@ def test_a_service_that_no_other_process_can_import_is_refused():
     Local.__module__, Local.__qualname__ = "__main__", "Local"
     with pytest.raises(ValueError, match="a module of its own"):
         check_determinism(Local, [b"x"])
+
+
+OLD, NEW = b'["keep",{"key":"old"}]', b'["keep",{"key":"new"}]'
+
+
+def test_a_deterministic_migration_passes(services):
+    check_determinism(f"{services}:Upgraded", [NEW], earlier={1: [OLD]})
+
+
+def test_a_migration_that_is_not_deterministic_is_found(services):
+    with pytest.raises(NotDeterministic, match="leaves key b'rows/old'"):
+        check_determinism(f"{services}:Hashed", [NEW], earlier={1: [OLD]})
+
+
+def test_an_earlier_version_has_to_be_earlier(services):
+    with pytest.raises(ValueError, match="invalid version 2 in `earlier`"):
+        check_determinism(f"{services}:Upgraded", [NEW], earlier={2: [OLD]})

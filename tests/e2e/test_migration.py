@@ -1,11 +1,14 @@
 """An upgrade migrates a table on real replicas, which serve meanwhile."""
 
+import shutil
 from pathlib import Path
 
 import pytest
 
+from bft.ops.free_addresses import free_base_port
 from tests.e2e.harness import Cluster, kill, stop, wait_until
 from tests.e2e.shop import ShopCode, call, make_shop
+from tests.e2e.test_amnesia import recovery_state
 
 pytestmark = pytest.mark.e2e
 
@@ -32,7 +35,9 @@ MIGRATING = """
 """
 
 
-def test_a_migration_survives_a_kill_and_a_failing_row_and_is_replayed(tmp_path: Path, code: ShopCode) -> None:
+def test_a_migration_survives_a_kill_a_failing_row_a_lost_disk_a_replay_and_a_restore(
+    tmp_path: Path, code: ShopCode
+) -> None:
     def install(version: int, members: str) -> None:
         code.install(version=version)
         source = code.directory / "shop.py"
@@ -40,6 +45,7 @@ def test_a_migration_survives_a_kill_and_a_failing_row_and_is_replayed(tmp_path:
 
     install(1, FILLING)
     shop = make_shop(tmp_path / "c")
+    restored = Cluster(tmp_path / "restored")
     try:
         shop.up()
         for start in range(0, ROWS, 1000):
@@ -52,14 +58,27 @@ def test_a_migration_survives_a_kill_and_a_failing_row_and_is_replayed(tmp_path:
             "cluster", "status", shop.directory
         )
         assert "migrating" in call(shop, "below", "stop=10", code=1)
+        shop.bft("backup", shop.directory, "--fresh", "--out", tmp_path / "backup")
+        shutil.rmtree(shop.replica(3) / "data")
         shop.up()
-        kill(shop, 1)
-        call(shop, "drop", "key=2500")
-        wait_until(lambda: shop.status()["service"]["migrations"]["rows"]["is_complete"])
-        assert call(shop, "below", "stop=10") == "20"
+        wait_until(lambda: recovery_state(shop, 3) == "")
+        kill(shop, 1)  # so that the replica that has fetched the state has to vote
+        finish(shop)
         assert "equal: " in replayed(shop, tmp_path / "archive")
+        stop(shop)
+        port = str(free_base_port(7))
+        shop.bft("restore", tmp_path / "backup", "--cluster", shop.directory, "--out", restored.directory, "-p", port)
+        restored.up()
+        finish(restored)
     finally:
         stop(shop)
+        stop(restored)
+
+
+def finish(shop: Cluster) -> None:
+    call(shop, "drop", "key=2500")
+    wait_until(lambda: shop.status()["service"]["migrations"]["rows"]["is_complete"])
+    assert call(shop, "below", "stop=10") == "20"
 
 
 def replayed(shop: Cluster, archive: Path) -> str:

@@ -26,6 +26,7 @@ def _bytes_options(command: F) -> F:
         click.argument("words", metavar="[OPERATION] [NAME=VALUE]...", nargs=-1),
         click.option("--hex", "hexadecimal", metavar="DIGITS", help="The operation's bytes in hexadecimal."),
         click.option("--file", "path", metavar="FILE", help="A file that holds the operation; - for stdin."),
+        click.option("--user", metavar="NAME", help="Act for this person of your member; requires act-for-users."),
         click.option("--print-hex", is_flag=True, help="Print the result in hexadecimal."),
         operation_options,
     )
@@ -72,6 +73,7 @@ def _execute(
     words: tuple[str, ...],
     hexadecimal: str | None,
     path: str | None,
+    user: str | None,
     is_query: bool,
     print_hex: bool,
     as_json: bool,
@@ -87,6 +89,12 @@ def _execute(
             operation, signature = await _encoded(client, words)
             is_typed = signature is not None
             is_query |= signature is not None and signature.query
+        if user is not None:
+            from bft.service.users import for_user
+
+            if not is_typed:
+                raise click.UsageError("--user requires the name of a typed service's operation")
+            operation = for_user(operation, user)
 
     async def send(client: "KeyValueClient") -> "Read | Result":
         return await (client.query if is_query else client.call)(operation or b"")

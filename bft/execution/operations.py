@@ -116,10 +116,10 @@ class Operations:
             if verdict is _UNDO_FOR_SPACE:
                 workspace.note_refusal()
             allowed.spend(keys.work, (operation,), len(result))
-            if not self._is_dry_run:
-                self._calls.count(operation, result)
             position.offset += not is_query
             results.append(result)
+        if not self._is_dry_run:
+            self._calls.count(operations, results)
         keys.work_max = OPERATION_WORK_MAX
         self._calls.on_activity(None)
         return results, allowed.cost + prices.declared_operation * len(results)

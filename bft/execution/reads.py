@@ -64,11 +64,11 @@ class Reads:
             result = self.answer(context, operation)
             if allowed.postpone_if_too_much(keys.work, result):
                 break
-            self._calls.count(operation, result)
             results.append(result)
             allowed.spend(keys.work, (operation,), len(result))
             if allowed.left <= 0:
                 break
+        self._calls.count(operations, results)
         keys.work_max = OPERATION_WORK_MAX
         self._calls.on_activity(None)
         return results, allowed.cost + keys.rules.prices.declared_operation * len(results)

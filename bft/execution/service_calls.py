@@ -1,8 +1,9 @@
 """The only way into a service's code, which may raise anything."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from decimal import localcontext
+from itertools import compress
 from typing import Any, Final, TypeVar
 
 from bft.errors import ApplicationError
@@ -15,7 +16,7 @@ from bft.service import StateMachine
 from bft.service.results import encode_ok, encode_refusal, is_ok
 from bft.service.scalars import ARITHMETIC
 from bft.service.store_hooks import StoreHooks
-from bft.service.typed import operation_name
+from bft.service.typed import operation_names
 from bft.state.blocks import StateDamage
 from bft.state.store import Store
 
@@ -67,11 +68,10 @@ class ServiceCalls:
                 raise
             return on_failure(error)
 
-    def count(self, operation: bytes, result: bytes) -> None:
-        """Count a call or a query for the status."""
-        name = None if self.has_hooks else operation_name(self.service, operation)
-        if name is not None:
-            self.counts[name, is_ok(result)] += 1
+    def count(self, operations: Sequence[bytes], results: Sequence[bytes]) -> None:
+        """Count the calls or queries that have a result, for the status."""
+        if not self.has_hooks and (names := operation_names(self.service, operations)):
+            self.counts.update(compress(zip(names, map(is_ok, results), strict=False), names))
 
     def require_intact(self) -> None:
         """Raise the error that interrupted a read or a write of the blocks, even if a service has caught it."""

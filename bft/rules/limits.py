@@ -69,6 +69,7 @@ EVENT_STEP_BYTES: Final = PAGE_EVENTS_MAX * EVENT_OVERHEAD_BYTES  # read for one
 JSON_DEPTH_MAX: Final = 16  # of nested arrays and objects
 DIGITS_MAX: Final = 256  # of an integer
 KEY_DIGITS_MAX: Final = 20  # of an integer in a table's key: enough for every number of 64 bits
+SCALAR_KEY_WEIGHT: Final = 3  # a date, a UUID or a decimal in a key costs as much as so many other parts
 QUOTED_NAME_LENGTH_MAX: Final = 40  # of a name or a choice that a refusal quotes
 DECIMAL_DIGITS_MAX: Final = 38  # with its places, as in most databases
 DECIMAL_PLACES_MAX: Final = 18

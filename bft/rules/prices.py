@@ -76,6 +76,7 @@ class Prices:
     call: int  # to find the method and set up the call
     table_key: int  # to encode or decode a row's key, for each part
     table_range: int
+    page_row: int  # to weigh a row, and put it on a page
     index_part: int  # to compute and encode a row's value in an index, for each part
     migrated_row: int  # to call a migration, and again to bring a row to a new generation
     timer: int  # to schedule a call
@@ -148,7 +149,8 @@ VERSION_1: Final = Prices(
     call=0,
     table_key=0,
     table_range=0,
-    index_part=2048,
+    page_row=1536,
+    index_part=2560,
     migrated_row=3072,
     timer=0,
     savepoint=0,
@@ -207,3 +209,5 @@ VERSION_2: Final = replace(
     checked_value=1024,
     free_check=0,
 )
+
+FREE_JSON_BYTES_MIN: Final = min(VERSION_1.free_json_bytes, VERSION_2.free_json_bytes)  # free in every version

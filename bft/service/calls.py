@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 from inspect import Parameter, isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
+from math import inf
 from typing import Any, ClassVar, Final, get_type_hints
 
 import msgspec.json
@@ -12,7 +13,7 @@ from msgspec.structs import asdict
 from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX, JSON_DEPTH_MAX
 from bft.rules.refusals import TypedRefusal
-from bft.service.canonical import dumps, dumps_in_order, loads, values_in, work_of
+from bft.service.canonical import BACKSLASH, dumps, dumps_in_order, loads, values_in, work_of
 from bft.service.marks import require_version
 from bft.service.newer_values import as_json, holds_newer
 from bft.service.python_values import require_python_type
@@ -64,6 +65,8 @@ class Method:
         self.head = b'["%s"' % name.encode()
         self.arguments: Codec[Any] = Codec(arguments, where, from_callers=self.has_callers)
         self.result: Codec[Any] = Codec(hints["return"], f"the result of {where}")
+        is_plain = not self.arguments.has_retired and self.arguments.write_scalars is None
+        self._plain_since = self.arguments.newest if is_plain else inf  # the version from which msgspec judges as we do
         self._signature = whole.replace(parameters=parameters[2:])
         self._decode_call = msgspec.json.Decoder(tuple[str, arguments]).decode  # type: ignore[valid-type]
         self._decode_as_sent = msgspec.json.Decoder(tuple[str, as_sent]).decode  # type: ignore[valid-type]
@@ -138,12 +141,12 @@ class Method:
         prices = ctx.store.rules.prices
         work = work_of(call, prices)
         if work > prices.free_check:
-            ctx.store.charge(prices.check_factor * work + prices.checked_value * values_in(call))
-        is_plain = not self.arguments.has_retired and self.arguments.write_scalars is None
-        if len(call) <= DIGITS_MAX and b"\\" not in call and is_plain and ctx.version >= self.arguments.newest:
+            ctx.store.surcharge(prices.check_factor * work + prices.checked_value * values_in(call))
+        if ctx.version >= self._plain_since and len(call) <= DIGITS_MAX and BACKSLASH not in call:
             try:
-                if dumps(self._decode_as_sent(call)) == call:
-                    return asdict(self._decode_call(call)[1])
+                decoded = self._decode_call(call)
+                if dumps(decoded) == call or dumps(self._decode_as_sent(call)) == call:
+                    return asdict(decoded[1])
             except Exception:  # noqa: BLE001, S110 - such as from a record's `__post_init__`: the check comes first
                 pass
         return self._checked_arguments(ctx.version, call)

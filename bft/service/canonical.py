@@ -14,6 +14,7 @@ from bft.rules.prices import Prices
 from bft.service.users import USER
 
 NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")  # of an operation, a table or a field
+BACKSLASH: Final = ord("\\")  # Python finds a number in bytes several times as fast as a string of one byte
 _NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
 _AS_ARRAYS: Final = bytes.maketrans(b"{}", b"[]")
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
@@ -62,8 +63,9 @@ def _without_strings(data: bytes) -> bytes:
 
 def work_of(data: bytes, prices: Prices) -> int:
     """The work to decode or encode `data`; see `ReadStore.charge`."""
-    items = len(data) - len(data.translate(None, b',["{'))
-    return len(data) + prices.json_item * items + prices.json_escape * data.count(b"\\")
+    size = len(data)
+    items = size - len(data.translate(None, b',["{'))
+    return size + prices.json_item * items + prices.json_escape * data.count(BACKSLASH)
 
 
 def values_in(data: bytes) -> int:

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from msgspec import inspect as kinds
 
-from bft.rules.limits import DECIMAL_DIGITS_MAX, INDEX_EXPONENT_BIAS, KEY_DIGITS_MAX
+from bft.rules.limits import DECIMAL_DIGITS_MAX, INDEX_EXPONENT_BIAS, KEY_DIGITS_MAX, SCALAR_KEY_WEIGHT
 from bft.rules.refusals import TypedRefusal
 from bft.service import scalars
 
@@ -26,6 +26,7 @@ class KeyPart(NamedTuple):
     type: str  # for the declarations
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
+    weight: int = 1  # times `Prices.table_key`
 
 
 def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
@@ -48,7 +49,7 @@ def key_part(declared: Any, where: str, *, is_last: bool) -> KeyPart:
         scalars.require_type(value, schema)
         return part.encode(value)
 
-    return part._replace(encode=checked)
+    return part._replace(encode=checked, weight=SCALAR_KEY_WEIGHT)
 
 
 def _scalar_part(name: str, places: int) -> KeyPart:

@@ -62,6 +62,7 @@ def page_of(
     size = 0
     work = 0
     for cursor, key, data in rows:
+        ctx.store.charge(prices.page_row)
         size += len(key) + len(data)
         decoding = work_of(data, prices)
         work += decoding + prices.encoding_factor * decoding + prices.scalar * scalars_in(data)

@@ -8,12 +8,15 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from bft.errors import ApplicationError
+from bft.rules.refusals import TypedRefusal
+from bft.service.tables import Table
 
 
 def refusal_codes(service: type, method: Callable[..., Any]) -> list[str]:
     """Return each constant code in ``ApplicationError("code", ...)``, in the method and in what it calls by name.
 
-    The search covers the service's methods and the functions of their modules, so the list may be incomplete.
+    A call of `Table.require` counts too.  The search covers the service's methods and the functions of their modules,
+    so the list may be incomplete.
     """
     codes: set[str] = set()
     seen: set[FunctionType] = set()
@@ -24,7 +27,7 @@ def refusal_codes(service: type, method: Callable[..., Any]) -> list[str]:
             continue
         seen.add(function)
         for code in _with_nested(function.__code__):
-            codes.update(_raised_in(code, function.__globals__))
+            codes.update(_raised_in(code, function.__globals__, service))
             for name in code.co_names:
                 member = getattr_static(service, name, None) or function.__globals__.get(name)
                 called = getattr(member, "function", member)  # of an operation
@@ -40,9 +43,11 @@ def _with_nested(code: CodeType) -> Iterator[CodeType]:
             yield from _with_nested(constant)
 
 
-def _raised_in(code: CodeType, names: dict[str, Any]) -> Iterator[str]:
+def _raised_in(code: CodeType, names: dict[str, Any], service: type) -> Iterator[str]:
     steps = [step for step in dis.get_instructions(code) if step.opname not in ("EXTENDED_ARG", "PUSH_NULL")]
     for first, second in pairwise(steps):
         is_error = first.opname == "LOAD_GLOBAL" and names.get(first.argval) is ApplicationError
         if is_error and second.opname == "LOAD_CONST" and isinstance(second.argval, str):
             yield second.argval
+        elif second.argval == "require" and isinstance(getattr_static(service, str(first.argval), None), Table):
+            yield TypedRefusal.ROW_MISSING.code

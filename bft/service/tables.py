@@ -90,6 +90,7 @@ class Table(Generic[K, V]):
         parts = get_args(declared[0]) if self._is_tuple else declared[:1]
         self._parts = tuple([key_part(each, where, is_last=at == len(parts)) for at, each in enumerate(parts, 1)])
         self.key_types = [part.type for part in self._parts]
+        self._key_weight = sum([part.weight for part in self._parts])
         self._single = None if self._is_tuple else self._parts[0].encode
         self.rows = Codec(declared[1], f"a row of {where}")
 
@@ -311,7 +312,8 @@ class Table(Generic[K, V]):
     # --- keys
 
     def _charge_key(self, ctx: ReadContext) -> None:
-        ctx.store.surcharge(ctx.store.rules.prices.table_key * len(self._parts))
+        store = ctx.store
+        store.surcharge(store.rules.prices.table_key * self._key_weight)
 
     def _key(self, key: Any) -> bytes:
         if self._single is not None:

@@ -222,7 +222,8 @@ class Service(StateMachine):
         return self._execute(called, ctx, operation)
 
     def _called(self, ctx: ReadContext, call: bytes) -> _AnyOperation:
-        ctx.store.surcharge(ctx.store.rules.prices.call)
+        store = ctx.store
+        store.surcharge(store.rules.prices.call)
         called = self._operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0])
         if called is None or not called.exists_in(ctx.version):
             if not call.startswith(b'["'):
@@ -232,8 +233,9 @@ class Service(StateMachine):
         return called
 
     def _execute(self, called: _AnyOperation, ctx: ReadContext, call: bytes) -> bytes:
-        _has_savepoints.set(ctx.store.rules.undoes_inner_operations)
-        if call.endswith(b'"]') and ctx.store.rules.has_users:
+        rules = ctx.store.rules
+        _has_savepoints.set(rules.undoes_inner_operations)
+        if call.endswith(b'"]') and rules.has_users:
             call, user = split_user(call)
             ctx.require(ACT_FOR_USERS)
             ctx = replace(ctx, user=f"{ctx.member}/{user}")
@@ -378,12 +380,16 @@ def objections_to(service: StateMachine | type[StateMachine]) -> list[str]:
     ]
 
 
-def operation_name(service: StateMachine, call: bytes) -> str | None:
-    """Return the name of the typed operation or query that the call names; None if it names none."""
+def operation_names(service: StateMachine, calls: Sequence[bytes]) -> list[str]:
+    """Return for each call the name of the typed operation or query, or ""; nothing for another service."""
+    return ["" if called is None else called.name for called in _operations_of(service, calls)]
+
+
+def _operations_of(service: StateMachine, calls: Sequence[bytes]) -> list[_AnyOperation | None]:
     if not isinstance(service, Service):
-        return None
-    called = service._operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0])
-    return None if called is None else called.name
+        return []
+    operations = service._operations
+    return [operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0]) for call in calls]
 
 
 def migrations_of(service: StateMachine, store: ReadStore, version: int) -> list[migrations.Report]:
@@ -395,10 +401,7 @@ def migrations_of(service: StateMachine, store: ReadStore, version: int) -> list
 
 def queries_among(service: StateMachine, version: int, calls: Sequence[bytes]) -> list[bool]:
     """Return for each call whether it names a query of this version of a typed service; nothing for another service."""
-    if not isinstance(service, Service):
-        return []
-    operations = service._operations
-    named = [operations.get(call[:_HEAD_BYTES_MAX].partition(b",")[0]) for call in calls]
+    named = _operations_of(service, calls)
     return [called is not None and called.is_query and called.exists_in(version) for called in named]
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
+from types import NoneType
 from typing import Final, Generic, TypeVar
 
 import msgspec.json
@@ -10,6 +11,7 @@ from msgspec import inspect as kinds
 
 from bft.errors import ApplicationError
 from bft.rules.limits import DIGITS_MAX
+from bft.rules.prices import FREE_JSON_BYTES_MIN
 from bft.rules.refusals import TypedRefusal
 from bft.service.canonical import dumps, dumps_in_order, has_long_number, work_of
 from bft.service.newer_values import from_newer
@@ -29,6 +31,7 @@ class Codec(Generic[T]):
 
     def __init__(self, declared: object, where: str, *, from_callers: bool = False) -> None:
         self._declared = declared
+        self._plain_type: Final = declared if declared in (int, str, bool, NoneType) else None
         self._where = where
         self._is_from_callers = from_callers
         writer = SchemaWriter(1, from_callers=from_callers)
@@ -75,6 +78,8 @@ class Codec(Generic[T]):
             data = self._dumps(value)
         except ValueError:
             raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX) from None
+        if type(value) is self._plain_type and len(data) <= FREE_JSON_BYTES_MIN:  # nothing to check, and nothing to pay
+            return data
         if len(data) > DIGITS_MAX and has_long_number(data):
             raise TypedRefusal.VALUE_NOT_ENCODABLE.error(digits_max=DIGITS_MAX)
         try:

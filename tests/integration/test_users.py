@@ -31,6 +31,7 @@ from bft.ops.free_addresses import free_base_port
 from bft.proofs.receipt import Receipt
 from bft.service import ACT_FOR_USERS
 from bft.service.canonical import readable_call
+from tests.e2e.harness import Cluster
 from tests.integration.harness import PATIENT, add_client, make_cluster
 from tests.integration.test_sdk_nodes import cluster_on_a_thread
 
@@ -124,6 +125,11 @@ async def test_a_client_without_the_role_cannot_name_a_user(cluster):
     async with bft.connect(cluster, identity="test") as client:
         with pytest.raises(bft.ApplicationError, match="does not have the role act-for-users"):
             await client.service(Auction, user="alice").whoami()
+
+
+def test_the_command_names_a_user(cluster):
+    printed = Cluster(cluster).bft("query", "whoami", "--user", "ada", "--as", "portal", "--cluster", cluster)
+    assert printed.strip() == '"user owner/ada"'
 
 
 async def test_a_token_with_any_wrong_claim_is_refused(http, issuer):

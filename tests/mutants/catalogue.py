@@ -2737,15 +2737,15 @@ MUTANTS = (
     Mutant(
         "typed: the fast path takes any encoding",
         "bft/service/calls.py",
-        "if dumps(self._decode_as_sent(call)) == call:",
+        "if dumps(decoded) == call or dumps(self._decode_as_sent(call)) == call:",
         "if True:",
     ),
-    Mutant("typed: the fast path takes escapes", "bft/service/calls.py", ' and b"\\\\" not in call', ""),
+    Mutant("typed: the fast path takes escapes", "bft/service/calls.py", " and BACKSLASH not in call", ""),
     Mutant(
         "typed: the fast path takes a later version's argument",
         "bft/service/calls.py",
-        " and ctx.version >= self.arguments.newest",
-        "",
+        "self.arguments.newest if is_plain",
+        "1 if is_plain",
     ),
     Mutant(
         "typed: the fast path lets a record's bug out",

@@ -2,13 +2,33 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any
+from uuid import UUID
 
-from bft.service import Context, Meta, ReadContext, Record, Service, Table, Topic, operation, query, since, timer
+from bft.service import (
+    Context,
+    Meta,
+    ReadContext,
+    Record,
+    Service,
+    Table,
+    Topic,
+    operation,
+    places,
+    query,
+    since,
+    timer,
+)
 from bft.service.canonical import dumps_in_order
 from bft.service.typed import DESCRIBE
 from tests.prices.plans import Choices, Scene, one_request
+
+_MOMENT = datetime(2027, 1, 1, 1, 1, 1, 1, UTC)
+_AMOUNT = Decimal("1.25")
+_IDENTIFIER = UUID(int=1)
 
 
 class Colour(Enum):
@@ -44,11 +64,33 @@ class Value(Record):
     later: Annotated[int, since(2)] = 0
 
 
+class Dated(Record):
+    """As `Value`, with the types that we encode ourselves."""
+
+    moments: list[datetime] | None = None
+    days: list[date] | None = None
+    lengths: list[timedelta] | None = None
+    identifiers: list[UUID] | None = None
+    amounts: list[Annotated[Decimal, places(2)]] | None = None
+    numbers: list[int] | None = None
+
+
 class Bulk(Service):
     version = 2
     values = Table[int, Value]()
     numbers = Table[tuple[str, int, int], int]()
     news = Topic[int]()
+    dated = Table[int, Dated]()
+    diary = Table[tuple[datetime, UUID, Annotated[Decimal, places(2)]], int]()
+    indexed = Table[int, int]()
+    by_value = indexed.index(lambda row: row, unique=True)
+    by_parts = indexed.index(lambda row: (row % 2, row, _MOMENT, _AMOUNT))
+
+    @operation
+    def keep_dated(self, ctx: Context, value: Dated, count: int) -> None:
+        for number in range(count):
+            self.dated.put(ctx, number, value)
+            self.dated.get(ctx, number)
 
     @operation
     def take(self, ctx: Context, value: Value) -> None:
@@ -89,6 +131,15 @@ ACTIONS: dict[str, Callable[[Bulk, Context, int], object]] = {
     "one row": lambda bulk, ctx, number: list(bulk.numbers.items(ctx, "a", number)),
     "no rows": lambda bulk, ctx, number: list(bulk.numbers.items(ctx, "z", number)),
     "all rows": lambda bulk, ctx, number: list(bulk.numbers.items(ctx)),
+    "dated key": lambda bulk, ctx, number: bulk.diary.put(ctx, (_MOMENT, _IDENTIFIER, _AMOUNT), 0),
+    "dated miss": lambda bulk, ctx, number: bulk.diary.has(ctx, (_MOMENT, _IDENTIFIER, _AMOUNT)),
+    "index": lambda bulk, ctx, number: bulk.indexed.put(ctx, number, number),
+    "reindex": lambda bulk, ctx, number: bulk.indexed.put(ctx, -1, -1 - number),
+    "same index": lambda bulk, ctx, number: bulk.indexed.put(ctx, 0, 0),
+    "look up": lambda bulk, ctx, number: bulk.by_value.get(ctx, number),
+    "count index": lambda bulk, ctx, number: bulk.by_parts.count(ctx, 0, start=number),
+    "page": lambda bulk, ctx, number: bulk.numbers.page(ctx, "a"),
+    "page of index": lambda bulk, ctx, number: bulk.by_parts.page(ctx, 0),
     "emit": lambda bulk, ctx, number: bulk.news.emit(ctx, "a", number),
     "schedule": lambda bulk, ctx, number: bulk.later.schedule(ctx, 10**18 - number, number),
 }
@@ -114,14 +165,28 @@ def _value(choose: Choices) -> dict[str, Any]:
     return value
 
 
+def _dated(choose: Choices) -> dict[str, Any]:
+    samples = {
+        "moments": "2027-01-01T01:01:01.000001Z",
+        "days": "2027-01-01",
+        "lengths": "P1D",
+        "identifiers": str(_IDENTIFIER),
+        "amounts": "1.25",
+        "numbers": 0,
+    }
+    name = choose.named("field", {name: name for name in samples})
+    return {name: [samples[name]] * choose.size("items", 0, 20_000)}
+
+
 def calls(choose: Choices) -> Scene:
     def call(method: str, **arguments: object) -> bytes:
         return dumps_in_order([method, arguments])
 
     before: list[bytes] = []
-    method = choose.named("method", {name: name for name in ("take", "echo", "keep", "read", "loop", "other")})
+    method = choose.named("method", {name: name for name in ("take", "echo", "keep", "dated", "read", "loop", "other")})
     if method == "loop":
         before = [call("loop", action="insert", count=choose.size("rows", 1, 3000))]
+        before += [call("loop", action="index", count=100)]
         encoded = call(
             "loop",
             action=choose.named("action", {name: name for name in ACTIONS}),
@@ -132,6 +197,8 @@ def calls(choose: Choices) -> Scene:
         encoded = call("read", count=choose.size("count", 1, 40_000))
     elif method == "keep":
         encoded = call("keep", value=_value(choose), count=choose.size("count", 1, 20_000))
+    elif method == "dated":
+        encoded = call("keep_dated", value=_dated(choose), count=choose.size("count", 1, 20_000))
     elif method == "other":
         encoded = choose.pick(
             "bytes",

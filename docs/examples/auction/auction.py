@@ -106,7 +106,7 @@ class Auction(Service):
     @operation(role="trader")
     def bid(self, ctx: Context, id: UUID, sealed: Sealed) -> None:
         """Place or replace the caller's bid, which is sealed for the place (lot, bidder)."""
-        lot = self._lot(ctx, id)
+        lot = self.lots.require(ctx, id)
         if ctx.now >= lot.closes:
             raise ApplicationError("too_late", "the bidding has ended")
         self.bids.put(ctx, (id, caller(ctx)), sealed)
@@ -114,7 +114,7 @@ class Auction(Service):
     @operation
     def reveal(self, ctx: Context, id: UUID, bidder: Name, opening: Opening) -> Lot:
         """Reveal a bid.  Only its bidder and the notary have the opening.  Of equal bids, the first revealed wins."""
-        lot = self._lot(ctx, id)
+        lot = self.lots.require(ctx, id)
         sealed = self.bids.get(ctx, (id, bidder))
         if sealed is None:
             raise ApplicationError("no_bid", "that bidder has placed no bid")
@@ -129,7 +129,7 @@ class Auction(Service):
     @timer
     def advance(self, ctx: Context, id: UUID) -> None:
         """Close or settle the lot."""
-        lot = self._lot(ctx, id)
+        lot = self.lots.require(ctx, id)
         lot.status = "settled" if ctx.now >= lot.settles else "closed"
         self._save(ctx, id, with_fee(id, lot, ctx.version) if ctx.version >= 2 else lot)
 
@@ -166,12 +166,6 @@ class Auction(Service):
     def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
         """Everybody may follow the lots."""
         return True
-
-    def _lot(self, ctx: ReadContext, id: UUID) -> Lot:
-        lot = self.lots.get(ctx, id)
-        if lot is None:
-            raise ApplicationError("no_lot", "no lot has this id")
-        return lot
 
     def _save(self, ctx: Context, id: UUID, lot: Lot) -> Lot:
         self.lots.put(ctx, id, lot)

@@ -74,7 +74,7 @@ def test_a_union_of_records_has_a_discriminator():
 
 def test_the_document_has_the_codes_of_an_operation_and_of_its_helpers():
     document = document_for(Auction)
-    assert "may refuse with: no_lot, too_late." in document["paths"]["/bid"]["post"]["description"]
+    assert "may refuse with: not_found, too_late." in document["paths"]["/bid"]["post"]["description"]
     assert {"too_late", "bad_argument"} < set(document["components"]["schemas"]["FailureCode"]["enum"])
 
 

@@ -10,6 +10,8 @@ UPGRADE_ROUNDS ?= 3
 OTHER_PYTHON ?= 3.14
 OTHER := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/python-$(OTHER_PYTHON)
 LOWEST := $(dir $(OTHER))lowest
+WITNESS_VERSION := 0.1.0
+WITNESS := $(dir $(OTHER))witness-$(WITNESS_VERSION)/bin/aics-witness
 KUBERNETES_VERSION := 1.34
 KUBERNETES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/kubernetes-$(KUBERNETES_VERSION)/bin
 
@@ -32,7 +34,7 @@ PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loads
 # A path in ARGS asks for all its tests but the slow ones.  An -m in ARGS comes later, and wins.
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and not e2e and not campaign)
 
-.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes attacks prices mutants mutants-sim track-record twins spec sumdb bench lock clean
+.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes attacks prices mutants mutants-sim track-record twins spec witness sumdb bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -137,6 +139,9 @@ track-record: $(READY) ## Put known bugs of other systems into the code; each bu
 bench: $(READY) ## Measure this machine beside etcd, as one table in Markdown (about 6 minutes); ARGS='--system pbft' without etcd
 	@$(BIN)/bft bench suite $(ARGS)
 
+witness: $(READY) $(WITNESS) ## Have the archives of a real cluster cosigned by aics-witness, which has to refuse a fork (needs micromamba)
+	@WITNESS=$(WITNESS) $(PY) -m pytest -q tests/e2e/test_witness.py -m slow
+
 sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and golang-golang-x-mod-dev of Debian, or GOPATH)
 	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error name an archive: ARCHIVE=DIR))
 
@@ -163,6 +168,10 @@ $(OTHER)/bin/python:
 $(OTHER)/.deps: deploy/requirements.lock | $(OTHER)/bin/python
 	@$(OTHER)/bin/python -m pip --quiet --disable-pip-version-check --no-input install --root-user-action=ignore --no-compile --require-hashes --requirement $<
 	@touch $@
+
+$(WITNESS): | $(OTHER)/bin/python
+	@$(OTHER)/bin/python -m venv $(@D)/..
+	@$(@D)/python $(INSTALL) aics-witness==$(WITNESS_VERSION)
 
 $(OTHER)-tests/.deps: $(LOCK) | $(OTHER)/bin/python
 	@$(OTHER)/bin/python -m venv $(@D)

@@ -247,6 +247,27 @@ class VerificationFailed(BftError):
     exit_code = ExitCode.VERIFICATION
 
 
+class RolledBack(BftError):
+    """A quorum of replicas is behind a batch that this client or archive has seen, so acknowledged writes are lost.
+
+    That happens if the replicas' disks were put back from a snapshot.  A client then refuses every call.  With
+    `ambiguous` the operation was sent, and may have executed on the older state.
+    """
+
+    exit_code = ExitCode.VERIFICATION
+
+    def __init__(self, *, seen: int, found: int, ambiguous: bool = False) -> None:
+        super().__init__(
+            f"the cluster was rolled back: it had reached batch {seen}, and is now at batch {found}, so acknowledged "
+            "writes are lost; stop the replicas, and make a new cluster with `bft restore` from the latest backups "
+            "and archive"
+        )
+        self.seen = seen
+        self.found = found
+        self.ambiguous = ambiguous
+        self.executed = "maybe" if ambiguous else "no"
+
+
 class OtherFormat(VerificationFailed):
     """A proof or a backup has a format version that this code does not read: no verdict on the content."""
 

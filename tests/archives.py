@@ -12,13 +12,16 @@ from bft.client.admin import BadResponse
 from bft.codec.auth import KeySigner
 from bft.config import ClusterConfig
 from bft.journal.entries import JournalEntry
+from bft.journal.hashes import HashTree, Run
 from bft.journal.notes import JournalCheckpoint, origin_of
 from bft.journal.records import JournalEvent, encode_record
 from bft.journal.segments import Head, NotKept, Segments
-from bft.ops.journal.sync import Origin, Synced, sync_archive
+from bft.ops.journal.origin import Origin
+from bft.ops.journal.sync import Synced, sync_archive
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Request, RequestKind
+from bft.sim.machine.journal import MemoryHashes
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
 from tests.unit.proofs.test_epochs import FOUR, World
@@ -57,12 +60,14 @@ class History:
         self.leaves: list[bytes] = []
         self.records: list[bytes] = []
         self.segments: dict[int, bytes] = {}
+        self.hashes = HashTree(MemoryHashes(), self.interval)
         edge = Edge()
         for first in range(1, size, self.interval):
             for seq in range(first, first + self.interval):
                 self.leaves.append(alter(self._execute(seq, value(seq))).encode())
             head = Head(edge, tuple(self.leaves[first - 1 :]))
             self.segments[first], edge = b"".join(self.records[first - 1 :]) + head.trailer(), head.after
+            self.hashes.add(Run.of(head))
 
     def _execute(self, seq: int, value: bytes) -> JournalEntry:
         config, time_ns = self.epochs.config_at(seq), BEGAN_NS + seq * SECOND
@@ -101,6 +106,9 @@ class Replica:
         self.firsts = list(range(first, last or history.size, history.interval))
         self.sizes = {each: len(history.segments[each]) for each in self.firsts}
         self.asked = 0  # for heads and records
+        self.has_hashes = True  # unlike a replica of release 0.1
+        self.last = last or history.size
+        self.reports: list[int] = []
         self._segments = Segments(self, history.interval)
 
     def read(self, first: int, offset: int, length: int) -> bytes:
@@ -126,6 +134,18 @@ class Replica:
             return self._segments.chunk(first, offset)
         return b""
 
+    async def hashes(self, size: int) -> bytes:
+        with suppress(NotKept):
+            if self.has_hashes and size <= self.last:
+                return self.history.hashes.run_before(size).encode()
+        return b""
+
+    async def executed(self) -> int:
+        return self.last
+
+    async def report(self, size: int) -> None:
+        self.reports.append(size)
+
     async def close(self) -> None:
         pass
 
@@ -138,6 +158,12 @@ class Down(Replica):
         return await self.note()
 
     async def chunk(self, first: int, offset: int) -> Any:
+        return await self.note()
+
+    async def hashes(self, size: int) -> Any:
+        return await self.note()
+
+    async def executed(self) -> Any:
         return await self.note()
 
 
@@ -157,10 +183,11 @@ class Replicas:
         return max([epochs, *[each.history.epochs for each in self._replicas]], key=lambda each: each.current.epoch)
 
 
-def sync(archive: Path, replicas: Sequence[Replica], **options: Any) -> Synced:
+def sync(archive: Path, replicas: Sequence[Replica], *, are_present: bool = False, **options: Any) -> Synced:
     """As an auditor that knows only the first cluster.toml."""
     config = replicas[0].history.world.config
-    return sync_archive(archive, Origin(Epochs((config,)), config.dump().encode(), Replicas(replicas)), **options)
+    sources = Replicas(replicas, are_present=are_present)
+    return sync_archive(archive, Origin(Epochs((config,)), config.dump().encode(), sources), **options)
 
 
 def files_in(directory: Path) -> dict[str, bytes]:

@@ -21,8 +21,17 @@ from bft.cli.options import (
     moment_option,
     place_options,
 )
-from bft.cli.output import Group, examples, print_json, show_members, show_transfer, showing_progress, warn_of_retired
-from bft.errors import ServiceError
+from bft.cli.output import (
+    Group,
+    examples,
+    on_trust,
+    print_json,
+    show_members,
+    show_transfer,
+    showing_progress,
+    warn_of_retired,
+)
+from bft.errors import ServiceError, VerificationFailed
 
 if TYPE_CHECKING:
     from bft.ops.backup_replay import BackedUpState
@@ -35,6 +44,9 @@ _until_option = moment_option(
 )
 _archive_option = click.option(
     "--archive", metavar="DIR", type=PATH, help="Take the batches after the backups from this archive of the journal."
+)
+_trust_option = click.option(
+    "--trust-prepared", is_flag=True, help="Go on after a prepared batch that a later view may have replaced."
 )
 
 
@@ -112,14 +124,23 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 @keys_option
 @_archive_option
 @_until_option
+@_trust_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def verify(files: tuple[Path, ...], cluster: Path, archive: Path | None, until: "Moment | None", as_json: bool) -> None:
+def verify(
+    files: tuple[Path, ...],
+    *,
+    cluster: Path,
+    archive: Path | None,
+    until: "Moment | None",
+    trust_prepared: bool,
+    as_json: bool,
+) -> None:
     """Check backups offline, with only the public keys in cluster.toml, and say what they would restore.
 
     The batches after the latest checkpoint are executed on a copy of the state in TMPDIR, so a service of your own has
     to be installed for them. Exits with 8 when a FILE holds anything that no quorum signed.
     """
-    with _opened(files, cluster, archive, until) as found:
+    with _opened(files, cluster, archive, until, trust_prepared=trust_prepared) as found:
         warn_of_retired(found.retired)
         if as_json:
             fields = ("seq", "time_ns", "checkpoint", "signers", "retired", "prepared", "archived", "left_out")
@@ -127,6 +148,7 @@ def verify(files: tuple[Path, ...], cluster: Path, archive: Path | None, until: 
                 {"valid": True, "cluster": found.config.cluster, "root": found.snapshot.root.hex()}
                 | {"items": found.snapshot.usage().keys}
                 | {name: getattr(found, name) for name in fields}
+                | {"ends_in_doubt": found.ends_in_doubt, "on_trust": _taken_on_trust(found)}
             )
         else:
             click.echo("valid: " + "\n".join(_describe(found)))
@@ -134,7 +156,13 @@ def verify(files: tuple[Path, ...], cluster: Path, archive: Path | None, until: 
 
 @contextmanager
 def _opened(
-    backups: Sequence[Path], cluster: Path, archive: Path | None, until: "Moment | None", near: Path | None = None
+    backups: Sequence[Path],
+    cluster: Path,
+    archive: Path | None,
+    until: "Moment | None",
+    *,
+    trust_prepared: bool,
+    near: Path | None = None,
 ) -> Iterator["BackedUpState"]:
     from bft.ops.backup import open_backups
     from bft.proofs.epochs import load_epochs
@@ -144,7 +172,13 @@ def _opened(
     with ExitStack() as stack:
         with showing_progress() as progress:
             opening = open_backups(
-                backups, load_epochs(cluster), until=until, archive=archive, near=near, progress=progress
+                backups,
+                load_epochs(cluster),
+                until=until,
+                archive=archive,
+                trust_prepared=trust_prepared,
+                near=near,
+                progress=progress,
             )
             found = stack.enter_context(opening)
         yield found
@@ -176,16 +210,37 @@ def _describe(found: "BackedUpState") -> list[str]:
         lines.append(
             f"  THAT CODE IS NOT APPROVED, so results may differ: the release in force is {found.missed_release}"
         )
-    if found.left_out:
+    if found.ends_in_doubt:
+        lines.append(f"  without {found.left_out} later batches, because {_doubt(found)}")
+    elif found.left_out:
         lines.append(f"  without {found.left_out} later batches, because batch {found.seq + 1} is missing or left out")
     if found.epochs.current.epoch > config.epoch:
         lines.append(f"  the cluster went on to epoch {found.epochs.current.epoch}, of which no batch is included")
+    lines += on_trust(_taken_on_trust(found))
     quorums = Quorums.of(len(found.epochs.current.replicas))
     lines.append(
         "no backup can show that nothing came later: acknowledged writes may be missing, unless the backups are from "
         f"the directories of {quorums.n - quorums.quorum + 1} correct replicas, made after the cluster stopped"
     )
     return lines
+
+
+def _doubt(found: "BackedUpState") -> str:
+    return f"batch {found.seq} is only prepared, and a later view may have replaced it"
+
+
+def _taken_on_trust(found: "BackedUpState") -> list[str]:
+    trusted = [f"the cluster.toml with the fingerprint {found.epochs.configs[0].fingerprint}"]
+    if found.checkpoint:
+        trusted.append(
+            f"the state that a quorum certified at checkpoint {found.checkpoint}: `bft journal replay --compare` "
+            "checks it"
+        )
+    elif found.epochs.configs[0].genesis_root is not None:
+        trusted.append("the first state, which a restore made: `bft journal replay --earlier` checks it")
+    if found.prepared:
+        trusted.append(f"that no later view replaced the {found.prepared} prepared batches")
+    return trusted
 
 
 @click.command(
@@ -199,6 +254,7 @@ def _describe(found: "BackedUpState") -> list[str]:
 @keys_option
 @_archive_option
 @_until_option
+@_trust_option
 @click.option("--out", "directory", metavar="DIR", type=PATH, required=True, help="The new cluster's directory.")
 @click.option("--name", help="First part of the cluster's id. Default: DIR's name; with cards, consortium.")
 @click.option("--threshold", type=click.IntRange(1), help="With cards: as for `bft cluster found`.")
@@ -216,6 +272,7 @@ def restore(
     cluster: Path,
     archive: Path | None,
     until: "Moment | None",
+    trust_prepared: bool,
     directory: Path,
     name: str | None,
     threshold: int | None,
@@ -257,7 +314,12 @@ def restore(
     ]
     if cards and any(context.get_parameter_source(option) is not click.core.ParameterSource.DEFAULT for option in plan):
         raise click.UsageError("the cards say where the replicas run: give such options to `bft member init`")
-    with _opened(backups, cluster, archive, until, near=directory) as found:
+    with _opened(backups, cluster, archive, until, trust_prepared=trust_prepared, near=directory) as found:
+        if found.ends_in_doubt:
+            raise VerificationFailed(
+                f"nothing was restored: {_doubt(found)}: add another replica's backup; otherwise --until "
+                f"{found.seq} leaves out the {found.left_out} later batches, and --trust-prepared executes them"
+            )
         if found.missed_release and not override:
             raise ServiceError(
                 "nothing was restored: the batches after the backup's checkpoint have to be executed, and the "

@@ -2,22 +2,27 @@
 
 import time
 from collections.abc import Callable
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from bft.cli.calls import as_administrator, timeout_option
+from bft.cli.gateways import needing_extra
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.journal_reading import export, releases, replay, show
-from bft.cli.options import PATH
-from bft.cli.output import Group, clear_progress, examples, print_json, showing_progress
-from bft.errors import BftError, ExitCode
+from bft.cli.options import PATH, check_output_path
+from bft.cli.output import Group, clear_progress, examples, on_trust, print_json, showing_progress
+from bft.errors import BftError, ExitCode, VerificationFailed
 from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
-    from bft.ops.journal.archive import ArchiveExtent, VerifiedArchive
+    from bft.ops.journal.archive import ArchiveExtent
     from bft.ops.journal.sync import Synced
+    from bft.ops.journal.verification import VerifiedArchive
+    from bft.ops.journal.witnesses import Witness
+    from bft.proofs.cosignatures import NoteKey
 
 _STALE_NS: Final = 120 * 10**9
 _archive = click.argument("archive", metavar="DIR", type=PATH)
@@ -46,6 +51,7 @@ for _command in (show, export, releases, replay):
         "bft journal sync archive --cluster mycluster --fresh",
         "bft journal sync archive --cluster cluster.toml --as ./auditor --follow",
         "bft journal sync archive --from mycluster/replica-0",
+        "bft journal sync archive --cluster mycluster --witness $KEY https://witness.example",
     )
 )
 @_archive
@@ -54,8 +60,17 @@ for _command in (show, export, releases, replay):
 @click.option("--from", "replica", metavar="REPLICA", type=PATH, help="Read a replica's directory, not the cluster.")
 @click.option("--follow", is_flag=True, help="Keep running until SIGTERM or Ctrl-C, also through outages.")
 @click.option("--fresh", is_flag=True, help="First drive the cluster to its next checkpoint.")
-@click.option("--repair", is_flag=True, help="Check the whole archive, and replace what is damaged.")
+@click.option("--repair", is_flag=True, help="Check the whole archive; fetch what is damaged again, or make it a gap.")
 @click.option("--without", metavar="N", type=click.IntRange(0), multiple=True, help="Do not ask replica N.")
+@click.option(
+    "--witness",
+    "witnesses",
+    metavar="KEY URL",
+    nargs=2,
+    multiple=True,
+    help="Have this witness cosign each checkpoint.",
+)
+@click.option("--metrics", metavar="FILE", type=PATH, help="Write metrics for Prometheus after each successful sync.")
 @timeout_option
 def sync(
     *,
@@ -67,6 +82,8 @@ def sync(
     fresh: bool,
     repair: bool,
     without: tuple[int, ...],
+    witnesses: tuple[tuple[str, str], ...],
+    metrics: Path | None,
     timeout: float,
 ) -> int:
     """Bring the archive in DIR up to date with the journal.
@@ -75,92 +92,203 @@ def sync(
     policy must name the identity in `read_journal`; while access control is
     off, an admin certificate will do. `--from` needs no certificate.
 
-    Exits with 13 if the archive has a gap, and with 8 if it is damaged or the
-    replicas signed two histories.
-    """
-    from bft.ops.journal.sync import Origin, drive_to_checkpoint, sync_archive
+    The first sync pins the cluster's keys. After that a source supplies only
+    bytes and proofs. With --repair alone, no source is asked.
 
-    if replica is not None and (fresh or without):
-        raise click.UsageError("--from only reads files: leave out --fresh and --without")
-    if replica is not None:
-        origin, at_least = Origin.replica(replica), 0
-    elif cluster is not None:
+    Exits with 13 if the archive has a gap, with 8 if it is damaged or the
+    replicas signed two histories, and with 7 if a witness did not cosign.
+    """
+    from bft.ops.journal.origin import Origin
+    from bft.ops.journal.sync import drive_to_checkpoint, sync_archive
+
+    is_offline = replica is not None or cluster is None
+    if replica is None and cluster is None and (follow or not repair):
+        raise click.UsageError(f"give --cluster or --from, or set {CLUSTER_VARIABLE}")
+    if is_offline and (fresh or without):
+        raise click.UsageError("only files are read with --from, or without --cluster: leave out --fresh and --without")
+    cosigners = [_witness(key, url) for key, url in witnesses]
+    if metrics is not None:
+        check_output_path(metrics)
+    at_least = 0
+    if cluster is None or is_offline:
+        origin = Origin.offline(archive, cluster, replica, _warn)
+    else:
         current_hints().cluster = cluster.parent if cluster.is_file() else cluster
         origin = Origin.cluster(cluster, identity, without)
         at_least = drive_to_checkpoint(cluster, identity, timeout) if fresh else 0
-    else:
-        raise click.UsageError(f"give --cluster or --from, or set {CLUSTER_VARIABLE}")
-    tell = _Follower(archive).tell if follow else None
+    tell = _Follower(archive, metrics).tell if follow else None
     with showing_progress() as progress:
         synced = sync_archive(
-            archive, origin, at_least=at_least, repair=repair, follow=tell, progress=progress, report=_warn
+            archive,
+            origin,
+            at_least=at_least,
+            repair=repair,
+            witnesses=cosigners,
+            follow=tell,
+            progress=progress,
+            report=_warn,
         )
     if follow:
         return ExitCode.OK
+    _write_metrics(metrics, synced)
     if synced.failures:
         _warn(f"warning: {synced.failures}")
     if synced.coverage is None:
-        if replica is not None:
-            raise BftError(f"{replica} has no signed journal yet, or keeps none: sync later, or from the cluster")
-        raise BftError(
-            "the replicas have signed no checkpoint of the journal yet: they do within a minute of the first write, "
-            "and at once with --fresh"
-        )
+        raise BftError(_why_empty(archive, cluster, replica))
     if repair:
         click.echo(f"damaged segments that were replaced: {synced.healed}; the public files are written again")
     click.echo(f"added {synced.added} batches; {archive} has {_extent(synced.coverage)}")
-    if synced.signed < synced.coverage.checkpoint.size:
-        _warn(f"note: the archive is ahead of this source, whose signed journal has {synced.signed} batches")
-    elif time.time_ns() - synced.coverage.until_ns > _STALE_NS:
+    if replica is not None or cluster is not None:
+        _note_age(synced.coverage, synced.signed)
+    code = _report_gaps(synced.coverage, "a replica that is down, or its directory with --from, may still have them")
+    if problems := _problems(synced):
+        for problem in problems[:-1]:
+            _warn(f"warning: {problem}")
+        raise problems[-1]
+    return code
+
+
+def _witness(key: str, url: str) -> "Witness":
+    from bft.ops.journal.witnesses import Witness
+
+    if not url.startswith(("http://", "https://")):
+        raise click.BadParameter(
+            f"expected a key and then an http or https URL, but got {url!r}", param_hint="--witness"
+        )
+    with needing_extra("witness"):
+        import_module("aiohttp")
+    return Witness(_witness_key(key), url)
+
+
+def _witness_key(text: str) -> "NoteKey":
+    from bft.proofs.cosignatures import NoteKey
+
+    try:
+        return NoteKey.parse(text, is_witness=True)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--witness") from error
+
+
+def _write_metrics(path: Path | None, synced: "Synced") -> None:
+    from bft.ops.journal.metrics import write_metrics
+
+    if path is not None:
+        write_metrics(path, synced)
+
+
+def _why_empty(archive: Path, cluster: Path | None, replica: Path | None) -> str:
+    if replica is not None:
+        return f"{replica} has no signed journal yet, or keeps none: sync later, or from the cluster"
+    if cluster is None:
+        return f"{archive} has no signed checkpoint that proves a segment: repair it with --cluster or --from"
+    return (
+        "the replicas have signed no checkpoint of the journal yet: they do within a minute of the first write, "
+        "and at once with --fresh"
+    )
+
+
+def _note_age(coverage: "ArchiveExtent", signed: int) -> None:
+    if signed < coverage.checkpoint.size:
+        _warn(f"note: the archive is ahead of this source, whose signed journal has {signed} batches")
+    elif time.time_ns() - coverage.until_ns > _STALE_NS:
         _warn("note: that is the latest signed checkpoint; a sync from the cluster with --fresh gets any later batches")
-    return _report_gaps(synced.coverage, "a replica that is down, or its directory with --from, may still have them")
+
+
+def _problems(synced: "Synced") -> list[BftError]:
+    """What went wrong without stopping the sync; the gravest comes last."""
+    problems = sorted(synced.not_cosigned, key=lambda error: error.exit_code)
+    if synced.trouble:
+        problems.append(VerificationFailed(f"{synced.trouble}: `bft journal sync DIR --repair` heals it"))
+    return problems
 
 
 class _Follower:
-    """Prints a line for each change, and each gap once."""
+    """Prints a line for each change, and each gap and each problem once."""
 
-    def __init__(self, archive: Path) -> None:
+    def __init__(self, archive: Path, metrics: Path | None) -> None:
         self._archive = archive
+        self._metrics = metrics
+        self._line = ""
         self._gaps: object = []
+        self._problems: list[str] = []
 
     def tell(self, synced: "Synced") -> None:
+        _write_metrics(self._metrics, synced)
         if synced.coverage is None:
-            click.echo("waiting for the first signed checkpoint of the journal")
+            self._say("waiting for the first signed checkpoint of the journal")
             return
-        clear_progress()
-        click.echo(f"{self._archive} has {_extent(synced.coverage)}")
+        self._say(f"{self._archive} has {_extent(synced.coverage)}")
         if synced.coverage.gaps != self._gaps:
             self._gaps = synced.coverage.gaps
             _report_gaps(synced.coverage, "the replicas are asked for them every minute")
+        problems = list(map(str, _problems(synced)))
+        for problem in problems:
+            if problem not in self._problems:
+                _warn(f"warning: {problem}")
+        self._problems = problems
+
+    def _say(self, line: str) -> None:
+        if line != self._line:
+            clear_progress()
+            click.echo(line)
+        self._line = line
 
 
 @journal.command(
     epilog=examples(
         "bft journal verify archive --cluster cluster.toml",
-        "bft journal verify copy-of-public --cluster cluster.toml",
+        "bft journal verify copy-of-public --cluster cluster.toml --witness $KEY",
+        "bft journal verify archive --cluster cluster.toml --checkpoint from-another-auditor",
     )
 )
 @_archive
 @_cluster("The cluster's first cluster.toml. Default: the archive's own copy.")
+@click.option("--witness", "witnesses", metavar="KEY", multiple=True, help="Require this witness's cosignature.")
+@click.option(
+    "--checkpoint",
+    "checkpoints",
+    metavar="FILE",
+    type=PATH,
+    multiple=True,
+    help="Require that the archive continues this signed checkpoint.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def verify(*, archive: Path, cluster: Path | None, as_json: bool) -> int:
+def verify(
+    *, archive: Path, cluster: Path | None, witnesses: tuple[str, ...], checkpoints: tuple[Path, ...], as_json: bool
+) -> int:
     """Verify the archive in DIR offline, and say up to what time it is complete.
 
     DIR may also be a copy of the archive's folder `public`, or a proof of two histories. Exits with 8 if anything was
     changed or the replicas signed two histories, and with 13 if everything verifies but the archive has a gap.
     """
-    from bft.ops.journal.archive import trusted_epochs, verify_archive
+    from bft.ops.journal.archive import trusted_epochs
+    from bft.ops.journal.verification import verify_archive
     from bft.proofs.journal_roots import signers_of
 
+    keys = list(map(_witness_key, witnesses))
+    epochs = trusted_epochs(archive, cluster, _warn)
     with showing_progress() as progress:
-        verdict = verify_archive(archive, trusted_epochs(archive, cluster, _warn), progress)
+        verdict = verify_archive(archive, epochs, progress, witnesses=keys, checkpoints=checkpoints)
     coverage = verdict.coverage
+    trusted = [
+        f"the cluster.toml with the fingerprint {epochs.configs[0].fingerprint}",
+        "the results that the replicas recorded: `bft journal replay` checks them",
+    ]
+    if keys:
+        trusted.append("that one of the witnesses is honest, so that no auditor who requires it has another history")
+    else:
+        trusted.append("that the replicas signed no other history for somebody else: --witness rules that out")
     if as_json:
-        print_json(_document(verdict))
+        print_json(_document(verdict) | {"witnesses": [key.name for key in keys], "on_trust": trusted})
     else:
         what = "" if verdict.has_records else "the entries, without the records, of "
         click.echo(f"valid: {what}{_extent(coverage)}")
         click.echo(f"signed by {signers_of(coverage.checkpoint)}")
+        if keys:
+            click.echo(f"cosigned by {', '.join([key.name for key in keys])}")
+        for each in checkpoints:
+            click.echo(f"continues the checkpoint in {each}")
+        click.echo("\n".join(on_trust(trusted)))
     for checkpoint, retired in verdict.retired:
         _warn(
             f"warning: retired keys signed checkpoint {checkpoint.size} (replicas {', '.join(map(str, retired))}): "
@@ -168,6 +296,8 @@ def verify(*, archive: Path, cluster: Path | None, as_json: bool) -> int:
         )
     if verdict.uncovered:
         _warn(f"note: {verdict.uncovered} tiles were not checked: no checkpoint covers them, as during a sync")
+    if verdict.is_linked:
+        return _report_gaps(coverage, "the checkpoint proves all other batches to be of one history")
     return _report_gaps(coverage, "nothing proves that the batches after a gap continue those before it")
 
 
@@ -180,6 +310,8 @@ def _document(verdict: "VerifiedArchive") -> dict[str, object]:
         "epoch": signed.config.epoch,
         "signers": signed.signers,
         "has_records": verdict.has_records,
+        "is_linked": verdict.is_linked,
+        "archive_key": verdict.own_key and str(verdict.own_key),
         "gaps": [gap._asdict() for gap in coverage.gaps],
         "retired": [{"size": each.size, "signers": signers} for each, signers in verdict.retired],
     }

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.options import PATH, check_output_path, moment_option
-from bft.cli.output import examples, print_json, showing_progress, warn_of_retired
+from bft.cli.output import examples, on_trust, print_json, showing_progress, warn_of_retired
 from bft.errors import ExitCode, ServiceError
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from bft.storage.archive import Archive
 
 _directory = click.argument("directory", metavar="DIR", type=PATH)
-_cluster = click.option(
+archive_keys_option = click.option(
     "--cluster",
     metavar="PATH",
     type=PATH,
@@ -30,7 +30,8 @@ _cluster = click.option(
 _until = moment_option("--until", help="End with this batch, or before this time (UTC).")
 
 
-def _open(directory: Path, cluster: Path | None) -> "Archive":
+def open_for_reading(directory: Path, cluster: Path | None) -> "Archive":
+    """Open an archive, and tell the user whose keys it rests on."""
     from bft.ops.journal.archive import open_archive
 
     archive = open_archive(directory, cluster, partial(click.echo, err=True))
@@ -46,7 +47,7 @@ def _open(directory: Path, cluster: Path | None) -> "Archive":
     )
 )
 @_directory
-@_cluster
+@archive_keys_option
 @moment_option("--since", help="Begin with this batch, or at this time (UTC).")
 @_until
 @click.option("--client", metavar="NAME", help="Only this client's operations; `north/*` are all clients of north.")
@@ -58,27 +59,29 @@ def show(directory: Path, cluster: Path | None, as_json: bool, **filters: Any) -
     """Print what the cluster executed: calls with their results and events, and admin commands.
 
     Needs neither the cluster nor the service's code. Everything is proven before it is printed, and a line says where
-    the archive lacks batches: the command then exits with 13.
+    the archive lacks batches: the command then exits with 13, or with 8 if they are damaged.
     """
     from bft.ops.journal.selection import Selection, select
 
     for name in ("client", "key", "topic"):
         filters[name] = None if filters[name] is None else os.fsencode(filters[name])
-    archive = _open(directory, cluster)
+    archive = open_for_reading(directory, cluster)
     code = ExitCode.OK
     for item in select(archive, Selection(**filters)):
         code = ExitCode.GAP if isinstance(item, range) else code
         click.echo(json.dumps(_document(item)) if as_json else "\n    ".join(_lines(item)))
     if not as_json:
         click.echo(_about_end(archive), err=True)
+    archive.require_no_damage()
     return code
 
 
 def _about_end(archive: "Archive") -> str:
     from bft.ops.descriptions import moment
 
-    (last,) = archive.entries(archive.checkpoint.size, archive.checkpoint.size)
-    return f"the archive ends with batch {last.seq}, of {moment(last.time_ns)}"
+    time_ns = archive.time_of(archive.size)
+    when = "" if time_ns is None else f", of {moment(time_ns)}"
+    return f"the archive ends with batch {archive.size}{when}"
 
 
 def _lines(item: "Item") -> Iterator[str]:
@@ -134,25 +137,28 @@ def _event(event: "JournalEvent") -> dict[str, Any]:
 
 @click.command(epilog=examples("bft journal export archive --sqlite journal.db"))
 @_directory
-@_cluster
+@archive_keys_option
 @click.option("--sqlite", "file", metavar="FILE", type=PATH, required=True, help="The database to make, or to add to.")
 def export(directory: Path, cluster: Path | None, file: Path) -> int:
     """Bring an SQLite database up to date with the archive, for questions in SQL.
 
     Each run adds the batches that FILE lacks, also after an interruption. The tables are operations, events, writes,
-    batches and notes; arguments, results and events are JSON. Exits with 13 while FILE has a gap.
+    batches and notes; arguments, results and events are JSON. Exits with 13 while FILE has a gap, and with 8 if it had
+    to leave out damaged batches.
     """
     from bft.ops.journal.export import export_sqlite
+    from bft.storage.archive_files import without
 
     check_output_path(file)
-    archive = _open(directory, cluster)
+    archive = open_for_reading(directory, cluster)
     with showing_progress() as progress:
         added, ranges = export_sqlite(archive, file, progress)
     click.echo(f"{file}: added {added} batches; {_about_end(archive)}")
-    for before, after in zip([range(1), *ranges], ranges, strict=False):
-        if before.stop < after.start:
-            click.echo(f"gap: the file lacks the batches {before.stop} to {after.start - 1}, as the archive does")
-    return ExitCode.OK if len(ranges) == ranges[0].start == 1 else ExitCode.GAP
+    gaps = without([range(1, archive.size + 1)], ranges)
+    for gap in gaps:
+        click.echo(f"gap: the file lacks the batches {gap[0]} to {gap[-1]}, as the archive does")
+    archive.require_no_damage()
+    return ExitCode.GAP if gaps else ExitCode.OK
 
 
 @click.command(
@@ -160,13 +166,21 @@ def export(directory: Path, cluster: Path | None, file: Path) -> int:
         "bft journal replay archive --cluster west/cluster.toml",
         "bft journal replay archive --releases reviewed",
         "bft journal replay archive --backup monday.backup --until 2026-04-01",
+        "bft journal replay archive --compare friday.backup",
+        "bft journal replay archive --earlier old-archive --genesis west/replica-3/genesis",
         "bft journal replay archive --service ledger_2:Ledger",
     )
 )
 @_directory
-@_cluster
+@archive_keys_option
 @click.option("--backup", metavar="FILE", type=PATH, help="Begin with this backup's checkpoint, and take it on trust.")
-@click.option("--genesis", metavar="FILE", type=PATH, help="For a restored cluster: the state that it began with.")
+@click.option("--compare", metavar="FILE", type=PATH, help="Check that this backup's state follows from the journal.")
+@click.option(
+    "--genesis", metavar="FILE", type=PATH, multiple=True, help="For a restored cluster: the state that it began with."
+)
+@click.option(
+    "--earlier", metavar="PATH", type=PATH, multiple=True, help="The archive of the cluster before the restore."
+)
 @click.option("--service", metavar="MODULE:CLASS", default="", help="Try this code in place of the cluster's own.")
 @click.option("--releases", metavar="DIR", type=PATH, help="Execute each batch with its approved release from DIR.")
 @_until
@@ -176,7 +190,9 @@ def replay(
     *,
     cluster: Path | None,
     backup: Path | None,
-    genesis: Path | None,
+    compare: Path | None,
+    genesis: tuple[Path, ...],
+    earlier: tuple[Path, ...],
     service: str,
     releases: Path | None,
     until: "Moment | None",
@@ -186,25 +202,35 @@ def replay(
 
     That finds a false result even if all replicas lied together. The state is kept in TMPDIR.
 
+    With --earlier the replay goes through a restore: it executes the old cluster's archive first, and checks that
+    --genesis follows from it. If the restore took batches after that archive's end, name its backups with --earlier
+    too. After several restores, repeat both options, oldest first.
+
     The service has to be installed, or in --releases: see `bft journal releases`. Exits with 9 at the first request
     that differs, with 8 if the archive itself is damaged, and with 12 if the results are equal but the members never
     approved the code that gave them, unless you named it with --service.
     """
-    from bft.ops.journal.replay import JournalDiffers, replay_archive
+    from bft.ops.earlier_clusters import replay_earlier
+    from bft.ops.journal.replay import Code, JournalDiffers, replay_archive
     from bft.ops.journal.stretches import Standing
 
-    if backup is not None and genesis is not None:
-        raise click.UsageError("give one of --backup and --genesis")
-    archive = _open(directory, cluster)
+    if not earlier and len(genesis) + (backup is not None) > 1:
+        raise click.UsageError("give one of --backup and --genesis, or add --earlier")
+    archive = open_for_reading(directory, cluster)
+    before = []
     try:
         with showing_progress() as progress:
+            if earlier:
+                code = Code(service, releases)
+                before = replay_earlier(archive, earlier, genesis, backup=backup, code=code, progress=progress)
             done = replay_archive(
                 archive,
-                backup=backup,
-                genesis=genesis,
+                backup=None if earlier else backup,
+                genesis=genesis[-1] if genesis else None,
                 service=service,
                 releases=releases,
                 until=until,
+                compare=compare,
                 progress=progress,
             )
     except JournalDiffers as error:
@@ -213,19 +239,41 @@ def replay(
         elif error.details:
             click.echo("\n".join(error.details))
         raise
+    trusted = _taken_on_trust([*before, done], backup)
     if as_json:
-        fields = {name: getattr(done, name) for name in ("last", "time_ns", "requests", "compared")}
-        code = {"code": done.runtime and done.runtime.code, "version": str(done.in_force)}
-        stretches = {"releases": [stretch._asdict() for stretch in done.stretches]}
-        print_json({"equal": True, "first": done.first + 1} | fields | code | stretches)
+        more = {"earlier": list(map(_replay_document, before)), "on_trust": trusted}
+        print_json({"equal": True} | _replay_document(done) | more)
     else:
-        click.echo("\n  ".join(_about_replay(done)))
-    unapproved = [each for each in done.stretches if each.standing in (Standing.UNAPPROVED, Standing.OVERRIDE)]
+        for each in before:
+            click.echo("\n  ".join([*_about_replay(each), "the next cluster's first state follows from the last one"]))
+        compared = [] if compare is None else [f"the state in {compare} follows from the journal"]
+        click.echo("\n  ".join([*_about_replay(done), *compared]))
+        click.echo("\n".join(on_trust(trusted)))
+    stretches = [stretch for each in (*before, done) for stretch in each.stretches]
+    unapproved = [each for each in stretches if each.standing in (Standing.UNAPPROVED, Standing.OVERRIDE)]
     if unapproved and not service:
         raise ServiceError(
             f"the members have not approved the code {unapproved[0].code[:12]}, so equal results prove nothing "
             f"about the release {unapproved[0].in_force[:12]}: extract it with `bft journal releases`, for --releases"
         )
+
+
+def _replay_document(done: "Replayed") -> dict[str, Any]:
+    fields = {name: getattr(done, name) for name in ("last", "time_ns", "requests", "compared", "fingerprint")}
+    code = {"code": done.runtime and done.runtime.code, "version": str(done.in_force)}
+    return {"first": done.first + 1} | fields | code | {"releases": [each._asdict() for each in done.stretches]}
+
+
+def _taken_on_trust(replays: "list[Replayed]", backup: Path | None) -> list[str]:
+    oldest = replays[0]
+    trusted = [f"the cluster.toml with the fingerprint {each.fingerprint}" for each in replays]
+    if backup is not None:
+        trusted.append(f"the state in {backup}, and so all batches up to {oldest.first}")
+    elif oldest.began_with is not None:
+        trusted.append(f"the first state in {oldest.began_with}: --earlier checks it against the old cluster's archive")
+    if len(replays) > 1:
+        trusted.append("the founders' choice of the last batch that was restored, of their keys, and of the time")
+    return trusted
 
 
 def _about_replay(done: "Replayed") -> Iterator[str]:
@@ -234,9 +282,15 @@ def _about_replay(done: "Replayed") -> Iterator[str]:
     batches = f"the batches {done.first + 1} to {done.last}, until {moment(done.time_ns)}"
     yield f"equal: {batches}, give what the replicas signed"
     yield f"{done.requests} requests have their clients' signatures, and the recorded results and events"
+    if done.from_backups:
+        yield f"the last {done.from_backups} batches came from backups, which record no results"
     if done.compared > done.first:
         yield f"the state has the recorded root at every checkpoint up to {done.compared}"
-    yield f"changes of the state from batch {done.compared + 1} on are not compared yet: a later batch has their root"
+    if done.compared < done.last:
+        yield (
+            f"changes of the state from batch {done.compared + 1} on are not compared yet: that takes a later batch, "
+            "or --compare with a backup"
+        )
     if done.runtime is not None:
         yield from [stretch.describe() for stretch in done.stretches]
         yield f"executed on {done.runtime.python}"
@@ -249,7 +303,7 @@ def _about_replay(done: "Replayed") -> Iterator[str]:
 
 @click.command(epilog=examples("bft journal releases archive", "bft journal releases archive --out reviewed"))
 @_directory
-@_cluster
+@archive_keys_option
 @click.option("--out", metavar="DIR", type=PATH, help="Extract each approved release as DIR/DIGEST.zip.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def releases(directory: Path, cluster: Path | None, out: Path | None, as_json: bool) -> int:
@@ -260,7 +314,7 @@ def releases(directory: Path, cluster: Path | None, out: Path | None, as_json: b
     """
     from bft.ops.journal.releases import extract, history_of
 
-    archive = _open(directory, cluster)
+    archive = open_for_reading(directory, cluster)
     with showing_progress() as progress:
         history = history_of(archive, progress)
     rows = []
@@ -281,5 +335,6 @@ def releases(directory: Path, cluster: Path | None, out: Path | None, as_json: b
             click.echo(f"{each.code}  executed by override from batch {each.since + 1} on")
         if not rows:
             click.echo("the members have not approved any release")
+    archive.require_no_damage()
     is_complete = out is None or all(row["file"] for row in rows)
     return ExitCode.OK if is_complete else ExitCode.GAP

@@ -107,6 +107,11 @@ def warn_of_retired(signers: Iterable[int]) -> None:
         click.echo(f"warning: retired keys signed this (replicas {listed}): {advice}", err=True)
 
 
+def on_trust(trusted: Iterable[str]) -> list[str]:
+    """The lines of a verdict that say what it has not checked."""
+    return ["taken on trust:", *[f"  {each}" for each in trusted]]
+
+
 def show_members(config: "ClusterConfig") -> None:
     """Print the members of an epoch, and the fingerprint that the members compare."""
     from bft.config import short_id

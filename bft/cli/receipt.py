@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from bft.cli.calls import as_bytes, as_client, as_text, cluster_option
+from bft.cli.journal_reading import archive_keys_option, open_for_reading
 from bft.cli.options import PATH, Real, check_output_path, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.errors import OtherFormat, VerificationFailed
@@ -78,7 +79,6 @@ def get(
 
     from bft.client import connect
     from bft.proofs.epochs import load_epochs
-    from bft.proofs.event_receipt import EventReceipt
 
     if (seq is None) == (offset is None) or (prefix and seq) or (choose and offset):
         raise click.UsageError(
@@ -99,6 +99,62 @@ def get(
     found = asyncio.run(
         ask(connect(where["cluster"], identity=where["identity"], timeout=where["timeout"], session=False))
     )
+    _save(found, out, epochs, as_json=as_json)
+
+
+@receipt.command(
+    epilog=examples(
+        "bft receipt make archive --seq 17 --out put.receipt --cluster cluster.toml",
+        "bft receipt make archive --offset 6 --out event.receipt --tlog-proof event.tlog-proof",
+    )
+)
+@click.argument("directory", metavar="ARCHIVE", type=PATH)
+@click.option("--seq", type=_POSITION, metavar="NUMBER", help="The sequence number of a call, by any client.")
+@click.option("--choose", type=click.IntRange(1), metavar="NUMBER", help="Which one, if the batch has several calls.")
+@click.option("--offset", type=_POSITION, metavar="OFFSET", help="The offset of an event.")
+@click.option("--out", type=PATH, required=True, help="The file to write.")
+@click.option(
+    "--tlog-proof", metavar="FILE", type=PATH, help="Also write the proof of the batch's entry, for other tools."
+)
+@archive_keys_option
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def make(
+    directory: Path,
+    *,
+    seq: int | None,
+    choose: int | None,
+    offset: int | None,
+    out: Path,
+    tlog_proof: Path | None,
+    cluster: Path | None,
+    as_json: bool,
+) -> None:
+    """Make a receipt for a call or an event from an archive of the journal, without the cluster.
+
+    `bft journal show --json` prints sequence numbers and offsets. Exits with 13 if the archive lacks the batch, and
+    with 1 if the batch has no such call or event.
+    """
+    from bft.ops.journal import receipts
+    from bft.proofs.envelope import save_whole
+
+    if (seq is None) == (offset is None) or (choose and offset):
+        raise click.UsageError("give --seq for a call, perhaps with --choose, or --offset for an event")
+    for path in filter(None, [out, tlog_proof]):
+        check_output_path(path)
+    archive = open_for_reading(directory, cluster)
+    found: Receipt | EventReceipt
+    if seq is None:
+        found = receipts.receipt_of_offset(archive, offset or 0)
+    else:
+        found = _chosen(receipts.receipts_of_calls(archive, seq), choose, archive.epochs)
+    _save(found, out, archive.epochs, as_json=as_json)
+    if tlog_proof is not None and found.journal is not None:
+        save_whole(tlog_proof, receipts.tlog_proof(archive, found.journal))
+
+
+def _save(found: "Receipt | EventReceipt", out: Path, epochs: "Epochs", *, as_json: bool) -> None:
+    from bft.proofs.event_receipt import EventReceipt
+
     found.save(out)
     if isinstance(found, EventReceipt):
         _show_event(found.verify(epochs), as_json=as_json)
@@ -114,7 +170,7 @@ def _chosen(receipts: "list[Receipt]", choose: int | None, epochs: "Epochs") -> 
         return receipts[number - 1]
     for place, each in enumerate(receipts, 1):
         click.echo(f"{place}\t{_exchange(each.verify(epochs), epochs.current.service)[0]}", err=True)
-    raise click.UsageError(f"choose one of your operations in that batch, with --choose 1 to {len(receipts)}")
+    raise click.UsageError(f"choose one of the operations in that batch, with --choose 1 to {len(receipts)}")
 
 
 @receipt.command(epilog=examples("bft receipt verify put.receipt --cluster mycluster/cluster.toml"))

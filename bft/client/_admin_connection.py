@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, Final
@@ -30,8 +31,15 @@ class AccessDenied(BadResponse):
     """A replica refuses this identity, and would answer another one."""
 
 
+class TooOld(BadResponse):
+    """A replica runs a release that does not know the request."""
+
+
 class AdminConnection:
-    """A connection that carries one request at a time; also the handler of the connection."""
+    """A connection whose requests are answered in their order; also the handler of the connection.
+
+    Several requests may be outstanding if the replica answers them at once, as it does those about the journal.
+    """
 
     def __init__(self, config: ClusterConfig, identity: ClientIdentity) -> None:
         self._identity = identity
@@ -41,7 +49,9 @@ class AdminConnection:
             config, identity.subject, limits, limits.sdk, follow=_refuse_later_epoch
         )
         self.connection: TlsConnection  # set by `dial`
-        self._answer: asyncio.Future[tuple[int, bytes]] = asyncio.get_running_loop().create_future()
+        self._greeting = asyncio.Lock()
+        self.unanswered: Final[deque[asyncio.Future[tuple[int, bytes]]]] = deque()  # also if the caller has left
+        self._unasked: tuple[int, bytes] | None = None  # such as a refusal of the whole connection
 
     async def dial(self, replica: ReplicaEntry) -> None:
         self.connection = await TlsConnection.dial(
@@ -61,16 +71,21 @@ class AdminConnection:
     async def ask(self, question: FrameMessage) -> tuple[int, bytes]:
         """Type and body of the answer.  Raises BadResponse, InvalidMessage, TimeoutError or OSError."""
         async with asyncio.timeout(ANSWER_S):
-            connection = await self._greeted()
+            async with self._greeting:
+                connection = await self._greeted()
             if connection.is_open and connection.wire_version < introduced_in(question):
-                raise BadResponse(_TOO_OLD)
-            connection.send(encode_frame(question))
-            connection.flush()
-            await asyncio.wait((self._answer, connection.lost), return_when=asyncio.FIRST_COMPLETED)
-        if not self._answer.done():
+                raise TooOld(_TOO_OLD)
+            answer: asyncio.Future[tuple[int, bytes]] = asyncio.get_running_loop().create_future()
+            if self._unasked is None:
+                self.unanswered.append(answer)
+                connection.send(encode_frame(question))
+                connection.flush()
+            else:
+                answer.set_result(self._unasked)
+            await asyncio.wait((answer, connection.lost), return_when=asyncio.FIRST_COMPLETED)
+        if not answer.done():
             raise self._why_closed()
-        kind, body = self._answer.result()
-        self._answer = asyncio.get_running_loop().create_future()
+        kind, body = answer.result()
         if kind == MessageType.REFUSAL:
             reason = decode_body(kind, body, self._limits).unverified.reason
             raise AccessDenied(reason) if reason in _DENIALS else BadResponse(reason)
@@ -89,8 +104,11 @@ class AdminConnection:
 
     def on_readable(self, connection: TlsConnection) -> None:
         """Read a piece at a time, so that a flood does not keep the timeouts from running."""
-        if (frames := connection.read()) and not self._answer.done():
-            self._answer.set_result(frames[0])
+        for frame in connection.read():
+            if self.unanswered:
+                self.unanswered.popleft().set_result(frame)
+            else:
+                self._unasked = self._unasked or frame
         if connection.is_readable:
             asyncio.get_running_loop().call_soon(self.on_readable, connection)
 

@@ -452,7 +452,7 @@ class Client(KeyValueClient):
         ...         print(batch.seq, [(each.client, each.result) for each in batch.operations])
 
         Raises JournalGap when the replicas have dropped the next batch, NotAuthorised, VerificationFailed when they
-        signed two histories, ClientClosed; without ``follow`` also NoQuorum.
+        signed two histories, RolledBack, ClientClosed; without ``follow`` also NoQuorum.
         """
         self._own_loop()
         connection, first = self._connection, None if since is None else _position(since)

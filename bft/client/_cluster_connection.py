@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,7 +13,7 @@ from typing import Any, Final
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed, by_reason
-from bft.client._fast_reads import FastReader
+from bft.client._fast_reads import Agreed, FastReader
 from bft.client._journal_receipts import JournalReceipts
 from bft.client._renewal import POLL_S, Renewal
 from bft.client._replica_connection import ReplicaConnection
@@ -22,14 +23,15 @@ from bft.client._stale_reads import StaleReader
 from bft.client._status import ReplicaStatus
 from bft.client._watch import ClientWatches
 from bft.client.identity import ClientIdentity
-from bft.codec import Limits, MessageType, decode_body
+from bft.codec import Limits, MessageType, WatchAnswer, decode_body
 from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ClusterConfig
 from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
-from bft.errors import BftError, NoQuorum, Timeout
+from bft.errors import BftError, NoQuorum, RolledBack, Timeout
 from bft.net.connection import ConnectionSettings
 from bft.proofs.epochs import Epochs
+from bft.service.declarations import DECLARATIONS
 
 # The reasons for which a replica turns a connection away for now, and advice for the user.
 _NOT_NOW: Final[dict[str, str]] = {
@@ -71,14 +73,14 @@ class ClusterConnection:
         )
         quorums = Quorums.of(cluster.parameters.n)
         self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
-        self.fast_reads: Final = FastReader(quorums, self)
+        self.fast_reads: Final = FastReader(quorums, self, self.dispatcher.seen, self.dispatcher.on_rolled_back)
         self.stale_reads: Final = StaleReader(epochs, self, self.watches.nonces)
         self.receipts: Final = JournalReceipts(self, self.watches.nonces)
         self._readers: Final[dict[int, Callable[[int, Any], None]]] = {
             MessageType.PROOF: self.stale_reads.on_proof,
             MessageType.RECEIPT: self.receipts.on_answer,
             MessageType.QUERY_ANSWER: self.fast_reads.on_answer,
-            MessageType.WATCH_ANSWER: self.watches.on_answer,
+            MessageType.WATCH_ANSWER: self._on_watch_answer,
             MessageType.WATCH_PROGRESS: self.watches.on_progress,
         }
         self._connections: tuple[ReplicaConnection, ...] = ()
@@ -86,6 +88,7 @@ class ClusterConnection:
         self._running: asyncio.Task[None] | None = None
         self._when_connected: asyncio.Future[Result] | None = None  # waits for the first connection
         self._send_due = False
+        self._has_lost = False  # a connection, since the last answer to `_check_for_rollback`
         self._timer = DeadlineTimer(self._on_timeout)
 
     # --- opening and closing
@@ -246,7 +249,18 @@ class ClusterConnection:
             reason := self._renewal.doubt(self._cluster) if self._renewed else self._renewal.identity.expiry
         ):
             self.dispatcher.refuse(reason)
+        self._check_for_rollback()
         self._after_event()
+
+    def _check_for_rollback(self) -> None:
+        """Read once after an outage.  A client that only watches would otherwise wait, and then skip new events."""
+        connected = sum([connection.is_up for connection in self._connections])
+        if self._has_lost and len(self.watches) and connected >= Quorums.of(len(self._connections)).quorum:
+            self._has_lost = False
+            self.fast_reads.read(DECLARATIONS, until=math.inf).add_done_callback(self._on_checked)
+
+    def _on_checked(self, read: "asyncio.Future[Agreed | None]") -> None:
+        self._has_lost |= read.result() is None
 
     def _look_at_files(self) -> None:
         if self.dispatcher.session is not None:
@@ -287,7 +301,12 @@ class ClusterConnection:
             self._when_connected.set_result(NOTHING)
         self._arm()
 
+    def _on_watch_answer(self, replica: int, answer: WatchAnswer) -> None:
+        self.dispatcher.seen.on_report(replica, answer.seq)
+        self.watches.on_answer(replica, answer)
+
     def on_down(self, replica: int) -> None:
+        self._has_lost |= self.dispatcher.seen.seq > 0
         self.dispatcher.on_disconnected(replica, self._now())
         self.fast_reads.on_disconnected(replica)
         self._arm()
@@ -341,6 +360,10 @@ class ClusterConnection:
             self._after_event()
 
     def _after_event(self) -> None:
+        if self._poll_timer is not None and isinstance(failure := self.dispatcher.failure, RolledBack):
+            _log.error("%s", failure)
+            self._poll_timer.cancel()  # no new certificate brings this client back
+            self._poll_timer = self._renewed = None
         if self._renewed is not None and self.dispatcher.is_drained:
             self._change_identity()
         self._arm()

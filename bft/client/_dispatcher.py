@@ -20,13 +20,14 @@ from bft.client._retry import Backoff, Jitter, RoundTrip
 from bft.client._settings import ClientSettings
 from bft.client._vouchers import Vouchers
 from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector, ViewTracker
+from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
 from bft.codec import encode_frame
 from bft.core.effects import Rejection
 from bft.core.ports import Signer
 from bft.core.quorum import Quorums
-from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Timeout
+from bft.errors import ApplicationError, BftError, Overloaded, RolledBack, SessionLost, Timeout
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import (
     NO_OP,
@@ -39,6 +40,7 @@ from bft.protocol.messages import (
     ReplyStatus,
     Request,
     RequestKind,
+    Seq,
 )
 from bft.protocol.parameters import SECOND
 from bft.rules.prices import SMALL
@@ -93,6 +95,7 @@ class Dispatcher:
         self._views = ViewTracker(self._quorums, parameters.begins.view)
         self._round_trip = RoundTrip()
         self.last_seq = 0  # of the latest result
+        self.seen: Final = LatestSeen(self._quorums)
         self._probe = PrimaryProbe(chance)
         self._window: SessionWindow | None = None
         self._session_fresh_until = 0.0  # until then the replicas will not have evicted the session as idle
@@ -199,6 +202,7 @@ class Dispatcher:
         cluster = epochs.current
         self._quorums = Quorums.of(cluster.parameters.n)
         self._views = ViewTracker(self._quorums, cluster.parameters.begins.view)
+        self.seen.enter_epoch(self._quorums)
         self._vouchers.clear()
         self._revoked_by.clear()
         exchanges = list(self._outstanding())
@@ -224,6 +228,10 @@ class Dispatcher:
         """The certificate admits the client no more: fail all calls, unless the owner has another certificate."""
         if not self._on_refused(reason):
             self.close(_not_authorised(reason))
+
+    def on_rolled_back(self, seen: Seq, found: Seq) -> None:
+        """Fail all calls, because the cluster is at batch `found` although it had reached batch `seen`."""
+        self.close(lambda ambiguous: RolledBack(seen=seen, found=found, ambiguous=ambiguous))
 
     def close(self, error: Callable[[bool], BftError]) -> None:
         """Fail every call, also future calls, with ``error(whether the call was sent)``."""
@@ -275,7 +283,8 @@ class Dispatcher:
         exchange = self._find(reply.outcome.session, reply.outcome.number)
         if exchange is None or exchange is self._registration or exchange.vouchers is not None:
             return
-        if (accepted := exchange.collector.add_early(sender, reply)) is not None:
+        accepted = exchange.collector.add_early(sender, reply)
+        if accepted is not None and self._follows_seen(exchange, accepted.outcome):
             self._on_outcome(exchange, accepted, now)
             if len(self._bundler):
                 self.flush(now)
@@ -286,12 +295,20 @@ class Dispatcher:
         if accepted is None and answered.in_place_of is not None:
             answered = answered.in_place_of
             accepted = answered.collector.add(sender, reply)
-        if accepted is None:
+        if accepted is None or not self._follows_seen(answered, accepted.outcome):
             return False
         if answered is self._registration:
             self._on_registration(accepted.outcome, now)
         else:
             self._on_outcome(answered, accepted, now)
+        return True
+
+    def _follows_seen(self, exchange: Exchange, outcome: Outcome) -> bool:
+        """Whether the request was ordered after all that the client had seen; otherwise every call fails."""
+        if 0 < outcome.seq <= exchange.after:
+            self.on_rolled_back(exchange.after, outcome.seq - 1)
+            return False
+        self.seen.on_accepted(outcome.seq)
         return True
 
     def on_refusal(self, sender: ReplicaId, refusal: Refusal, now: float) -> None:
@@ -361,7 +378,7 @@ class Dispatcher:
         first = self._retry.first_s or (min(measured, self._small_first_s) if declared(signed) <= SMALL else measured)
         backoff = Backoff(first, self._retry.ceiling_s, self._jitter)
         collector = ReplyCollector(signed, self._quorums)
-        return Exchange(signed, encode_frame(signed), calls, collector, backoff)
+        return Exchange(signed, encode_frame(signed), calls, collector, backoff, self.seen.seq)
 
     def _send_first(self, exchange: Exchange, now: float) -> None:
         """Send to the primary, or to all if `PrimaryProbe` says so.  OSDI'99 §4.1"""

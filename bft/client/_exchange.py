@@ -7,7 +7,7 @@ from bft.client._bundler import PendingCall
 from bft.client._retry import Backoff
 from bft.client._vouchers import Vouchers
 from bft.client.protocol.collector import ReplyCollector
-from bft.protocol.messages import Authenticated, ReplicaId, Request
+from bft.protocol.messages import Authenticated, ReplicaId, Request, Seq
 
 
 @dataclass(slots=True, eq=False)
@@ -23,6 +23,7 @@ class Exchange:
     calls: list[PendingCall]  # in the order of the request's operations
     collector: ReplyCollector
     backoff: Backoff
+    after: Seq = 0  # a batch that had its place before the request was signed
     in_place_of: "Exchange | None" = None  # an earlier request with the same number, which may execute instead
     withdrawn_for: str = ""  # why f+1 replicas refused that request
     attempts: int = 0

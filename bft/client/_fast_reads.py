@@ -7,11 +7,12 @@ import asyncio
 import math
 import secrets
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Final, NamedTuple, Protocol
 
 from bft.client._deadline_timer import DeadlineTimer
+from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
 from bft.codec import Query, QueryAnswer, encode_frame
 from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
@@ -60,9 +61,10 @@ class _Attempt(NamedTuple):
 class _Flight:
     """Reads that were sent together.  Times are the event loop's."""
 
-    __slots__ = ("collector", "due", "nonces", "reads", "sent_at")
+    __slots__ = ("collector", "due", "nonces", "reads", "seen", "sent_at")
 
-    def __init__(self, reads: list[_Read], collector: ReadCollector, now: float) -> None:
+    def __init__(self, reads: list[_Read], collector: ReadCollector, seen: Seq, now: float) -> None:
+        self.seen = seen  # by the client, before the collector's first answer was asked for
         self.reads = reads
         self.collector = collector
         self.sent_at = now
@@ -81,7 +83,12 @@ class FastReader:
     client begins with a random replica, which spreads the load.
     """
 
-    def __init__(self, quorums: Quorums, connections: _Connections) -> None:
+    def __init__(
+        self, quorums: Quorums, connections: _Connections, seen: LatestSeen, on_rolled_back: Callable[[Seq, Seq], None]
+    ) -> None:
+        """`on_rolled_back` gets the batch that the client has seen, and the one at which a quorum stands."""
+        self._seen = seen
+        self._on_rolled_back = on_rolled_back
         self._quorums = quorums
         self._connections = connections
         self._nonces = count(1)
@@ -119,7 +126,13 @@ class FastReader:
         attempt.answered.add(replica)
         flight = attempt.flight
         decided = flight.collector.add(replica, answer.seq, answer.results, attempt.places)
-        if (floor := flight.collector.floor) is not None:
+        floor = flight.collector.floor
+        if floor is not None and floor < flight.seen:
+            self._on_rolled_back(flight.seen, floor)
+            self.give_up_all()
+            return
+        if floor is not None and decided:
+            self._seen.on_accepted(floor)
             for place, result in decided:
                 if not (agreed := flight.reads[place].agreed).done():
                     agreed.set_result(Agreed(result, floor))
@@ -171,14 +184,16 @@ class FastReader:
                     reads.append(read)
                     size += len(read.operation)
             if reads:
-                self._begin(reads, floor=None)
+                self._begin(reads, floor=None, seen=self._seen.seq)
 
-    def _begin(self, reads: list[_Read], *, floor: Seq | None) -> None:
+    def _begin(self, reads: list[_Read], *, floor: Seq | None, seen: Seq) -> None:
         now = asyncio.get_running_loop().time()
         if now < self._paused_until:
             self._give_up(reads)
         else:
-            self._flights.append(flight := _Flight(reads, ReadCollector(self._quorums, len(reads), floor=floor), now))
+            self._flights.append(
+                flight := _Flight(reads, ReadCollector(self._quorums, len(reads), floor=floor), seen, now)
+            )
             self._ask(flight)
 
     def _ask(self, flight: _Flight) -> None:
@@ -231,7 +246,7 @@ class FastReader:
         if not flight.undecided:  # the callers have left
             self._end(flight)
         elif not collector.is_disputed:
-            self._begin(self._end(flight), floor=collector.floor)
+            self._begin(self._end(flight), floor=collector.floor, seen=flight.seen)
         elif len(flight.nonces) < ATTEMPTS_MAX:
             self._ask(flight)
         else:

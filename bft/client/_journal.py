@@ -5,32 +5,42 @@
 3. The head has the length and the hash of each record.
 
 A replica that lies or is silent is not asked again until the next survey.  The replicas take turns by the time that
-their answers have cost, so a slow replica gets no more than its share of the reader's time.  A part of the journal
-counts as missing only after every replica was asked for it.
+their answers have cost, so a slow replica gets no more than its share of the reader's time, and one that takes
+longer than a turn for one answer or record is left at once.  A part of the journal counts as missing only after every
+replica was asked for it.
 """
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+from functools import partial
 from hashlib import sha256
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from bft.client._admin_connection import AccessDenied, BadResponse
 from bft.client._errors import JournalGap, NotAuthorised, by_reason
+from bft.client._journal_download import Download, Window
 from bft.client._journal_sources import JournalSource, JournalSources
 from bft.client._stragglers import wait_for_answers
 from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
-from bft.errors import NoQuorum, VerificationFailed
-from bft.journal.segments import CHUNK_BYTES, Head
+from bft.errors import NoQuorum, RolledBack, VerificationFailed
+from bft.journal.entries import JournalEntry
+from bft.journal.hashes import Run, unit_of
+from bft.journal.segments import Head
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch, verify_checkpoint
 from bft.proofs.journal_roots import ProvenRoot, compare
 from bft.protocol.messages import Seq
+from bft_crypto.merkle import Edge
 
 POLL_S: Final = 1.0  # between two surveys of a reader that follows the journal
-_TURN_S: Final = 1.0
+_TURN_S: Final = 1.0  # doubles if every replica is late, because then the reader's own link is slow
+_LATENESS_TURNS: Final = 10  # that a replica pays for being late
+_LEAD_TURNS: Final = 4  # by which a replica's time may exceed the others' within a segment
+_HALF_LIFE_S: Final = 60.0  # of those times, so that no replica saves up for a long delay
 
 T = TypeVar("T")
 
@@ -46,6 +56,7 @@ class _Replica:
     has_answered: bool = False  # that survey
     failure: BadResponse | None = None  # since that survey
     spent_s: float = 0.0
+    window: Window = field(default_factory=Window)
 
 
 class ProvenHead(NamedTuple):
@@ -67,6 +78,8 @@ class JournalReader:
         self.epochs = epochs
         self.sources: Final = sources
         self._replicas = [_Replica(source) for source in sources.of(epochs.current)]
+        self._turn_s = _TURN_S
+        self._surveyed_at = time.monotonic()
 
     async def aclose(self) -> None:
         for replica in self._replicas:
@@ -113,9 +126,13 @@ class JournalReader:
             compare(one, *checkpoints)
 
     async def _ask_all(self) -> None:
-        for replica in self._replicas:  # half of the time is forgotten, so that no replica saves up for a long delay
+        now = time.monotonic()
+        remembered = 0.5 ** ((now - self._surveyed_at) / _HALF_LIFE_S)
+        self._surveyed_at = now
+        self._turn_s = max(_TURN_S, self._turn_s * remembered)
+        for replica in self._replicas:
             replica.signed, replica.has_answered, replica.failure = None, False, None
-            replica.spent_s /= 2
+            replica.spent_s *= remembered
         asking = [asyncio.create_task(self._ask_for_note(replica)) for replica in self._replicas]
         await wait_for_answers(asking, lambda: self.answered >= self._quorums.quorum)
 
@@ -136,6 +153,40 @@ class JournalReader:
             raise VerificationFailed(f"shows a checkpoint of epoch {checkpoint.config.epoch}, which has ended")
         return checkpoint
 
+    async def require_reached(self, seen: Seq) -> None:
+        """Raises RolledBack if a quorum of the present replicas is behind a checkpoint that the reader has seen.
+
+        Older checkpoints in the survey prove nothing, because a replica that has just started shows those too.  The
+        states that answer fast reads do: see `bft.client.protocol.latest_seen`.
+        """
+        quorum = self._quorums.quorum
+        doubtful = [
+            each for each in self._replicas if each.has_answered and (each.signed is None or each.signed.size < seen)
+        ]
+        if not (seen and self.sources.are_present and len(doubtful) >= quorum):
+            return
+        executed: list[Seq] = []
+
+        async def ask(replica: _Replica) -> None:
+            with suppress(BadResponse):
+                executed.append(await replica.source.executed())
+
+        await wait_for_answers([asyncio.create_task(ask(each)) for each in doubtful], lambda: len(executed) >= quorum)
+        if len(executed) >= quorum and (found := sorted(executed)[quorum - 1]) < seen:
+            raise RolledBack(seen=seen, found=found)
+
+    async def report(self, size: int) -> None:
+        """Tell the replicas how far an archive has come."""
+        told: list[_Replica] = []
+
+        async def tell(replica: _Replica) -> None:
+            with suppress(BadResponse):
+                await replica.source.report(size)
+            told.append(replica)
+
+        telling = [asyncio.create_task(tell(each)) for each in self._replicas if each.has_answered]
+        await wait_for_answers(telling, lambda: len(told) >= len(telling) - self._quorums.f)
+
     def _check_access(self) -> None:
         denials = {each.source.id: str(each.failure) for each in self._replicas if type(each.failure) is AccessDenied}
         if len(denials) >= self._quorums.weak:
@@ -151,15 +202,55 @@ class JournalReader:
         The proof leads to one of the `known` roots, to the highest checkpoint, or to the sender's own: a replica
         proves nothing against a tree that it has not reached.
         """
-        roots, earliest = [*known, *self.checkpoints[:1]], None
-        for replica in self._in_turn():
-            found = await self._head_from(replica, seq, [*roots, *filter(None, [replica.signed])])
-            if found is not None and found.head.first <= seq:
-                return found
-            if found is not None and (earliest is None or found.head.first < earliest.head.first):
-                earliest = found
+        roots = [*known, *self.checkpoints[:1]]
+
+        def ask(replica: _Replica) -> Coroutine[Any, Any, ProvenHead | None]:
+            return self._head_from(replica, seq, [*roots, *filter(None, [replica.signed])])
+
+        earliest = None
+        async with aclosing(self._answers(ask)) as answers:
+            async for found in answers:
+                if found.head.first <= seq:
+                    return found
+                if earliest is None or found.head.first < earliest.head.first:
+                    earliest = found
         self._check_access()
         return earliest
+
+    async def hashes(self, end: Edge) -> Run | None:
+        """The last hashes of a trusted tree; None if no replica has them."""
+        async with aclosing(self._answers(partial(self._hashes_from, end=end))) as answers:
+            return await anext(answers, None)
+
+    async def _answers(self, ask: Callable[[_Replica], Coroutine[Any, Any, T | None]]) -> AsyncGenerator[T, None]:
+        """Ask the next replica once the last one has answered or its turn is over.  A late answer counts too."""
+        waiting = self._in_turn()
+        running: set[asyncio.Task[T | None]] = set()
+        try:
+            while waiting or running:
+                if waiting:
+                    running.add(asyncio.create_task(ask(waiting.pop(0))))
+                timeout = self._turn_s if waiting else None
+                done, running = await asyncio.wait(running, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+                for answer in [task.result() for task in done]:
+                    if answer is not None:
+                        yield answer
+        finally:
+            for task in running:
+                task.cancel()
+            await asyncio.gather(*running, return_exceptions=True)
+
+    async def _hashes_from(self, replica: _Replica, end: Edge) -> Run | None:
+        """A wrong run is no proof of a lie, because a replica sends its file unchecked."""
+        try:
+            encoded = await self._timed(replica, replica.source.hashes(end.size))
+            run = Run.decode(encoded, unit_of(self.epochs.current.parameters.checkpoint_interval))
+        except BadResponse as error:
+            replica.failure = error
+            return None
+        except ValueError:
+            return None
+        return run if run.after == end else None
 
     async def _head_from(self, replica: _Replica, seq: Seq, roots: list[ProvenRoot]) -> ProvenHead | None:
         interval, failure = self.epochs.current.parameters.checkpoint_interval, None
@@ -174,7 +265,7 @@ class JournalReader:
                     return ProvenHead(head, root.back_to(head.after.size, head.after.root, proof), replica)
             except (ValueError, VerificationFailed):  # its own checkpoint may yet show that it has another history
                 failure = BadResponse("sent entries that are not in the signed journal")
-        replica.failure = failure
+        replica.failure = failure or replica.failure
         return None
 
     async def records(self, proven: ProvenHead) -> AsyncGenerator[bytes, None]:
@@ -182,41 +273,59 @@ class JournalReader:
 
         All bytes of a record come from one replica, so a wrong record is that replica's fault.
         """
+        entries = proven.head.entries
+        end = sum([entry.record_bytes for entry in entries])
         lacking: list[_Replica] = []
-        sender, offset, rest = None, 0, bytearray()  # `rest` is from `sender`, and begins at `offset`
-        total = sum([entry.record_bytes for entry in proven.head.entries])
-        for entry in proven.head.entries:
-            while True:
-                if sender is None or len(rest) < entry.record_bytes:
-                    replica = next((each for each in self._in_turn() if each not in lacking), None)
-                    if replica is None:
-                        proven.sender.failure = proven.sender.failure or BadResponse("has entries without records")
-                        raise NotServed
-                    sender, rest = replica, rest if replica is sender else bytearray()
-                    if not await self._fill(sender, rest, entry.record_bytes, (proven.head.first, offset, total)):
-                        lacking.append(sender)
-                        continue
-                if sha256(record := bytes(rest[: entry.record_bytes])).digest() == entry.record:
-                    break
-                sender.failure, sender = BadResponse("sent a record that is not in the signed journal"), None
-            del rest[: entry.record_bytes]
-            offset += entry.record_bytes
-            yield record
+        late: list[_Replica] = []
+        done = offset = 0
+        while done < len(entries):
+            able = [each for each in self._in_turn() if each not in lacking]
+            if not able:
+                proven.sender.failure = proven.sender.failure or BadResponse("has entries without records")
+                raise NotServed
+            if all(each in late for each in able):
+                self._turn_s *= 2
+                late.clear()
+            replica = next(each for each in able if each not in late)
+            others = [each for each in able if each is not replica]
+            async with aclosing(Download(replica.source, replica.window, proven.head.first, offset, end)) as download:
+                for entry in entries[done:]:
+                    try:
+                        record = await self._record(replica, download, entry, may_leave=bool(others))
+                    except TimeoutError:
+                        late.append(replica)
+                        replica.spent_s += _LATENESS_TURNS * self._turn_s
+                        await replica.source.close()  # otherwise its answers would go on taking the link
+                        break
+                    if record is None:
+                        lacking.append(replica)
+                        break
+                    done += 1
+                    offset += entry.record_bytes
+                    late.clear()
+                    yield record
+                    if any(
+                        replica.spent_s > each.spent_s + _LEAD_TURNS * self._turn_s
+                        for each in others
+                        if each.has_answered
+                    ):
+                        break
 
-    async def _fill(self, replica: _Replica, data: bytearray, length: int, place: tuple[Seq, int, int]) -> bool:
-        """Extend `data` to at least `length` bytes.  `place`: the segment, where `data` begins, and where all ends."""
-        first, offset, total = place
-        while len(data) < length:
-            try:
-                chunk = await self._timed(replica, replica.source.chunk(first, offset + len(data)))
-            except BadResponse as error:
-                replica.failure = error
-                return False
-            if len(chunk) != min(CHUNK_BYTES, total - offset - len(data)):  # a trickle would never end
-                replica.failure = BadResponse("sent a part of the wrong length") if chunk else None
-                return False
-            data += chunk
-        return True
+    async def _record(
+        self, replica: _Replica, download: Download, entry: JournalEntry, *, may_leave: bool
+    ) -> bytes | None:
+        """None if the replica does not give the record.  Raises TimeoutError if it is late and `may_leave`."""
+        is_timed = may_leave and not download.has(entry.record_bytes)
+        try:
+            async with asyncio.timeout(self._turn_s if is_timed else None):
+                record = await self._timed(replica, download.read(entry.record_bytes))
+        except BadResponse as error:
+            replica.failure = error
+            return None
+        if record is not None and sha256(record).digest() != entry.record:
+            replica.failure = BadResponse("sent a record that is not in the signed journal")
+            return None
+        return record
 
     def _in_turn(self) -> list[_Replica]:
         working = [replica for replica in self._replicas if replica.failure is None]
@@ -240,6 +349,7 @@ async def journal_batches(
     while True:
         check()
         await reader.survey()
+        await reader.require_reached(0 if reached is None else reached.size)
         signed = max([0, *[each.size for each in reader.checkpoints]])
         until = signed if follow or until is None else until
         found = None
@@ -250,13 +360,14 @@ async def journal_batches(
                 compare(reached, found.before)
             entries = iter(enumerate(found.head.entries, found.head.first))
             try:
-                async for record in reader.records(found):
-                    check()
-                    number, entry = next(entries)
-                    if number >= seq:
-                        validate_entry(entry, number, reader.epochs)
-                        yield verify_batch(entry, record, reader.epochs)
-                        since, is_second_try = number + 1, False
+                async with aclosing(reader.records(found)) as records:
+                    async for record in records:
+                        check()
+                        number, entry = next(entries)
+                        if number >= seq:
+                            validate_entry(entry, number, reader.epochs)
+                            yield verify_batch(entry, record, reader.epochs)
+                            since, is_second_try = number + 1, False
             except NotServed:  # the head's sender has lost its turn, and the others may have a later segment
                 continue
             reached = found.proof

@@ -2,20 +2,25 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 
-from bft.client._admin_connection import AdminConnection, BadResponse, connected
+from bft.client._admin_connection import AdminConnection, BadResponse, TooOld
 from bft.client._discovery import discover
 from bft.client.identity import ClientIdentity
 from bft.codec import (
+    ArchiveReport,
     AskJournal,
     Entries,
     FetchEntries,
+    FetchHashes,
     FetchRecords,
     FrameMessage,
+    Hashes,
     JournalNote,
     Limits,
+    Query,
+    QueryAnswer,
     Records,
     decode_body,
 )
@@ -24,14 +29,19 @@ from bft.errors import InvalidMessage
 from bft.net.tcp import explain
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import ReplicaId, Seq
+from bft.service.declarations import DECLARATIONS
 
 ANSWER_S: Final = 10.0  # with the time to connect
+_UNANSWERED_MAX: Final = 128  # questions on one connection, including those that were cancelled
 
 T = TypeVar("T")
 
 
 class JournalSource(Protocol):
-    """One replica, which may answer anything.  Each question raises BadResponse if there is no answer."""
+    """One replica, which may answer anything.  Each question raises BadResponse if there is no answer.
+
+    Several questions may be outstanding, and any of them may be cancelled.
+    """
 
     @property
     def id(self) -> ReplicaId: ...
@@ -48,7 +58,21 @@ class JournalSource(Protocol):
         """As RECORDS."""
         ...
 
-    async def close(self) -> None: ...
+    async def hashes(self, size: int) -> bytes:
+        """As HASHES."""
+        ...
+
+    async def executed(self) -> Seq:
+        """The last batch of the state from which the replica would answer a fast read."""
+        ...
+
+    async def report(self, size: int) -> None:
+        """Send ARCHIVED."""
+        ...
+
+    async def close(self) -> None:
+        """Give up the outstanding questions.  Others may follow."""
+        ...
 
 
 class JournalSources(Protocol):
@@ -85,14 +109,14 @@ class PresentReplicas:
 
 
 class _Remote:
-    """A replica's client port.  A question that fails or is cancelled ends the connection, so no answer comes late."""
+    """A replica's client port.  A question that fails ends the connection."""
 
     def __init__(self, config: ClusterConfig, replica: ReplicaId, identity: Callable[[], ClientIdentity]) -> None:
         self.id: Final = replica
         self._config = config
         self._limits = Limits.of(config.parameters)
         self._identity = identity
-        self._open = AsyncExitStack()
+        self._dialling = asyncio.Lock()
         self._connection: AdminConnection | None = None
 
     async def note(self) -> bytes:
@@ -105,30 +129,67 @@ class _Remote:
     async def chunk(self, first: Seq, offset: int) -> bytes:
         return (await self._ask(FetchRecords(first, offset), Records)).data
 
+    async def hashes(self, size: int) -> bytes:
+        with suppress(TooOld):
+            return (await self._ask(FetchHashes(size), Hashes)).run
+        return b""
+
+    async def executed(self) -> Seq:
+        """On a connection of its own, because a query may wait, or get no answer at all."""
+        other = _Remote(self._config, self.id, self._identity)
+        try:
+            return (await other._ask(Query(0, (DECLARATIONS,), in_full=False), QueryAnswer)).seq
+        finally:
+            await other.close()
+
+    async def report(self, size: int) -> None:
+        with suppress(TooOld):
+            await self._ask(ArchiveReport(0, size), JournalNote)
+
     async def close(self) -> None:
-        self._connection = None
-        await self._open.aclose()
+        self._drop(self._connection)
+
+    def _drop(self, connection: AdminConnection | None) -> None:
+        if connection is not None:
+            connection.connection.close()
+        if connection is self._connection:
+            self._connection = None
 
     async def _ask(self, question: FrameMessage, expected: type[T]) -> T:
         try:
             async with asyncio.timeout(ANSWER_S):
                 answer = decode_body(*await self._exchange(question), self._limits).unverified
         except TimeoutError:
+            await self.close()
             raise BadResponse("too slow") from None
         except (OSError, ValueError, InvalidMessage) as error:  # the resolver raises UnicodeError for some hosts
+            await self.close()
             raise BadResponse(explain(error)) from error
         if not isinstance(answer, expected):
+            await self.close()
             raise BadResponse("answered something else")
         return answer
 
     async def _exchange(self, question: FrameMessage) -> tuple[int, bytes]:
-        try:
-            if self._connection is not None:
-                with suppress(BadResponse):  # the replica may have closed an idle connection, or restarted
-                    return await self._connection.ask(question)
-                await self.close()
-            self._connection = await self._open.enter_async_context(connected(self._config, self.id, self._identity()))
-            return await self._connection.ask(question)
-        except BaseException:
+        if self._connection is not None and len(self._connection.unanswered) >= _UNANSWERED_MAX:
             await self.close()
-            raise
+        may_be_stale = self._connection is not None  # the replica may have closed an idle connection, or restarted
+        while True:
+            connection = await self._connected()
+            try:
+                return await connection.ask(question)
+            except TooOld:
+                raise
+            except BadResponse:
+                self._drop(connection)
+                if not may_be_stale:
+                    raise
+            may_be_stale = False
+
+    async def _connected(self) -> AdminConnection:
+        async with self._dialling:
+            if self._connection is None:
+                connection = AdminConnection(self._config, self._identity())
+                await connection.dial(self._config.replicas[self.id])
+                self._connection = connection
+            return self._connection

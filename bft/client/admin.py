@@ -13,7 +13,7 @@ import msgspec.json
 from bft.client._admin_connection import AccessDenied, BadResponse, ask_for_json, connected, inspect
 from bft.client._client import Client
 from bft.client._discovery import discover
-from bft.client._journal import POLL_S, JournalReader, NotServed
+from bft.client._journal import POLL_S, JournalReader, NotServed, ProvenHead
 from bft.client._journal_sources import JournalSources, PresentReplicas
 from bft.client._receipts import Prover, WithReceipt
 from bft.client._result import Result
@@ -39,6 +39,7 @@ __all__ = [
     "NoRight",
     "NotServed",
     "PresentReplicas",
+    "ProvenHead",
     "StateReader",
     "ask_for_json",
     "connected",

@@ -6,6 +6,7 @@ from bft.codec.limits import Limits
 from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
 from bft.codec.transport_messages import (
+    ArchiveReport,
     AskEventReceipt,
     AskJournal,
     AskReady,
@@ -15,7 +16,9 @@ from bft.codec.transport_messages import (
     EpochProofs,
     Examine,
     FetchEntries,
+    FetchHashes,
     FetchRecords,
+    Hashes,
     Heartbeat,
     Hello,
     Inspect,
@@ -41,6 +44,7 @@ from bft.codec.wire import MessageType
 __all__ = [
     "FIRST_WIRE_VERSION",
     "WIRE_VERSIONS",
+    "ArchiveReport",
     "AskEventReceipt",
     "AskJournal",
     "AskReady",
@@ -52,9 +56,11 @@ __all__ = [
     "EpochProofs",
     "Examine",
     "FetchEntries",
+    "FetchHashes",
     "FetchRecords",
     "FrameMessage",
     "FrameSplitter",
+    "Hashes",
     "Heartbeat",
     "Hello",
     "Inspect",

@@ -21,6 +21,7 @@ from bft.codec.sizes import (
 )
 from bft.codec.wire import MessageType
 from bft.errors import InvalidMessage
+from bft.journal.hashes import RUN_BYTES_MAX
 from bft.journal.notes import NOTE_BYTES_MAX
 from bft.journal.segments import CHUNK_BYTES, head_bytes_max
 from bft.protocol.messages import (
@@ -228,6 +229,13 @@ class AskJournal(Flat, frozen=True):
     nonce: int
 
 
+@flat(MessageType.ARCHIVED, Channel.CLIENT)
+class ArchiveReport(AskJournal, frozen=True):
+    """ARCHIVED: an ASK_JOURNAL with which an archive tells how far it has come, for the replica's status."""
+
+    size: int
+
+
 @flat(MessageType.JOURNAL_NOTE, Channel.SDK)
 class JournalNote(Flat, frozen=True):
     """JOURNAL_NOTE: answers ASK_JOURNAL by a note with the lines of f + 1 replicas; empty if the sender has none."""
@@ -269,6 +277,21 @@ class Records(Flat, frozen=True):
     first: int
     offset: int
     data: Annotated[bytes, at_most(CHUNK_BYTES)]
+
+
+@flat(MessageType.FETCH_HASHES, Channel.PEER | Channel.CLIENT)
+class FetchHashes(Flat, frozen=True):
+    """FETCH_HASHES: asks for the last hashes of the tree of `size` batches; see `bft.journal.hashes`."""
+
+    size: int
+
+
+@flat(MessageType.HASHES, Channel.PEER | Channel.SDK)
+class Hashes(Flat, frozen=True):
+    """HASHES: answers FETCH_HASHES by a run that ends at `size`; empty if the sender has none."""
+
+    size: int
+    run: Annotated[bytes, at_most(RUN_BYTES_MAX)]
 
 
 # --- receipts afterwards

@@ -18,7 +18,12 @@ WIRE_VERSIONS: Final = (11, 10)  # that this code speaks, the newest first; 11 i
 UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor release at a time"
 
 # Each type that release 0.1 does not have, with its wire version.
-_LATER_TYPES: Final[dict[int, int]] = {MessageType.COMPLAINT: 11}
+_LATER_TYPES: Final[dict[int, int]] = {
+    MessageType.COMPLAINT: 11,
+    MessageType.FETCH_HASHES: 11,
+    MessageType.HASHES: 11,
+    MessageType.ARCHIVED: 11,
+}
 INTRODUCED_IN: Final[dict[int, int]] = dict.fromkeys(MessageType, FIRST_WIRE_VERSION) | _LATER_TYPES
 
 

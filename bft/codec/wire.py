@@ -66,6 +66,9 @@ class MessageType(IntEnum):
     ASK_RECEIPT = 71
     ASK_EVENT_RECEIPT = 72
     RECEIPT = 73
+    FETCH_HASHES = 74
+    HASHES = 75
+    ARCHIVED = 76
 
 
 def natural(value: Any, name: str) -> int:

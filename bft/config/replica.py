@@ -11,6 +11,7 @@
     listen_admin = "127.0.0.1:7300"
     durability = "fsync"               # "os": survives a crash of the process only; "memory": survives nothing
     journal_size = "4 GiB"             # the replica keeps so much of the journal at most; "0 B": nothing
+    journal_minutes = 5                # tenants are throttled so that journal_size lasts so long; 0: never
     log_level = "info"                 # debug, info, warning, error
     timeout_min_ms = 20000             # this replica waits at least so long for a primary
     joins = true                       # the replica is not in cluster.toml, and waits to be added
@@ -33,12 +34,14 @@ from bft.config.addresses import Address
 from bft.config.cluster import ClusterConfig
 from bft.config.policy import size_text
 from bft.config.table import Table, read_toml
+from bft.protocol.parameters import MS, SECOND, Parameters
 
 FILE_NAME: Final = "replica.toml"
 FIRST_START: Final = "first-start"
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _TIMEOUT_MAX_MS: Final = 3_600_000
 _JOURNAL_BYTES: Final = 4 << 30  # about twice a segment of batches at the default `batch_cost_max`
+_JOURNAL_MINUTES: Final = 5
 _PREFIX: Final = "BFT_"
 _KEYS: Final = (
     "id",
@@ -52,6 +55,7 @@ _KEYS: Final = (
     "listen_admin",
     "durability",
     "journal_size",
+    "journal_minutes",
     "log_level",
     "timeout_min_ms",
     "joins",
@@ -84,9 +88,20 @@ class ReplicaConfig:
     first_start: Path  # marks a replica that never ran
     durability: Durability = Durability.FSYNC
     journal_bytes_max: int = _JOURNAL_BYTES
+    journal_minutes: int = _JOURNAL_MINUTES
     log_level: str = "info"
     timeout_min_ms: int = 0
     joins: bool = False
+
+    @property
+    def own_parameters(self) -> Parameters:
+        """The cluster's parameters, with those that each replica sets for itself."""
+        return replace(
+            self.cluster.parameters,
+            timeout_min_ns=self.timeout_min_ms * MS,
+            journal_bytes_max=0 if self.durability is Durability.MEMORY else self.journal_bytes_max,
+            journal_lasts_ns=self.journal_minutes * 60 * SECOND,
+        )
 
     def in_epoch(self, cluster: ClusterConfig, key: bytes) -> Self:
         """The configuration of the replica with this public key in another epoch."""
@@ -127,6 +142,7 @@ class ReplicaConfig:
             listen_admin=table.address("listen_admin", entry.admin if entry else None),
             durability=Durability(table.choice("durability", tuple(Durability), Durability.FSYNC)),
             journal_bytes_max=table.size("journal_size", size_text(_JOURNAL_BYTES)),
+            journal_minutes=table.integer("journal_minutes", _JOURNAL_MINUTES),
             log_level=table.choice("log_level", LOG_LEVELS, "info"),
             timeout_min_ms=timeout_min_ms,
             joins=joins,

@@ -29,7 +29,7 @@ def _unit_of(name: str) -> int:
 _NAMES: Final = {
     _key_of(field.name): field.name
     for field in fields(Parameters)
-    if field.name not in ("n", "begins", "timeout_min_ns", "thresholds")
+    if field.name not in ("n", "begins", "timeout_min_ns", "journal_bytes_max", "journal_lasts_ns", "thresholds")
 }
 #: The keys of `[protocol]`, and the values that a cluster can be founded with.
 PROTOCOL: Final = TIMEOUTS | {

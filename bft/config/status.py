@@ -7,11 +7,13 @@ from typing import Annotated, Final, NotRequired, TypeAlias, TypedDict
 
 from msgspec import Meta
 
+from bft.journal.archived import ARCHIVES_MAX
 from bft.protocol.samples import SAMPLES_MAX, Sample
 from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX
 
 CERTIFICATES_MAX: Final = 16  # of a member
 DECLARED_MAX: Final = 200  # operations, and likewise tables
+THROTTLED_MAX: Final = 16
 _QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
 _NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no blanks, so that a faulty replica cannot pass a sentence off as a name
 
@@ -181,6 +183,23 @@ class JournalExtent(TypedDict):
     failure: str
 
 
+class ArchiveLag(TypedDict):
+    """An archive's latest report."""
+
+    name: ClientName
+    size: int
+    time: float
+    lag_bytes: int  # of the replica's segments after `size`
+
+
+class JournalRisks(TypedDict):
+    """What may cost history."""
+
+    archives: Annotated[list[ArchiveLag], Meta(max_length=ARCHIVES_MAX)]
+    throttled: Annotated[list[ClientName], Meta(max_length=THROTTLED_MAX)]  # tenants that have added too much
+    has_all_hashes: bool
+
+
 class ProcessIdentity(TypedDict):
     """The process that answers."""
 
@@ -230,6 +249,7 @@ class EssentialStatus(TypedDict):
     disk: Counters
     defragmentation: Defragmenting
     journal: JournalExtent
+    journal_risks: JournalRisks | None
     snapshot_seq: int
     phase_us: Counters
     history: Annotated[list[Sample], Meta(max_length=SAMPLES_MAX)]

@@ -77,6 +77,8 @@ class BatchOutcomes(Struct, frozen=True):
     disk_costs: tuple[tuple[Authenticated[Request], DiskCost], ...] = ()  # if asked for; of new requests in a session
     # What the clients of queries get in place of their `outcomes`; None: nothing, until the client asks again.
     answers: Mapping[RequestId, Outcome | None] = {}
+    journal_bytes: int = 0  # of the batch's entry and record
+    event_bytes: Mapping[int, int] = {}  # of that, by the place in the batch of the request that emitted them
 
 
 class Executor(Protocol):

@@ -91,6 +91,7 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import MS, Parameters
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import TRANSIENT_BYTES, DiskGuard, DiskUse
+from bft.scheduling.journal_guard import JournalGuard
 
 _AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits while the clock stands still is not looked at more often
 _DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
@@ -1049,6 +1050,11 @@ class Replica:
     def disk(self) -> DiskGuard:
         """How much space the disks have."""
         return self._pending.disk
+
+    @property
+    def journal_guard(self) -> JournalGuard:
+        """Which tenants have added too much to the journal."""
+        return self._pending.journal
 
     @property
     def id(self) -> ReplicaId:

@@ -20,7 +20,7 @@ from bft.governance.admin_commands import AdminCommands
 from bft.governance.ports import CertifiedClient, MemberKeys
 from bft.governance.roll_call import BatchTime, Spans
 from bft.governance.settings import with_timeouts
-from bft.journal.tree import JournalTree
+from bft.journal.tree import JournalTree, bytes_by_request
 from bft.protocol.messages import (
     EARLY_RESULT_BYTES_MAX,
     NO_OP,
@@ -47,6 +47,7 @@ from bft.service.typed import queries_among
 from bft.state.system_records import SystemRecord
 
 _REFUSAL_BYTES = 100  # about the result of an admin command that is refused
+_READS = RequestKind.REGISTER, RequestKind.OFFSET, RequestKind.QUERY  # all that a client sends which only reads
 
 _Tally = tuple[int, int, int]  # see `Store.tally`
 
@@ -129,8 +130,14 @@ class BatchExecutor:
         if tracer:
             tracer.end_batch(seq, batch.digest)
         times_ns = self.wall_ns, self.time_ns
-        self.journal.append(
-            seq, batch, outcomes, events, times_ns=times_ns, next_offset=self.state.position.next_offset
+        journal_bytes = self.journal.append(
+            seq,
+            batch,
+            outcomes,
+            events,
+            times_ns=times_ns,
+            next_offset=self.state.position.next_offset,
+            quiet_kinds=() if self.state.in_force.rules.records_queries else _READS,
         )
         if self.sessions.recorded_bytes > RECORDED_BYTES_MAX:
             self._flush()
@@ -141,7 +148,15 @@ class BatchExecutor:
         executed = tuple(compress(batch.requests, outcomes))
         answers = self._answer_queries(queries, surpluses) if queries else {}
         return BatchOutcomes(
-            executed, (*filter(None, outcomes),), (*surpluses,), operations, convicted, disk_costs, answers
+            executed,
+            (*filter(None, outcomes),),
+            (*surpluses,),
+            operations,
+            convicted,
+            disk_costs,
+            answers,
+            journal_bytes,
+            bytes_by_request(events),
         )
 
     def _first_run(self, request: Request) -> tuple[Sequence[bytes], bool]:

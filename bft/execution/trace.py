@@ -13,6 +13,7 @@ from bft.protocol.messages import Authenticated, Outcome, Request, Seq
 
 Write: TypeAlias = tuple[bytes, tuple[bytes, int] | tuple[None, None]]  # a key of the tree; its value and size
 OPERATION_BYTES: Final = 100
+ALIAS: Final = b"?"  # no key of the tree begins so, only what stands for a key in the doctor's questions
 _DIGEST_BYTES: Final = 8
 _LISTED_BYTES_MAX: Final = 64 << 10  # of the keys of one batch
 _KEY_OVERHEAD_BYTES: Final = 8

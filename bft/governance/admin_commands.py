@@ -30,6 +30,7 @@ from bft.rules.prices import Prices
 from bft.rules.refusals import RefusalKind
 from bft.service import ApplicationError
 from bft.service.results import encode_ok, encode_refusal
+from bft.state.system_records import SystemRecord
 from bft_crypto.names import member_of
 
 
@@ -180,12 +181,19 @@ class AdminCommands:
             case CommandKind.SETTINGS:
                 validated_change(proposal.command, self._state.limit_bounds)
             case CommandKind.MEMBERS:
-                if error := self._member_keys.change_error(proposal.command, proposal.proposer):
-                    raise error
+                self._validate_change(proposal)
             case CommandKind.REVOKE | CommandKind.RESTORE:
                 raise _invalid_command()
             case _:
                 assert_never(proposal.kind)
+
+    def _validate_change(self, proposal: PendingCommand) -> None:
+        if error := self._member_keys.change_error(proposal.command, proposal.proposer):
+            raise error
+        if self._state.rules.refuses_inherited_keys:  # the epochs know only the keys retired since the last restore
+            member, keys = self._member_keys.offered_keys(proposal.command)
+            if any(self._state.records.get(SystemRecord.RETIRED_KEY, key) for key in keys):
+                raise RefusalKind.PUBLIC_KEY_RETIRED.error(member=member)
 
     def _count_approvals(self, proposal: PendingCommand, at: BatchTime) -> None:
         if proposal.roll_call is not None or len(proposal.approvals) < self._member_keys.threshold:

@@ -1,6 +1,6 @@
 """Everything that governance asks of the members' keys and of the replicated state.  Both ports are pure."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from bft.bounds import Bounds
@@ -64,6 +64,10 @@ class MemberKeys(Protocol):
 
     def change_error(self, command: bytes, proposer: str) -> ApplicationError | None:
         """The refusal if ``command`` is not a change of the members that the member can propose."""
+        ...
+
+    def offered_keys(self, command: bytes) -> tuple[str, Sequence[bytes]]:
+        """The member on the card of a valid change of the members, and the card's keys; none without a card."""
         ...
 
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:

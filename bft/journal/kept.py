@@ -8,13 +8,17 @@ Unproven segments survive a restart.  A state transfer cuts the WAL before the f
 replicas that executed a segment may all have been overtaken by one.
 
 The journal has the lowest priority: an error of the disk or a lack of space costs segments, and nothing more.
+Of a segment that is gone, or was never kept, only the hashes in `bft.journal.hashes` remain.
 """
 
-from bisect import bisect_left
-from collections.abc import Collection, Iterator, Mapping
+import errno
+from bisect import bisect_left, bisect_right
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import accumulate
 from typing import Final, NamedTuple, Protocol
 
+from bft.journal.hashes import HashFile, HashTree, Run
 from bft.journal.records import RecordsCheck
 from bft.journal.segments import Head, NotKept, SegmentFiles, Segments
 from bft.protocol.messages import Digest, Seq
@@ -22,6 +26,7 @@ from bft.scheduling.disk_guard import DiskUse
 from bft_crypto.merkle import Edge
 
 HEADROOM_BYTES: Final = 256 << 20  # stay free, besides the room for a copy of the state
+HEADROOM_FILES: Final = 256  # likewise the inodes
 _BLOCK_BYTES: Final = 4096  # a file takes whole blocks
 _UNPROVEN_MAX: Final = 4  # segments
 _REMOVED_AT_ONCE: Final = 32  # so that a smaller limit does not hold up a round
@@ -42,6 +47,11 @@ class JournalFiles(SegmentFiles, Protocol):
 
     @property
     def unproven(self) -> Mapping[Seq, UnprovenSegment]: ...
+
+    @property
+    def hashes(self) -> HashFile:
+        """A write is durable before the state's next commit."""
+        ...
 
     def append(self, first: Seq, data: bytes) -> None:
         """Add to an open segment, or begin one.  Raises OSError."""
@@ -75,6 +85,14 @@ class JournalFiles(SegmentFiles, Protocol):
         """Keep the latest journal checkpoint for readers of the directory."""
         ...
 
+    def save_reports(self, encoded: bytes) -> None:
+        """Keep the archives' reports for the next start, if the disk lets."""
+        ...
+
+    def load_reports(self) -> bytes:
+        """Empty if there are none."""
+        ...
+
 
 class KeptJournal:
     """At most `bytes_max` of the newest segments."""
@@ -82,8 +100,12 @@ class KeptJournal:
     def __init__(self, files: JournalFiles, *, interval: int, bytes_max: int) -> None:
         self.files: Final = files
         self.segments: Final = Segments(files, interval)
+        self.hashes: Final = HashTree(files.hashes, interval)
         self.bytes_max: Final = bytes_max
         self.limit = bytes_max  # lower while the disk lacks space
+        self._quota = bytes_max  # lower once a quota of the file system has refused a write
+        self._files_max: int | None = None  # while the disk lacks inodes
+        self._units: tuple[Edge, list[Digest]] = Edge(), []  # of the segment that is executed, after this tree
         sizes = [*files.sizes.values(), *[each.size for each in files.unproven.values()]]
         self.bytes = sum(map(_on_disk, sizes))  # with the open segments
         self.certified = Edge()  # at the latest stable checkpoint that this replica has reached
@@ -102,10 +124,32 @@ class KeptJournal:
         if not before.size % self._interval:
             self._stop_writing()  # a repair or a state transfer may have interrupted a segment
             self._before, self._leaves = before, []
+            self._units = before, []
+        if not (before.size + 1) % self.hashes.unit and self.bytes_max:
+            self._on_unit(before.subtree(before.size + 1 - self.hashes.unit, entry))
         if (begins := self._before) is not None and self.append(begins.size + 1, record):
             self._leaves.append(entry)
             if len(self._leaves) == self._interval:
                 self._finish(Head(begins, tuple(self._leaves)), before.extended(entry).root)
+
+    def _on_unit(self, node: Digest) -> None:
+        """The hashes are written before they are certified, because `HashFetch` replaces any that are wrong."""
+        before, nodes = self._units
+        nodes.append(node)
+        if len(nodes) * self.hashes.unit == self._interval:
+            with suppress(OSError):
+                self.hashes.add(Run(before, self.hashes.unit, tuple(nodes)))
+
+    def run_before(self, size: int) -> Run:
+        """The last hashes of a certified tree, for a reader that checks them.  Raises NotKept."""
+        if size > self.certified.size:
+            raise NotKept
+        try:
+            return self.hashes.run_before(size)
+        except NotKept:  # as after an upgrade from 0.1
+            if size % self._interval:
+                raise
+            return Run.of(self.segments.head(size))
 
     def _stop_writing(self) -> None:
         if self._before is not None:
@@ -161,14 +205,16 @@ class KeptJournal:
         """Write to an open segment; False if the segment is given up instead."""
         self._open_bytes[first] = self._open_bytes.get(first, 0) + len(data)
         self.bytes += len(data)
-        if self.bytes > self.limit:
+        if self._is_too_large:
             self._trim(before=first, added=len(data))
-        has_room = self.bytes <= self.limit or any(older < first for older in self.files.firsts[:1])
+        has_room = not self._is_too_large or any(older < first for older in self.files.firsts[:1])
         try:
             if has_room:
                 self.files.append(first, data)
-        except OSError:
+        except OSError as error:
             has_room = False
+            if error.errno == errno.EDQUOT:  # no measurement shows a quota, and the WAL would meet it next
+                self.limit = self._quota = max(0, self.bytes - HEADROOM_BYTES)
         if not has_room:
             self.discard(first)
         return has_room
@@ -195,19 +241,60 @@ class KeptJournal:
 
     def on_measured(self, use: DiskUse) -> None:
         """Leave the disk enough space, long before the disk guard would refuse a write."""
-        self.limit = max(0, min(self.bytes_max, self.bytes + use.free - use.unsaved - use.used - HEADROOM_BYTES))
+        self.limit = max(0, min(self._quota, self.bytes + use.free - use.unsaved - use.used - HEADROOM_BYTES))
+        is_short = use.free_files is not None and use.free_files < 4 * HEADROOM_FILES
+        self._files_max = max(0, self._file_count + (use.free_files or 0) - HEADROOM_FILES) if is_short else None
+        if self._files_max == 0:
+            self.limit = 0
         self._trim()
-        if self.bytes > self.limit and not self.files.firsts:
+        if self._is_too_large and not self.files.firsts:
             self._stop_writing()
             for first in list(self.files.unproven):
                 self._drop(first)
 
+    @property
+    def allowed_bytes(self) -> int:
+        """The part of `bytes_max` for which the disk has space and inodes."""
+        lacks_inodes = self._files_max is not None and 10 * self._file_count >= 9 * self._files_max
+        return min(self.limit, self.bytes) if lacks_inodes else self.limit
+
+    def bytes_after(self, sizes: Sequence[Seq]) -> list[int]:
+        """For each size: the bytes of the sealed segments that come later."""
+        firsts = self.files.firsts
+        later = firsts[bisect_right(firsts, min(sizes, default=self.certified.size)) :]
+        sums = list(accumulate([_on_disk(self.files.sizes[first]) for first in later], initial=0))
+        return [sums[-1] - sums[bisect_right(later, size)] for size in sizes]
+
+    @property
+    def _file_count(self) -> int:
+        return len(self.files.firsts) + len(self.files.unproven) + len(self._open_bytes)
+
+    @property
+    def _is_too_large(self) -> bool:
+        return self.bytes > self.limit or (self._files_max is not None and self._file_count > self._files_max)
+
     def _trim(self, before: Seq | None = None, *, added: int = 0) -> None:
         """Remove at least as much as was `added`, however small the old segments are."""
+        if not self._is_too_large:
+            return
         count = _REMOVED_AT_ONCE + added // _BLOCK_BYTES
-        for first in sorted({*self.files.firsts[:count], *self._overtaken})[:count] if self.bytes > self.limit else ():
-            if self.bytes > self.limit and (before is None or first < before):
-                (self._remove if first in self.files.sizes else self._drop)(first)
+        for first in sorted({*self.files.firsts[:count], *self._overtaken})[:count]:
+            if not self._is_too_large or (before is not None and first >= before):
+                return
+            if first in self.files.sizes:
+                self._keep_hashes(first)
+                self._remove(first)
+            else:
+                self._drop(first)
+
+    def _keep_hashes(self, first: Seq) -> None:
+        """A segment of release 0.1 may go before `HashFetch` has come back to it."""
+        try:
+            self.hashes.node(first - 1, self.hashes.unit)
+        except NotKept:
+            with suppress(NotKept, OSError):
+                if self.bytes_max:
+                    self.hashes.add(Run.of(self.segments.head(first)))
 
     def _remove(self, first: Seq) -> None:
         self.bytes -= _on_disk(self.files.sizes[first])
@@ -216,7 +303,10 @@ class KeptJournal:
     def is_worth_fetching(self, head: Head) -> bool:
         """Whether the segment would stay.  A tenth of the limit is spare, so that nothing comes and goes in turn."""
         firsts, sizes = self.files.firsts, self.files.sizes
-        older = sum([_on_disk(sizes[first]) for first in firsts[: bisect_left(firsts, head.first)]])
+        place = bisect_left(firsts, head.first)
+        if self._files_max is not None and 10 * (self._file_count - place + 1) > 9 * self._files_max:
+            return False
+        older = sum([_on_disk(sizes[first]) for first in firsts[:place]])
         size = sum([entry.record_bytes for entry in head.entries]) + len(head.trailer())
         return self.bytes - older + size <= self.limit - self.limit // 10
 

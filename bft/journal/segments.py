@@ -62,6 +62,10 @@ class Head:
             edge = edge.extended(leaf)
         return edge
 
+    def subtree(self, start: int, end: int) -> Digest:
+        """See `merkle.Subtree`; the node ends within the segment."""
+        return self.edge_at(end - 1).subtree(start, self.leaves[end - self.first])
+
     def encode(self) -> bytes:
         return pack((self.before.encode(), self.leaves))
 
@@ -106,7 +110,7 @@ class Segments:
         self.interval: Final = interval
         self.damaged: Final[set[Seq]] = set()  # segments that were found so; the owner removes them
         self._head = lru_cache(_HEADS_CACHED)(self.read_head)
-        self._subtree = lru_cache(_SUBTREES_CACHED)(self._hash_subtree)
+        self.subtree: Final[merkle.Subtree] = lru_cache(_SUBTREES_CACHED)(self._hash_subtree)
 
     def first_of(self, seq: Seq) -> Seq:
         """The segment that a batch belongs to."""
@@ -157,15 +161,14 @@ class Segments:
 
     def inclusion_proof(self, seq: Seq, size: int) -> bytes:
         """The proof that the entry of `seq` is in the tree of `size` batches, which is at least `seq`."""
-        return merkle.inclusion_proof(self.head(seq).edge_at(seq - 1), size, self._subtree)
+        return merkle.inclusion_proof(self.head(seq).edge_at(seq - 1), size, self.subtree)
 
     def consistency_proof(self, old: Edge, size: int) -> bytes:
         """The proof that the tree of `size` batches continues `old`."""
-        return merkle.consistency_proof(old, size, self._subtree)
+        return merkle.consistency_proof(old, size, self.subtree)
 
     def _hash_subtree(self, start: int, end: int) -> Digest:
-        head = self.head(end)
-        return head.edge_at(end - 1).subtree(start, head.leaves[end - head.first])
+        return self.head(end).subtree(start, end)
 
     def _read(self, first: Seq, offset: int, length: int) -> bytes:
         if first not in self._files.sizes:

@@ -58,6 +58,10 @@ class CertifiedMemberKeys:
             return refusal if isinstance(refusal, ApplicationError) else RefusalKind.CHANGE_MALFORMED.error()
         return None
 
+    def offered_keys(self, command: bytes) -> tuple[str, list[bytes]]:
+        card = MemberChange.decode(command).card
+        return ("", []) if card is None else (card.member.name, card.keys)
+
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
         keys = tuple([entry.public_key for entry in MemberChange.decode(command).replicas_after(self._cluster)])
         return keys, Quorums.of(len(keys)).quorum

@@ -5,7 +5,7 @@ import secrets
 import socket
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -46,7 +46,6 @@ from bft.node.service_watch import ServiceWatch
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import Authenticated, CheckpointCertificate, DiskRoom, Request, Seq
-from bft.protocol.parameters import MS
 from bft.rounds.epoch_end import Succession
 from bft.rounds.greeting import client_refusal, peer_refusal
 from bft.rounds.ports import JournalPorts, Ports
@@ -142,7 +141,7 @@ class Node:
         self.data, recovered = _open_data(config, handoff, limits)
         self.core: Final = make_replica(
             id=config.id,
-            parameters=replace(cluster.parameters, timeout_min_ns=config.timeout_min_ms * MS),
+            parameters=config.own_parameters,
             signer=(signer := KeySigner(identity.key, cluster.domain, verified)),
             executor=self.executor,
             state=self._state,
@@ -164,7 +163,7 @@ class Node:
         authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
         journal = JournalPorts(
             files=self.data.journal,
-            bytes_max=0 if self.data.snapshots is None else config.journal_bytes_max,
+            bytes_max=config.own_parameters.journal_bytes_max,
             origin=origin_of(cluster.cluster),
             keys=cluster.replica_keys,
             sign=identity.key.sign,
@@ -317,7 +316,9 @@ class Node:
 
     def examine(self, question: Examine, name: str, member: str) -> dict[str, Any]:
         has_replica = any(replica.member == member for replica in self.config.cluster.replicas)
-        return examine(question, self._results, self._state, name, has_replica=has_replica)
+        return examine(
+            question, self._results, self._state, self.executor.journal.recent_secrets, name, has_replica=has_replica
+        )
 
     def defragment(self) -> None:
         self._disk_keeper.ask_to_defragment()

@@ -24,15 +24,10 @@ from bft.errors import (
     ForeignDataError,
     InvalidArgument,
     NoQuorum,
-    Outdated,
     Timeout,
 )
-from bft.execution.position import restored_state
-from bft.governance.audit_trail import AuditTrail, Restore
-from bft.governance.pending_commands import CommandKind
 from bft.governance.ports import RevokedCertificates
 from bft.governance.revocations import Revocations
-from bft.messagepack import pack_strict
 from bft.node.member_keys import CertifiedMemberKeys
 from bft.ops import founding
 from bft.ops.backup_replay import BackedUpState, replay
@@ -44,13 +39,15 @@ from bft.ops.journal.replay import MissingBatches
 from bft.ops.journal.selection import Moment, last_before
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
+from bft.ops.restored_state import Inputs, first_state, lists_in, revocations_after
+from bft.proofs.envelope import save_whole
 from bft.proofs.epochs import Epochs, certificate_in, known_epochs
-from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq, StableCheckpoint
+from bft.protocol.messages import GENESIS, Batch, CheckpointCertificate, RequestKind, Seq, StableCheckpoint
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
-from bft.state.system_records import SystemRecords
 from bft.storage import backup as files
 from bft.storage.archive import Archive
+from bft.storage.archive_files import without
 from bft.storage.block_file import scratch_blocks
 from bft.storage.data_copy import copy_state, copy_wal, later_batches
 from bft.storage.scratch import scratch_directory
@@ -208,6 +205,7 @@ def open_backups(
     *,
     until: Moment | None = None,
     archive: Path | None = None,
+    trust_prepared: bool = False,
     near: Path | None = None,
     progress: Callable[[int, int], None] = ignore,
 ) -> Iterator[BackedUpState]:
@@ -224,8 +222,9 @@ def open_backups(
     last = _last_before(until, opened) if isinstance(until, datetime) else until
     places = (Path(tempfile.gettempdir()),) if near is None else near.absolute().parents
     with scratch_blocks(next(filter(Path.is_dir, places))) as blocks:
+        known = opened.epochs if opened else epochs
         yield replay(
-            backups, opened.epochs if opened else epochs, blocks, until=last, archive=opened, progress=progress
+            backups, known, blocks, until=last, archive=opened, trust_prepared=trust_prepared, progress=progress
         )
 
 
@@ -234,15 +233,13 @@ def _last_before(time: datetime, archive: Archive | None) -> Seq:
     if archive is None:
         raise InvalidArgument("--until takes a time only with --archive: give a batch's number")
     if (last := last_before(archive, time)) is None:
-        raise MissingBatches(
-            f"the archive ends before the time of --until: sync it, or give --until {archive.checkpoint.size}"
-        )
+        raise MissingBatches(f"the archive ends before the time of --until: sync it, or give --until {archive.size}")
     return last
 
 
 def restore_alone(old: BackedUpState, directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:
     """Create the cluster of a single member that begins with the state of `open_backups`.  Raises BftError."""
-    return founding.create_cluster(directory, plan, _beginning_with(old, terms, now_ns=time.time_ns()))
+    return founding.create_cluster(directory, plan, _beginning_with(old, terms, Inputs(time.time_ns())))
 
 
 def restore_together(
@@ -254,25 +251,27 @@ def restore_together(
     all members give the same `revocations`: the lists of those CAs that have revoked certificates since the backup.
     """
     used = {key for config in old.epochs.configs for key in config.replica_keys}
+    retired = old.epochs.current.retired_keys | old.old.retired_keys
     for card in cards:
         if any(replica.public_key in used for replica in card.replicas):
             advice = "`bft member init NEW --keep OLD` makes a card with new replicas"
             raise ConfigurationError(f"the card of {card.member.name} is for the old cluster: {advice}")
+        if not retired.isdisjoint(card.keys):
+            raise ConfigurationError(
+                f"the card of {card.member.name} has a key that the old cluster has retired, and that may have been "
+                "stolen: make the card with --keep and the member's latest directory, or without --keep"
+            )
         if card.made_ns > time.time_ns() + _CLOCKS_APART_NS:
             raise ConfigurationError(f"the card of {card.member.name} is dated in the future: whose clock is wrong?")
-    member_keys = CertifiedMemberKeys(replace(old.config, members=tuple([card.member for card in cards])))
-
-    def revoke(records: SystemRecords) -> None:
-        lists = Revocations(member_keys, records)
-        lists.load()
-        given = [
-            _signed_list(path, cards, member_keys, old.config.parameters.request_bytes_max) for path in revocations
-        ]
-        for member, encoded, listed in sorted(given, key=lambda each: (each[2].number, each[1])):
-            lists.replace(member, encoded, listed)
-        _require_own_revocations(directory, lists, [encoded for _, encoded, _ in given])
-
-    restoring = _beginning_with(old, terms, now_ns=max(card.made_ns for card in cards), amend=revoke)
+    founders = replace(old.config, members=tuple([card.member for card in cards]))
+    member_keys = CertifiedMemberKeys(founders)
+    given = [_signed_list(path, cards, member_keys, old.config.parameters.request_bytes_max) for path in revocations]
+    given.sort(key=lambda each: (each[2].number, each[1]))
+    inputs = Inputs(max(card.made_ns for card in cards), founders, [(member, encoded) for member, encoded, _ in given])
+    restoring = _beginning_with(old, terms, inputs)
+    lists = revocations_after(old.snapshot, founders, inputs.lists)
+    _require_own_revocations(directory, lists, [encoded for _, encoded in inputs.lists])
+    _require_later_revocations(old, directory, lists, founders)
     return founding.found(directory, cards, restoring)
 
 
@@ -307,25 +306,53 @@ def _require_own_revocations(directory: Path, lists: Revocations, given: Sequenc
     )
 
 
-def _beginning_with(
-    old: BackedUpState, terms: Terms, *, now_ns: int, amend: Callable[[SystemRecords], None] = lambda _: None
-) -> Terms:
+def _require_later_revocations(
+    old: BackedUpState, directory: Path, lists: Revocations, founders: ClusterConfig
+) -> None:
+    """Raises ConfigurationError if the new cluster would admit a certificate that was revoked after its state.
+
+    The list is not simply taken, because another member may have a shorter archive, and would get another state.
+    """
+    member_keys = CertifiedMemberKeys(founders)
+    newest = None
+    for encoded in _later_lists(old):
+        for member in founders.members:
+            listed = member_keys.revoked(encoded, member.name)
+            if listed is not None and lists.replace(member.name, encoded, listed):
+                newest = member.name, encoded, listed.number
+    if newest is not None:
+        name, encoded, number = newest
+        save_whole(file := directory.absolute().parent / f"{name}-{number}{REVOCATIONS_SUFFIX}", encoded)
+        raise ConfigurationError(
+            f"{name} revoked certificates after batch {old.seq}, which the new cluster would admit: the list is now in "
+            f"{file}; send it to the other members, and let all name it with the cards"
+        )
+
+
+def _later_lists(old: BackedUpState) -> Iterator[bytes]:
+    """All that may be lists of revoked certificates, in the parts of the backups and the archive that are left out."""
+    for backup in old.backups:
+        if backup.root is not None and backup.certificate.seq > old.seq:
+            yield from [encoded for _, encoded in lists_in(backup.load(old.snapshot.blocks))]
+        for stored in backup.batches:
+            if stored.seq > old.seq:
+                yield from _lists_in(stored.load())
+    if old.archive is not None:
+        for part in without(old.archive.ranges, [range(old.seq + 1)]):
+            for found in old.archive.read(part.start, part.stop - 1):
+                if not isinstance(found, range):
+                    yield from _lists_in(found.batch)
+
+
+def _lists_in(batch: Batch) -> list[bytes]:
+    requests = [each.message for each in batch.requests if each.message.kind is RequestKind.REVOKE]
+    return [operation for request in requests for operation in request.operations[:1]]
+
+
+def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
     """The terms with the backups' state, and with the old cluster's service and settings."""
     config = old.config
-
-    def note_restore(records: SystemRecords) -> None:
-        amend(records)
-        trail = AuditTrail()
-        trail.load(records)
-        source = Restore(config.cluster, old.epochs.configs[0].fingerprint, old.seq, old.time_ns)
-        trail.add(CommandKind.RESTORE, pack_strict(list(source)), by="the founders", time_ns=now_ns, records=records)
-
-    try:
-        state = restored_state(old.snapshot, now_ns=now_ns, amend=note_restore)
-    except ValueError as error:
-        raise Outdated(f"{error}: restore the backup with the bft that made it") from error
-    except OverflowError as error:
-        raise EnvironmentFailure(f"cannot restore the backup: {error}") from error
+    state = first_state(old.old, inputs)
     genesis = Genesis(state.root, state.export(), config.service_options, config.parameters)
     return replace(terms, service=config.service, genesis=genesis)
 

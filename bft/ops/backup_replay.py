@@ -2,7 +2,12 @@
 
 For each sequence number the batch is chosen as in a view change (OSDI'99 §4.4): the committed batch, or otherwise the
 one prepared in the highest view.  Prepared batches count because early replies acknowledge them.  Every candidate has a
-verified certificate, so the maker of a backup can leave batches out, but can neither add nor change one.
+verified certificate, so the maker of a backup can leave batches out, but cannot invent one.
+
+A later view may have replaced a batch that was only prepared.  The maker could keep that batch, and leave out the one
+that replaced it.  So nothing of a higher view, and nothing that has committed, is executed on top of a prepared batch:
+its clients may have been told results that followed from another one.  Prepared batches of one view do follow each
+other, because after a power cut that is all that the replicas' disks have of the last acknowledged writes.
 
 Deviation (§4.4): the replay ends at a gap, which a view change fills with the null batch.  A view change hears a
 quorum, and so knows that nothing committed there.  Here a batch may have, and the later batches would get results that
@@ -13,6 +18,7 @@ An archive adds the batches that it has, and each of them has to give the result
 The result depends on the set of backups alone, and not on their order.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -23,12 +29,12 @@ from bft.errors import ConfigurationError, VerificationFailed
 from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_checked, require_same_journal
 from bft.ops.progress import ignore
 from bft.ops.reexecution import Reexecution
+from bft.ops.restored_state import OldState
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal import JournalBatch
 from bft.protocol.messages import ReplicaId, Seq
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
-from bft.state.system_records import SystemRecord
 from bft.storage.archive import Archive
 from bft.storage.backup import Backup, StoredBatch
 
@@ -51,11 +57,19 @@ class BackedUpState:
     left_out: int  #: batches behind a gap, or after `until`
     #: The release in force, if batches without recorded results were executed with code that was not approved.
     missed_release: str = ""
+    #: The last batch is only prepared, and later ones were left out because a later view may have replaced it.
+    ends_in_doubt: bool = False
+    backups: Sequence[Backup] = ()
+    archive: Archive | None = None
+
+    @property
+    def old(self) -> OldState:
+        return OldState(self.snapshot, self.seq, self.epochs)
 
     @property
     def time_ns(self) -> int:
         """When the primary proposed the last batch, since 1970."""
-        return int.from_bytes(self.snapshot.get(SystemRecord.WALL_CLOCK.tree_key()) or b"")
+        return self.old.time_ns
 
 
 def replay(
@@ -65,23 +79,28 @@ def replay(
     *,
     until: Seq | None = None,
     archive: Archive | None = None,
+    trust_prepared: bool = False,
     progress: Callable[[int, int], None] = ignore,
 ) -> BackedUpState:
     """Merge verified backups and an archive in `blocks`, and execute no batch after `until`.  Raises BftError."""
     base = _highest_checkpoint(backups, epochs, until)
     checkpoint = 0 if base is None else base.certificate.seq
-    chosen = _chosen((each for backup in backups for each in backup.batches), epochs, after=checkpoint)
+    chosen = choose_batches((each for backup in backups for each in backup.batches), epochs, after=checkpoint)
     kept = [] if archive is None else archive.ranges
     last = checkpoint
     while (following := _run_from(last + 1, kept, chosen)) and (until is None or last < until):
         last = following.stop - 1 if until is None else min(until, following.stop - 1)
-    if archive is not None and last < (wanted := archive.checkpoint.size if until is None else until):
+    if archive is not None and last < (wanted := archive.size if until is None else until):
         remedy = f"add a later backup, or give --until {last}" if last else "or add a backup"
         raise MissingBatches(
             f"neither the archive nor a backup has batch {last + 1}, so they do not reach batch {wanted}: sync the "
             f"archive, {remedy}"
         )
-    snapshot, seq, is_over = None if base is None else base.load(blocks), checkpoint, False
+    doubted = None if trust_prepared else _first_in_doubt(range(checkpoint + 1, last + 1), kept, chosen)
+    last = doubted or last
+    snapshot = None if base is None else base.load(blocks)
+    seq = checkpoint
+    is_over = False
     if archive is not None and snapshot is not None:
         require_same_journal(archive, checkpoint, snapshot)
     missed_release = ""
@@ -91,6 +110,8 @@ def replay(
             for batch in _batches(range(checkpoint + 1, last + 1), archive, chosen):
                 if not _execute(run, batch):
                     break
+                if archive is not None and isinstance(batch, StoredBatch):
+                    _require_archived_root(run, archive, batch)
                 approved.update(run.state.in_force.approved_codes)
                 progress(run.seq - checkpoint, last - checkpoint)
             in_force = run.state.in_force
@@ -120,6 +141,9 @@ def replay(
         archived=seq - checkpoint - len(stored),
         left_out=0 if is_over and not kept else later,
         missed_release=missed_release if stored else "",
+        ends_in_doubt=seq == doubted,
+        backups=backups,
+        archive=archive,
     )
 
 
@@ -141,7 +165,7 @@ def _highest_checkpoint(backups: Sequence[Backup], epochs: Epochs, until: Seq | 
     return None
 
 
-def _chosen(batches: Iterable[StoredBatch], epochs: Epochs, *, after: Seq) -> dict[Seq, StoredBatch]:
+def choose_batches(batches: Iterable[StoredBatch], epochs: Epochs, *, after: Seq) -> dict[Seq, StoredBatch]:
     """Without the batches that were in flight when their epoch ended, because the next epoch has those numbers."""
     chosen: dict[Seq, StoredBatch] = {}
     for batch in sorted(batches, key=lambda batch: (batch.is_committed, batch.view), reverse=True):
@@ -151,6 +175,31 @@ def _chosen(batches: Iterable[StoredBatch], epochs: Epochs, *, after: Seq) -> di
         if batch.digest != best.digest and (batch.is_committed or batch.view >= best.view):
             raise VerificationFailed(f"{best.path} and {batch.path} differ in batch {batch.seq}: {_TOO_MANY}")
     return chosen
+
+
+def _first_in_doubt(wanted: range, kept: Sequence[range], chosen: Mapping[Seq, StoredBatch]) -> Seq | None:
+    """The first prepared batch under one that has committed or is of a higher view.
+
+    The archive's root decides about all batches up to the last one that it has.
+    """
+    archived = max([min(part.stop, wanted.stop) for part in kept if part.start < wanted.stop], default=0)
+    doubted = None
+    later_view: float = -math.inf
+    for seq in reversed(range(max(archived, wanted.start), wanted.stop)):
+        batch = chosen[seq]
+        if not batch.is_committed and later_view > batch.view:
+            doubted = seq
+        later_view = max(later_view, math.inf if batch.is_committed else batch.view)
+    return doubted
+
+
+def _require_archived_root(run: Reexecution, archive: Archive, batch: StoredBatch) -> None:
+    """Before the archive's batches go on after a gap that backups have filled."""
+    if any(batch.seq + 1 in part for part in archive.ranges) and archive.root_at(batch.seq) != run.journal_root:
+        raise VerificationFailed(
+            f"the batches up to {batch.seq} from {batch.path} do not give the journal that the archive continues: "
+            "install the service's code that the replicas ran, or take another replica's backup"
+        )
 
 
 def _run_from(seq: Seq, kept: Sequence[range], chosen: Mapping[Seq, StoredBatch]) -> range:

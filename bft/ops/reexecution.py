@@ -13,7 +13,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import UnknownVersion, Versions
 from bft.node.member_keys import CertifiedMemberKeys
 from bft.proofs.epochs import Epochs
-from bft.protocol.messages import Batch, Seq
+from bft.protocol.messages import Batch, Digest, Seq
 from bft.rules.versions import NEWEST
 from bft.service import Service, StateMachine
 from bft.service.loader import KEY_VALUE, ServiceNotFound
@@ -38,6 +38,7 @@ class Reexecution:
         self._begins: Final = {each.parameters.begins.seq: each.parameters.begins.root for each in epochs.configs}
         self.bug: BaseException | None = None  # the first that the service raised in the last batch
         self._written = b"", b""
+        self._journal_before = Edge()
         self.code: LoadedService | None = None
         self._release: Release | None = None
         is_built_in = self.service == KEY_VALUE
@@ -93,6 +94,11 @@ class Reexecution:
         """Whether an epoch-change proof has another state after the last batch."""
         return self.seq in self._begins and self._begins[self.seq] != self.state.checkpoints.root_at(self.seq)
 
+    @property
+    def journal_root(self) -> Digest:
+        """The root of the journal after the last batch, once a batch was executed."""
+        return self._journal_before.extended(self._written[0]).root
+
     def execute(self, batch: Batch) -> tuple[bytes, bytes]:
         """Execute the next batch, and return its entry and its record for the journal."""
         self.bug = None
@@ -124,7 +130,8 @@ class Reexecution:
         executor.adopt(self.seq)
         return executor
 
-    def _on_entry(self, _edge: Edge, entry: bytes, record: bytes) -> None:
+    def _on_entry(self, before: Edge, entry: bytes, record: bytes) -> None:
+        self._journal_before = before
         self._written = entry, record
 
     def _on_bug(self, bug: BaseException) -> None:

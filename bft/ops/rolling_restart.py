@@ -11,7 +11,7 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, EnvironmentFailure, ServiceError
 from bft.ops import launcher
 from bft.ops.directory import ClusterDirectory
-from bft.ops.doctor.divergence import find_dissent
+from bft.ops.doctor.divergence import find_dissent, own_traces
 from bft.ops.governance.upgrade import claimed_code, claimed_versions
 from bft.ops.lifecycle import NotReady, bring_up, check_alive, check_settings, log_tail, shut_down, start, still_waiting
 from bft.ops.progress import Report, ignore
@@ -159,7 +159,9 @@ def _compare_results(
         return
     stable = max([(earlier[each].get("stable_checkpoint") or {}).get("seq", 0) for each in restarted])
     answering = [o.id for o in now if o.reachable]
-    if found := asyncio.run(find_dissent(cluster.config, identity, answering, restarted, after=stable)):
+    if found := asyncio.run(
+        find_dissent(cluster.config, identity, answering, restarted, after=stable, own=own_traces(cluster))
+    ):
         differing, request = found
         steps = [
             f"`bft cluster down --replica {each}`, `bft replica accept-results {quote(str(cluster.replica(each)))}`"

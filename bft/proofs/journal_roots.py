@@ -46,12 +46,8 @@ class ProvenRoot(NamedTuple):
 
     def within(self, head: Head, size: int) -> "ProvenRoot":
         """The root at a size within the segment that ends at this root, or right before that segment."""
-
-        def subtree(start: int, end: int) -> Digest:
-            return head.edge_at(end - 1).subtree(start, head.leaves[end - head.first])
-
         old = head.edge_at(size)
-        return self.back_to(size, old.root, merkle.consistency_proof(old, self.size, subtree))
+        return self.back_to(size, old.root, merkle.consistency_proof(old, self.size, head.subtree))
 
     def encode(self) -> bytes:
         return pack((self.checkpoint.note, self.steps))
@@ -84,9 +80,9 @@ class TwoHistories(VerificationFailed):
             (one, other),
         )
 
-    def encode(self, epochs: Epochs) -> bytes:
-        """A file that the first cluster.toml verifies."""
-        return _KIND.wrap(pack((epochs.proofs, *[each.encode() for each in self.roots])))
+    def encode(self, proofs: tuple[bytes, ...] = ()) -> bytes:
+        """The file.  An archive publishes it, and so leaves out the epoch-change proofs, which release 0.1 put in."""
+        return _KIND.wrap(pack((proofs, *[each.encode() for each in self.roots])))
 
     @classmethod
     def load(cls, path: Path, epochs: Epochs) -> Self:

@@ -77,6 +77,8 @@ class Parameters:
     request_timeout_ns: int = 2 * SECOND  # from a backup's relay of a small request to the request's execution
     view_change_timeout_ns: int = 2 * SECOND  # from a quorum of VIEW-CHANGEs to the NEW-VIEW
     timeout_min_ns: int = 0  # of one replica alone: it waits at least so long, whatever the two timeouts are
+    journal_bytes_max: int = 0  # likewise: the size of its journal, and how long that has to last; 0: no limit
+    journal_lasts_ns: int = 0
     timeout_doublings_max: int = 6  # both timeouts double for each failed attempt, up to this often
     status_interval_ns: int = 200 * MS  # while something is pending
     idle_status_interval_ns: int = 1 * SECOND

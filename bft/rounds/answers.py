@@ -10,12 +10,14 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.codec import (
+    ArchiveReport,
     AskEventReceipt,
     AskJournal,
     AskReceipt,
     Defragment,
     Examine,
     FetchEntries,
+    FetchHashes,
     FetchRecords,
     Inspect,
     Inspection,
@@ -32,11 +34,12 @@ from bft.core.effects import Rejection
 from bft.core.events import Event, Instant, ReleaseCheckpoint
 from bft.core.replica import Replica
 from bft.execution.replicated_state import ReplicatedState
+from bft.journal.archived import Archived
 from bft.protocol.messages import FetchState, Refusal, Seq
 from bft.protocol.parameters import Parameters
 from bft.rounds.accounts import WAITING, AccountedConnection, Accounts
 from bft.rounds.gate import Question
-from bft.rounds.journal import JournalKeeper
+from bft.rounds.journal import JournalKeeper, JournalQuestion
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Process
 from bft.rounds.receipts import Receipts
@@ -104,14 +107,22 @@ class Answers:
                 self._outgoing.answer_at_once(connection, self._core.read_state(question, now))
             case FetchState():
                 self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_RIGHT))
-            case AskJournal(nonce):
-                self._outgoing.answer_at_once(connection, JournalNote(nonce, self._journal.signatures.note))
-            case FetchEntries() | FetchRecords():
+            case AskJournal():
+                self._show_checkpoint(connection, question, now)
+            case FetchEntries() | FetchRecords() | FetchHashes():
                 self._read_journal(connection, question)
 
-    def _read_journal(self, connection: AccountedConnection, question: FetchEntries | FetchRecords) -> None:
+    def _may_read_journal(self, connection: AccountedConnection) -> bool:
         subject = connection.remote.subject
-        if self._state.reads.may_read_journal(subject.name, is_administrator=subject.role is Role.ADMIN):
+        return self._state.reads.may_read_journal(subject.name, is_administrator=subject.role is Role.ADMIN)
+
+    def _show_checkpoint(self, connection: AccountedConnection, question: AskJournal, now: Instant) -> None:
+        if isinstance(question, ArchiveReport) and self._may_read_journal(connection):
+            self._journal.archives.add(Archived(connection.remote.subject.name, question.size, now.wall_ns))
+        self._outgoing.answer_at_once(connection, JournalNote(question.nonce, self._journal.signatures.note))
+
+    def _read_journal(self, connection: AccountedConnection, question: JournalQuestion) -> None:
+        if self._may_read_journal(connection):
             self._outgoing.answer_at_once(connection, self._journal.read(question))
         else:
             self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_JOURNAL_RIGHT))

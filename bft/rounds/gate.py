@@ -11,6 +11,7 @@ from bft.codec import (
     Defragment,
     Examine,
     FetchEntries,
+    FetchHashes,
     FetchRecords,
     Inspect,
     MessageType,
@@ -54,11 +55,13 @@ _ADMIN_ONLY: Final[dict[int, str]] = {
     MessageType.EXAMINE: "examines the execution",
     MessageType.RESUME: "ends a halt",
 }
-_JOURNAL_READS: Final = (MessageType.FETCH_ENTRIES, MessageType.FETCH_RECORDS)
-_JOURNAL: Final = frozenset({MessageType.JOURNAL_SIGNATURE, MessageType.ENTRIES, MessageType.RECORDS, *_JOURNAL_READS})
+_JOURNAL_READS: Final = (MessageType.FETCH_ENTRIES, MessageType.FETCH_RECORDS, MessageType.FETCH_HASHES)
+_JOURNAL: Final = frozenset(
+    {MessageType.JOURNAL_SIGNATURE, MessageType.ENTRIES, MessageType.RECORDS, MessageType.HASHES, *_JOURNAL_READS}
+)
 _QUESTIONS: Final = frozenset(
     {MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, MessageType.ASK_JOURNAL, *_JOURNAL_READS, *_ADMIN_ONLY}
-    | {MessageType.ASK_RECEIPT, MessageType.ASK_EVENT_RECEIPT}
+    | {MessageType.ASK_RECEIPT, MessageType.ASK_EVENT_RECEIPT, MessageType.ARCHIVED}
 )
 _LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
 _NAMES: Final = {int(kind): kind.name for kind in MessageType}
@@ -83,6 +86,7 @@ Question: TypeAlias = (
     | AskJournal
     | FetchEntries
     | FetchRecords
+    | FetchHashes
     | AskReceipt
     | AskEventReceipt
 )

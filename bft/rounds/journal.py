@@ -3,15 +3,18 @@
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
-from bft.codec import Entries, FetchEntries, FetchRecords, JournalSignature, Records
+from bft.codec import Entries, FetchEntries, FetchHashes, FetchRecords, Hashes, JournalSignature, MessageType, Records
+from bft.codec.versions import INTRODUCED_IN
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
+from bft.journal.archived import ArchiveReports
 from bft.journal.kept import KeptJournal
 from bft.journal.segments import NotKept
 from bft.journal.tree import edge_in
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS, SECOND
 from bft.rounds.connections import Connections
+from bft.rounds.hash_fetch import HashFetch
 from bft.rounds.journal_fetch import JournalFetch
 from bft.rounds.journal_signatures import JournalSignatures
 from bft.rounds.outgoing import Outgoing
@@ -20,10 +23,12 @@ from bft.state.snapshot import Snapshot
 
 FIRST_SCRUB_NS: Final = 10 * SECOND  # after the first round
 _SCRUB_INTERVAL_NS: Final = 60 * SECOND  # between two passes
+_REPORTS_SAVED_EVERY_NS: Final = 10 * SECOND
 _SCRUB_PAUSE_NS: Final = 50 * MS  # after a step, at least
 _SCRUB_PAUSE_FACTOR: Final = 100  # so the scrub takes a hundredth of the replica's time at most
 
-JournalMessage: TypeAlias = JournalSignature | FetchEntries | Entries | FetchRecords | Records
+JournalQuestion: TypeAlias = FetchEntries | FetchRecords | FetchHashes
+JournalMessage: TypeAlias = JournalSignature | JournalQuestion | Entries | Records | Hashes
 
 
 class JournalKeeper:
@@ -46,6 +51,13 @@ class JournalKeeper:
             lambda: [peer for peer in peers if connections.is_connected(peer)],
             lambda peer, question: outgoing.send((peer,), question),
         )
+        self.hash_fetch: Final = HashFetch(
+            self.kept,
+            lambda: [peer for peer in peers if _has_hashes(connections, peer)],
+            lambda peer, question: outgoing.send((peer,), question),
+        )
+        self.archives: Final = ArchiveReports(journal.files.load_reports())
+        self._reports_ns = 0  # they are not saved again before
         self._repeat_every_ns = parameters.thresholds.journal_repeat_ns  # for a peer that was away
         self._repeat_ns = 0
         self._scrub: Iterator[None] | None = None
@@ -61,6 +73,7 @@ class JournalKeeper:
         kept.on_certified(edge)
         if any(first not in kept.files.sizes for first in range(since + 1, edge.size, kept.segments.interval)):
             self.fetch.look_again()
+        self.hash_fetch.on_certified(since)
         if edge.size >= self._begins:  # an earlier state is another epoch's to sign
             self.signatures.sign(edge)
             self._repeat_ns = 0
@@ -77,7 +90,16 @@ class JournalKeeper:
             self.fetch.look_again()
         if now_ns >= self.fetch.due_ns:
             self.fetch.run(now_ns)
-        return min(self._repeat_ns, self._scrub_ns, self.fetch.due_ns)
+        if self.archives.is_unsaved and now_ns >= self._reports_ns:
+            self._reports_ns = now_ns + _REPORTS_SAVED_EVERY_NS
+            self.archives.is_unsaved = False
+            self.kept.files.save_reports(self.archives.encode())
+        due_ns = min(self._repeat_ns, self._scrub_ns, self.fetch.due_ns)
+        if not self.kept.bytes_max:
+            return due_ns
+        if now_ns >= self.hash_fetch.due_ns:
+            self.hash_fetch.run(now_ns)
+        return min(due_ns, self.hash_fetch.due_ns)
 
     def _scrub_step(self) -> int:
         """Returns the pause before the next step."""
@@ -93,13 +115,20 @@ class JournalKeeper:
             self.signatures.on_signature(sender, message)
         elif isinstance(message, Entries | Records):
             return self.fetch.on_answer(sender, message, now_ns)
+        elif isinstance(message, Hashes):
+            return self.hash_fetch.on_answer(sender, message, now_ns)
         else:
             self._outgoing.send((sender,), self.read(message))
         return False
 
-    def read(self, question: FetchEntries | FetchRecords) -> Entries | Records:
+    def read(self, question: JournalQuestion) -> Entries | Records | Hashes:
         """The answer for a peer, or for a client that may read the whole journal; empty if that part is not kept."""
         segments = self.kept.segments
+        if isinstance(question, FetchHashes):
+            try:
+                return Hashes(question.size, self.kept.run_before(question.size).encode())
+            except NotKept:
+                return Hashes(question.size, b"")
         if isinstance(question, FetchRecords):
             try:
                 return Records(question.first, question.offset, segments.chunk(question.first, question.offset))
@@ -112,3 +141,8 @@ class JournalKeeper:
         except NotKept:
             pass
         return Entries(question.seq, b"", b"")
+
+
+def _has_hashes(connections: Connections, peer: ReplicaId) -> bool:
+    version = connections.wire_version(peer) or 0
+    return connections.is_connected(peer) and version >= INTRODUCED_IN[MessageType.FETCH_HASHES]

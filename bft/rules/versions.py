@@ -27,6 +27,7 @@ class Rules:
     has_calendar: bool  # `ctx.now`, and the timers and migrations of `StateMachine.due_ns_by_clock`
     fixes_arithmetic: bool  # each call into a service begins with the same context for decimals
     has_users: bool  # a typed call may name a user: see `bft.service.users`
+    refuses_inherited_keys: bool  # a card may have no key that was retired before a restore
 
 
 _VERSION_1: Final = Rules(
@@ -42,6 +43,7 @@ _VERSION_1: Final = Rules(
     has_calendar=False,
     fixes_arithmetic=False,
     has_users=False,
+    refuses_inherited_keys=False,
 )
 _VERSION_2: Final = replace(
     _VERSION_1,
@@ -56,6 +58,7 @@ _VERSION_2: Final = replace(
     has_calendar=True,
     fixes_arithmetic=True,
     has_users=True,
+    refuses_inherited_keys=True,
 )
 
 RULES: Final = MappingProxyType(

@@ -49,6 +49,7 @@ class DiskUse(NamedTuple):
     used: int  # likewise
     unsaved: int  # that the executed batches will still take there
     slivers: int = 0  # of the gaps, the bytes that the next blocks may be unable to use
+    free_files: int | None = None  # inodes; None if the file system does not count them
 
 
 def room_of(use: DiskUse) -> DiskRoom:

@@ -45,6 +45,7 @@ class SystemRecord(Enum):
     RELEASES = b"releases", _DROPPED  # its approved successors, and what this cluster's journal contains
     AUDIT_TRAIL = b"audit/", _KEPT
     REVOCATIONS = b"revocations/", _KEPT  # a member may keep its CA
+    RETIRED_KEY = b"retired-key/", _KEPT  # that a cluster had before a restore, and this one was not founded with
     NEXT_EPOCH = b"next-epoch", _DROPPED  # the new cluster begins with epoch 0
 
     def __init__(self, prefix: bytes, survives_restore: bool) -> None:  # noqa: FBT001 (a column of the table)

@@ -1,4 +1,4 @@
-"""Adds proven segments to an archive, and publishes their tiles.  `bft.storage.archive` has the layout.
+"""Adds proven segments to an archive, and publishes their tiles.  `bft.storage.archive_files` has the layout.
 
 A new file waits in `private/incoming`, and gets its name only after its content is durable.  The list of ranges names a
 file only after that name is durable, and the public checkpoint comes last.  So after a crash at any point the archive
@@ -8,43 +8,56 @@ is whole, and has at most some files that the next sync writes again.
 import json
 import os
 import shutil
-from collections.abc import AsyncIterable, Iterable
+from collections.abc import AsyncIterable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from bft.config import ClusterConfig, load_cluster
 from bft.config.cluster import FILE_NAME
-from bft.errors import VerificationFailed
-from bft.journal.notes import NOTE_BYTES_MAX, origin_of, verifier_key
-from bft.journal.segments import Head
-from bft.journal.tiles import WIDTH, Tile, Tiler
+from bft.errors import ConfigurationError, VerificationFailed
+from bft.journal.hashes import Run
+from bft.journal.notes import origin_of, verifier_key
+from bft.journal.segments import Head, NotKept
+from bft.journal.tiles import WIDTH, Tile
+from bft.proofs.cosignatures import NoteKey, split_note
 from bft.proofs.epochs import Epochs
-from bft.proofs.journal import ProvenCheckpoint, verify_checkpoint
+from bft.proofs.journal import ProvenCheckpoint
 from bft.proofs.journal_roots import ProvenRoot, TwoHistories
 from bft.storage import files
-from bft.storage.archive import (
+from bft.storage.archive_files import (
     CHECKPOINT,
-    EPOCHS,
     KEYS,
+    LOST,
+    OWN_KEY,
     PRIVATE,
     PUBLIC,
     RANGES,
     TWO_HISTORIES,
-    ArchivedSegments,
     Published,
+    Salvaged,
     Stretch,
+    encode_lost,
     encode_stretches,
-    load_archive_epochs,
+    epoch_files,
+    joined,
+    load_lost,
+    load_proofs,
     load_stretches,
     read_bounded,
     read_stretches,
-    read_tile,
     tiled_from,
+    without,
 )
+from bft.storage.archive_segments import ArchivedSegments
+from bft.storage.archive_tiles import Content, known_hashes, lower_tiles, proven_leaves, upper_tiles
+from bft.storage.hash_file import HASHES
+from bft_crypto.keys import InvalidKey, PrivateKey
 
+SIGNING_KEY: Final = "archive.key"
 _WAITING_MAX: Final = 512  # files
 _BUFFER_BYTES: Final = 256 << 10
-_BOTH: Final = PUBLIC, PRIVATE  # have the epochs and the ranges, because the segments cannot replace these files
 
 
 def published_keys(epochs: Epochs) -> bytes:
@@ -118,9 +131,10 @@ class _Incoming:
 
 
 class ArchiveWriter:
-    """An archive whose folder `private` the caller has locked.  Methods raise VerificationFailed or OSError.
+    """An archive whose folder `private` the caller has locked.  Methods raise BftError or OSError.
 
-    With `repair` the archive opens although its public files are damaged, and the next commit writes them all again.
+    With `repair` the archive opens although its small files are damaged, and the next commit writes all files again
+    that follow from the segments.  So does the first commit to an archive of release 0.1.
     """
 
     def __init__(self, path: Path, epochs: Epochs, cluster_file: bytes, *, repair: bool = False) -> None:
@@ -129,41 +143,53 @@ class ArchiveWriter:
         self._cluster_file = cluster_file
         self.epochs = epochs
         self.checkpoint: ProvenCheckpoint | None = None  # the public one
+        self.note = b""  # likewise, with all its lines
         self.stretches: list[Stretch] = []  # the committed ones
+        self.lost = load_lost(path)  # of their batches
+        self.trouble = ""  # damage that the last commit has met, and that did not stop it
+        _require_pinned(path, epochs.configs[0])
+        self._added: list[Stretch] = []  # since the last commit; `tiled` is not known yet
+        self._runs: list[Run] = []  # likewise
+        self._healed: list[range] = []  # likewise
         if repair:
             self._salvage()
         else:
             self._load()
         self._incoming = _Incoming(path)
-        self._added: list[Stretch] = []  # since the last commit; `tiled` is not known yet
-        self._has_tiles = not repair  # of the committed ranges
+        self._key: PrivateKey | None = None
+        *self._epoch_files, self._old_proofs = epoch_files(path)
+        self._rewrites = repair or self._old_proofs.exists() or not (path / PRIVATE / HASHES).exists()
         self._saved_epochs: Epochs | None = None
+        self._saved_lost = self.lost
+        self._has_new_hashes = False
 
     def _load(self) -> None:
         if (self._public / CHECKPOINT).exists():
-            self.epochs, self.checkpoint, self.stretches = Published.load(self._public, self.epochs)
+            published = Published.load(self._public, self.epochs, epoch_files(self.path))
+            self.epochs, self.checkpoint, self.stretches, self.note = published
             return
-        self.epochs = load_archive_epochs(self._public, self.epochs)
+        for path in epoch_files(self.path):
+            self.epochs = load_proofs(path, self.epochs)
         if (ranges := self._public / RANGES).exists():
             self.stretches = load_stretches(ranges, self.epochs, read_stretches(ranges))
         elif (self.path / PRIVATE / RANGES).exists():
             raise VerificationFailed(f"{ranges} is missing")
 
     def _salvage(self) -> None:
-        for folder in _BOTH:
+        """Without a sound list of ranges, the archive begins anew with the segment under its public checkpoint."""
+        found = Salvaged.load(self.path, self.epochs)
+        self.epochs = found.epochs
+        if found.copies:
+            self.stretches = found.copies[0]
+        elif found.checkpoint is not None:
             with suppress(VerificationFailed):
-                self.epochs = load_archive_epochs(self.path / folder, self.epochs)
-        with suppress(VerificationFailed):
-            self.checkpoint = verify_checkpoint(read_bounded(self._public / CHECKPOINT, NOTE_BYTES_MAX), self.epochs)
-        copies, errors = [], []
-        for ranges in filter(Path.exists, [self.path / folder / RANGES for folder in _BOTH]):
-            try:
-                copies.append(load_stretches(ranges, self.epochs, read_stretches(ranges)))
-            except VerificationFailed as error:
-                errors.append(error)
-        if errors and not copies:
-            raise errors[0]
-        self.stretches = max(copies, key=lambda copy: sum([each.end.size - each.start for each in copy]), default=[])
+                head = self.segments.unproven_head(found.checkpoint.size)
+                if head.after.root == found.checkpoint.root:
+                    self.add(head, ProvenRoot(found.checkpoint))
+        signed = found.checkpoint
+        own = signed and self.segments.edge_at(signed.size)
+        if signed is not None and own is not None and own[1].root == signed.root:
+            self.checkpoint = signed
 
     @property
     def segments(self) -> ArchivedSegments:
@@ -171,14 +197,20 @@ class ArchiveWriter:
         return ArchivedSegments(self.path, self.epochs, self.stretches)
 
     @property
+    def gaps(self) -> list[range]:
+        """The batches before and between the committed ranges."""
+        size = self.stretches[-1].end.size if self.stretches else 0
+        return without([range(1, size + 1)], [each.batches for each in self.stretches])
+
+    @property
     def has_news(self) -> bool:
-        """Whether a commit would change anything; also true if the last sync ended before its checkpoint."""
-        is_behind = self._unpublished(self.stretches) is not None or self.epochs is not self._saved_epochs
-        return bool(self._added or (self.stretches and is_behind))
+        """Whether a commit may change anything."""
+        is_unsaved = self.epochs is not self._saved_epochs or self.lost != self._saved_lost or self._has_new_hashes
+        return bool(self._added or (self.stretches and is_unsaved))
 
     @property
     def is_commit_due(self) -> bool:
-        return len(self._incoming.waiting) >= _WAITING_MAX
+        return max(len(self._incoming.waiting), len(self._runs)) >= _WAITING_MAX
 
     # --- adding
 
@@ -194,74 +226,133 @@ class ArchiveWriter:
             file.write(head.trailer())
         self._incoming.waiting[self.segments.path(head.first)] = path
 
+    def restore_head(self, head: Head) -> None:
+        """Give a damaged segment its proven head back, and leave its records as they are."""
+        target = self.segments.path(head.first)
+        shutil.copyfile(target, path := self._incoming.new_path())
+        os.truncate(path, sum([entry.record_bytes for entry in head.entries]))
+        with path.open("ab") as file:
+            file.write(head.trailer())
+        self._incoming.waiting[target] = path
+
     def add(self, head: Head, proof: ProvenRoot) -> None:
         """Count a stored segment in.  The caller has compared both of its ends with `root_at`."""
         self._added = _joined([*self._added, Stretch(head.before.size, head.before, head.after, proof)])
+        self._runs.append(Run.of(head))
+
+    def add_hashes(self, run: Run) -> None:
+        """Keep proven hashes from a gap."""
+        self.segments.hashes.add(run)
+        self._has_new_hashes = True
+
+    def note_healed(self, head: Head) -> None:
+        """A segment within the ranges was stored again, so its hashes and tiles may have to be written too."""
+        self.add_hashes(Run.of(head))
+        self._healed.append(range(head.first, head.after.size + 1))
+
+    def set_lost(self, segment: range, lost: Iterable[range]) -> None:
+        """From the next commit on, exactly these batches of a segment count as a gap."""
+        self.lost = joined([*without(self.lost, [segment]), *lost])
 
     def root_at(self, size: int) -> ProvenRoot | None:
-        """The root that the archive has at this size, if any; of the added segments only the ends count."""
+        """The root that the archive can prove at this size, if any; of the added segments only the ends count."""
         added = next((each.proof for each in self._added if each.end.size == size), None)
-        return added or self.segments.root_at(size)
+        found = None if added else self.segments.edge_at(size)
+        return added if found is None else found[1]
 
     def flush(self) -> None:
         """Put the stored segments in place, without counting them in."""
         self._incoming.flush()
 
+    # --- committing
+
     def commit(self) -> None:
-        """Make the added segments durable, and publish them."""
+        """Make the added segments durable, and publish their tiles."""
         self._incoming.flush()
         stretches = _joined([*self.stretches, *self._added])
+        self._write_hashes(stretches)
         segments = ArchivedSegments(self.path, self.epochs, stretches)
-        stretches = [self._tile(stretch, segments) for stretch in stretches]
+        stretches = [self._with_tiled(stretch, segments) for stretch in stretches]
+        self._write_tiles(self._changed_tiles(segments, stretches), segments.interval)
         if self.epochs is not self._saved_epochs:
-            if not (self.path / FILE_NAME).exists() or not self._has_tiles:
-                self._incoming.put(self.path / FILE_NAME, self._cluster_file)
-            for folder in _BOTH:
-                self._incoming.put(self.path / folder / EPOCHS, self.epochs.encode())
-            self._incoming.flush()
-            self._incoming.put(self._public / KEYS, published_keys(self.epochs))
-        self._incoming.flush()
-        if self._added or not self._has_tiles:
-            for folder in _BOTH:
+            self._write_epochs()
+        if self._added or self._rewrites:
+            for folder in (PUBLIC, PRIVATE):  # twice, because the segments cannot replace this file
                 self._incoming.put(self.path / folder / RANGES, encode_stretches(stretches))
                 self._incoming.flush()
-        self.stretches, self._added, self._has_tiles, self._saved_epochs = stretches, [], True, self.epochs
-        if (checkpoint := self._unpublished(stretches)) is not None:
-            self._incoming.put(self._public / CHECKPOINT, checkpoint.note)
+        if self.lost != self._saved_lost:
+            self._incoming.put(self.path / PRIVATE / LOST, encode_lost(self.lost))
             self._incoming.flush()
-            self.checkpoint = checkpoint
+        if self._rewrites:
+            self._withdraw_old_proofs()
+        self.stretches = stretches
+        self._added = []
+        self._runs = []
+        self._healed = []
+        self._saved_epochs = self.epochs
+        self._saved_lost = self.lost
+        self._rewrites = self._has_new_hashes = False
 
-    def _unpublished(self, stretches: list[Stretch]) -> ProvenCheckpoint | None:
-        """The highest checkpoint at the very end of a range, if it is later than the public one."""
-        signed = [each.proof.checkpoint for each in stretches if not each.proof.steps]
-        return signed[-1] if signed and (self.checkpoint is None or self.checkpoint.size < signed[-1].size) else None
+    def _write_hashes(self, stretches: list[Stretch]) -> None:
+        segments = ArchivedSegments(self.path, self.epochs, stretches)
+        for run in self._runs:
+            segments.hashes.add(run)
+        if self._rewrites:
+            for stretch in reversed(stretches):  # backwards, so that the proof of each head finds the later hashes
+                for first in stretch.batches[:: segments.interval][::-1]:
+                    with suppress(VerificationFailed):
+                        segments.hashes.add(Run.of(segments.head(first)[0]))
+        with suppress(FileNotFoundError):
+            descriptor = files.open_to_write(self.path / PRIVATE / HASHES)
+            try:
+                files.sync(descriptor)
+            finally:
+                os.close(descriptor)
 
-    def _tile(self, stretch: Stretch, segments: ArchivedSegments) -> Stretch:
-        """Write the tiles that a range has gained.  Returns it with the right `tiled`."""
-        old = next((each for each in self.stretches if each.start == stretch.start and self._has_tiles), None)
-        if old is not None and old.end == stretch.end:
-            return old
-        tiler = old and Tiler.resume(old.start, old.end, lambda tile: read_tile(self._public, tile))
-        tiler = tiler or Tiler(stretch.start)
-        while tiler.size < stretch.end.size:
-            for leaf in segments.head(tiler.size + 1)[0].leaves:
-                self._publish(tiler.add(leaf))
-        self._publish(tiler.partial())
-        self._flush_tiles()
+    def _with_tiled(self, stretch: Stretch, segments: ArchivedSegments) -> Stretch:
         size = tiled_from(stretch.start, stretch.end.size)
-        if old is not None and old.tiled.size == size:
-            return stretch._replace(tiled=old.tiled)
-        return stretch._replace(tiled=segments.head(max(size, stretch.start + 1))[0].edge_at(size))
+        if stretch.tiled.size == size:
+            return stretch
+        found = segments.edge_at(size)
+        if found is None:
+            raise VerificationFailed(f"{segments.path(size)} and the hashes above it are damaged")
+        return stretch._replace(tiled=found[0])
 
-    def _publish(self, tiles: Iterable[tuple[Tile, list[bytes]]]) -> None:
-        for tile, items in tiles:
-            self._incoming.put(self._public / tile.path, tile.join(items))
-            if tile.width < WIDTH and not self._has_tiles:
-                for narrower in [tile._replace(width=width) for width in range(1, tile.width)]:
-                    if (self._public / narrower.path).exists():
-                        self._incoming.put(self._public / narrower.path, narrower.join(items))
-            if self.is_commit_due:
+    def _changed_tiles(self, segments: ArchivedSegments, stretches: list[Stretch]) -> Iterator[Content]:
+        """The first commit of a sync also looks at the gaps, in case that the last sync ended before their tiles."""
+        size = stretches[-1].end.size
+        changed = [each.batches for each in (stretches if self._rewrites else self._added)]
+        changed += joined([*self._healed, *without(self._saved_lost, self.lost)])
+        for batches in changed:
+            yield from lower_tiles(batches, partial(proven_leaves, segments))
+        if self._has_new_hashes or self._saved_epochs is None:
+            changed += without([range(1, size + 1)], [each.batches for each in stretches])
+        for tile in dict.fromkeys([tile for batches in changed for tile in upper_tiles(batches, size)]):
+            if self._rewrites or not (self._public / tile.path).exists():
+                known, hashes = known_hashes(tile, segments.hashes)
+                if hashes and self._is_proven(known, hashes, segments, stretches):
+                    yield known, hashes
+
+    def _is_proven(self, tile: Tile, hashes: list[bytes], segments: ArchivedSegments, stretches: list[Stretch]) -> bool:
+        """A tile never changes, so it is not made from a damaged file of hashes."""
+        with suppress(NotKept):
+            end = Run(segments.hashes.edge_at(tile.start), tile.span, tuple(hashes)).after
+            if any(segments.prove(end, each.proof) for each in stretches if each.end.size >= end.size):
+                return True
+        if any(each.start <= tile.start and tile.start + tile.width * tile.span <= each.end.size for each in stretches):
+            self.trouble = f"{self.path / PRIVATE / HASHES} is damaged, so {tile.path} is not published"
+        return False
+
+    def _write_tiles(self, contents: Iterable[Content], interval: int) -> None:
+        for tile, items in contents:
+            for width in tile.widths_at_checkpoints(interval):
+                narrower = tile._replace(width=width)
+                content = narrower.join(items)
+                if width == WIDTH or read_bounded(self._public / narrower.path, len(content)) != content:
+                    self._incoming.put(self._public / narrower.path, content)
+            if len(self._incoming.waiting) >= _WAITING_MAX:
                 self._flush_tiles()
+        self._flush_tiles()
 
     def _flush_tiles(self) -> None:
         """A partial tile goes once the full one is durable."""
@@ -270,19 +361,116 @@ class ArchiveWriter:
         for path in written:
             shutil.rmtree(path.with_suffix(".p"), ignore_errors=True)
 
+    def _write_epochs(self) -> None:
+        self._pin()
+        for path in self._epoch_files:
+            self._incoming.put(path, self.epochs.encode())
+        self._incoming.flush()
+        self._incoming.put(self._public / KEYS, published_keys(self.epochs))
+        self._incoming.flush()
+
+    def _pin(self) -> None:
+        if not (self.path / FILE_NAME).exists():
+            self._incoming.put(self.path / FILE_NAME, self._cluster_file)
+
+    def _withdraw_old_proofs(self) -> None:
+        """Release 0.1 published the epoch-change proofs, which have the members' reasons and addresses."""
+        with suppress(VerificationFailed, FileNotFoundError):
+            proof = TwoHistories.load(self._public / TWO_HISTORIES, self.epochs)
+            self._incoming.put(self._public / TWO_HISTORIES, proof.encode())
+            self._incoming.flush()
+        if self._old_proofs.exists():
+            files.remove(self._old_proofs)
+
+    # --- the public checkpoint
+
+    @property
+    def own_key(self) -> NoteKey:
+        """The key with which the archive signs, which is made when it is first needed."""
+        return NoteKey(origin_of(self.epochs.current.cluster), self._signing_key().public.raw)
+
+    def _signing_key(self) -> PrivateKey:
+        path = self.path / PRIVATE / SIGNING_KEY
+        if self._key is None and not path.exists():
+            PrivateKey.generate().save(made := self._incoming.new_path())
+            self._incoming.waiting[path] = made
+            self._incoming.flush()
+        try:
+            self._key = self._key or PrivateKey.load(path)
+        except InvalidKey as error:
+            raise ConfigurationError(
+                f"{error}: put {path} back from a copy, or move it away and give the witnesses the new key"
+            ) from error
+        return self._key
+
+    def next_note(self) -> tuple[ProvenCheckpoint, bytes] | None:
+        """The highest checkpoint at the very end of a range, and its note with the archive's own line.
+
+        If that checkpoint is public already, the note keeps its cosignatures.
+        """
+        signed = [each.proof.checkpoint for each in self.stretches if not each.proof.steps]
+        checkpoint = max(filter(None, [self.checkpoint, *signed]), key=lambda each: each.size, default=None)
+        if checkpoint is None:
+            return None
+        text, _ = split_note(checkpoint.note)
+        if checkpoint is self.checkpoint and self.own_key.signed_line(text, split_note(self.note)[1]):
+            return checkpoint, self.note
+        return checkpoint, checkpoint.note + self.own_key.line(self._signing_key().sign(text))
+
+    def publish(self, checkpoint: ProvenCheckpoint, note: bytes) -> None:
+        """Make a note of `next_note` the public one.  Cosignatures may have been added to it."""
+        if note != self.note:
+            self._incoming.put(self._public / CHECKPOINT, note)
+            self._incoming.flush()
+        self.checkpoint = checkpoint
+        self.note = note
+        key = f"{self.own_key}\n".encode()
+        if read_bounded(self._public / OWN_KEY, len(key)) != key:
+            self._incoming.put(self._public / OWN_KEY, key)
+            self._incoming.flush()
+
     def save_proof(self, proof: TwoHistories) -> Path:
         """Forget what was added since the last commit, and keep the proof unless the archive has one."""
         self._added = []
+        self._runs = []
         self._incoming.discard()
         target = self._public / TWO_HISTORIES
         try:
             TwoHistories.load(target, self.epochs)
         except (VerificationFailed, FileNotFoundError):
-            if not (self.path / FILE_NAME).exists():
-                self._incoming.put(self.path / FILE_NAME, self._cluster_file)
-            self._incoming.put(target, proof.encode(self.epochs))
+            self._pin()
+            self._incoming.put(self._epoch_files[0], self.epochs.encode())
+            self._incoming.flush()
+            self._incoming.put(target, proof.encode())
             self._incoming.flush()
         return target
+
+
+def _require_pinned(archive: Path, trusted: ClusterConfig) -> None:
+    """Raises ConfigurationError unless the archive is new, or of this cluster.  Only the addresses may differ."""
+    path = archive / FILE_NAME
+    if not path.exists():
+        return
+    remedy = f"if {path} is damaged, remove it and give --cluster with the cluster's first cluster.toml"
+    try:
+        pinned = load_cluster(path)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"{error}; {remedy}") from error
+    if pinned.cluster != trusted.cluster:
+        raise ConfigurationError(
+            f"{archive} belongs to the cluster {pinned.cluster}, not to {trusted.cluster}: another cluster, also a "
+            f"restored one, needs a new directory; {remedy}"
+        )
+    if _trust_in(pinned) != _trust_in(trusted):
+        raise ConfigurationError(
+            f"{archive} has pinned a cluster.toml with the fingerprint {pinned.fingerprint}, and the one with the "
+            f"fingerprint {trusted.fingerprint} has other keys: compare both with a member's; {remedy}"
+        )
+
+
+def _trust_in(config: ClusterConfig) -> tuple[object, ...]:
+    replicas = [(each.member, each.public_key) for each in config.replicas]
+    return config.members, config.threshold, replicas, config.parameters.checkpoint_interval, config.genesis_root
 
 
 def _joined(stretches: list[Stretch]) -> list[Stretch]:

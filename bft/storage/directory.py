@@ -25,10 +25,11 @@ from bft.config import Durability
 from bft.config.replica import FIRST_START
 from bft.core.effects import Record
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
+from bft.journal.kept import HEADROOM_FILES
 from bft.protocol.messages import Seq
 from bft.storage.disk_space import DiskSpace
 from bft.storage.files import remove, rename, sync_directory, touch
-from bft.storage.journal import JournalWriter
+from bft.storage.journal import JournalWriter, give_way
 from bft.storage.records import (
     WalEntry,
     decode_records,
@@ -222,6 +223,7 @@ class DataDirectory:
             _consume(marker)
             return cls(path, lock, MemoryWal(), None), Recovered((), 0, None, lost)
         disk_space = DiskSpace(path)
+        give_way(path, lambda: _has_room_to_start(disk_space))
         if disk_space.free_bytes < _NEXT_SEGMENTS_BYTES and disk_space.use_reserve():
             _log.warning(
                 "the disk is full: the replica uses its reserve; delete data from the store, or enlarge the disk"
@@ -265,3 +267,8 @@ class DataDirectory:
             await asyncio.to_thread(self.snapshots.close)  # may take long, and the connections are to close now
         self.journal.close()
         self._lock.release()
+
+
+def _has_room_to_start(disk_space: DiskSpace) -> bool:
+    free_files = disk_space.free_files
+    return disk_space.free_bytes >= _NEXT_SEGMENTS_BYTES and (free_files is None or free_files >= HEADROOM_FILES)

@@ -43,6 +43,12 @@ class DiskSpace:
         return found.f_bavail * found.f_frsize
 
     @property
+    def free_files(self) -> int | None:
+        """The inodes that are left for the replica; None if the file system does not count them."""
+        found = os.statvfs(self._directory)
+        return found.f_favail if found.f_files else None
+
+    @property
     def available_bytes(self) -> int:
         """The space that is left for the replica, with the reserve if that is there."""
         return self.free_bytes + RESERVE_BYTES * self._reserve.exists()

@@ -1,4 +1,4 @@
-"""The files of a replica's journal: one for each segment, and the latest journal checkpoint.
+"""The files of a replica's journal: the segments, the upper hashes, the latest checkpoint, the archives' reports.
 
 No write waits for the disk.  An executed segment is synced by the thread that commits the state, before that commit.
 So the segments up to the saved state are durable, and a start writes the later ones again from the WAL.
@@ -11,6 +11,7 @@ import os
 import re
 from bisect import bisect_left, insort
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
@@ -21,9 +22,11 @@ import structlog
 from bft.journal.kept import UnprovenSegment
 from bft.protocol.messages import Digest, Seq
 from bft.storage import files
+from bft.storage.hash_file import HASHES, SparseFile
 
 JOURNAL: Final = "journal"  # in the data directory
 CHECKPOINT: Final = "checkpoint"
+_REPORTS: Final = "archives"
 _OPEN: Final = ".open"
 _DIGITS: Final = 16
 _SEALED: Final = re.compile(rf"[0-9]{{{_DIGITS}}}")
@@ -51,7 +54,36 @@ class JournalDirectory:
             return os.pread(file.fileno(), length, offset)
 
     def _path(self, first: Seq, suffix: str = "") -> Path:
-        return self.path / f"{first:0{_DIGITS}}{suffix}"
+        return self.path / (_name_of(first) + suffix)
+
+
+def give_way(data: Path, has_room: Callable[[], bool]) -> None:
+    """Remove the oldest segments of a replica that is about to start, until the disk has room."""
+    if has_room():
+        return
+    with suppress(OSError):
+        for first in JournalDirectory(data).firsts:
+            (data / JOURNAL / _name_of(first)).unlink()
+            if has_room():
+                return
+
+
+def _name_of(first: Seq) -> str:
+    return f"{first:0{_DIGITS}}"
+
+
+class _Hashes(SparseFile):
+    """Tells the writer of each write."""
+
+    def __init__(self, path: Path, make_directory: Callable[[], None], on_written: Callable[[Path], None]) -> None:
+        super().__init__(path)
+        self._make_directory = make_directory
+        self._on_written = on_written
+
+    def write(self, offset: int, data: bytes) -> None:
+        self._make_directory()
+        super().write(offset, data)
+        self._on_written(self.path)
 
 
 class JournalWriter(JournalDirectory):
@@ -64,6 +96,7 @@ class JournalWriter(JournalDirectory):
         self.unproven: Final[dict[Seq, UnprovenSegment]] = {}
         self._unsynced: deque[Path] = deque()
         self.failure = ""  # the latest error, until a segment is sealed again
+        self.hashes: Final = _Hashes(data / JOURNAL / HASHES, self._make_directory, self._unsynced.append)
         try:
             super().__init__(data)
             for path in self.path.glob("*.*"):
@@ -78,14 +111,17 @@ class JournalWriter(JournalDirectory):
     def append(self, first: Seq, data: bytes) -> None:
         try:
             if (file := self._open.get(first)) is None:
-                if not self.path.is_dir():
-                    self.path.mkdir(mode=0o700)
-                    self._unsynced.append(self.path.parent)
+                self._make_directory()
                 file = self._open[first] = os.fdopen(files.create(self._path(first, _OPEN)), "wb", _BUFFER_BYTES)
             file.write(data)
         except OSError as error:
             self._note(error)
             raise
+
+    def _make_directory(self) -> None:
+        if not self.path.is_dir():
+            self.path.mkdir(mode=0o700)
+            self._unsynced.append(self.path.parent)
 
     def discard(self, first: Seq) -> None:
         if (file := self._open.pop(first, None)) is not None:
@@ -150,11 +186,24 @@ class JournalWriter(JournalDirectory):
 
     def save_checkpoint(self, note: bytes) -> None:
         if self.sizes:
-            try:
-                (self.path / (CHECKPOINT + _OPEN)).write_bytes(note)
-                files.rename(self.path / (CHECKPOINT + _OPEN), self.path / CHECKPOINT)
-            except OSError as error:
-                self._note(error)
+            self._replace(CHECKPOINT, note)
+
+    def save_reports(self, encoded: bytes) -> None:
+        if self.path.is_dir():
+            self._replace(_REPORTS, encoded)
+
+    def load_reports(self) -> bytes:
+        try:
+            return (self.path / _REPORTS).read_bytes()
+        except OSError:
+            return b""
+
+    def _replace(self, name: str, content: bytes) -> None:
+        try:
+            (self.path / (name + _OPEN)).write_bytes(content)
+            files.rename(self.path / (name + _OPEN), self.path / name)
+        except OSError as error:
+            self._note(error)
 
     def sync(self) -> None:
         """Make the executed segments durable.  After an error the scrub finds what is lost."""

@@ -191,6 +191,14 @@ class RecentResults:
             self._open = None
 
 
+def read_trace(data: Path, interval: int, seq: Seq) -> BatchTrace | None:
+    """The trace of a batch in the files of a replica, which may be running; None if it cannot be read."""
+    try:
+        return RecentResults(data, interval, None).trace(seq)
+    except (StorageFailure, OSError):
+        return None
+
+
 def forget_results(data: Path) -> None:
     """Let the next start of a stopped replica accept whatever its replay gives.  Raises OSError."""
     for path in data.glob(f"{_NAME}*"):

@@ -137,9 +137,10 @@ class SnapshotStore:
             self.blocks.is_committing()  # so that a finished commit does not count twice
             size, used, slivers = self.blocks.sizes
             free = self._disk_space.available_bytes - RESERVE_BYTES
+            free_files = self._disk_space.free_files
         except OSError as error:
             raise StorageFailure.of_file(self.path, error) from error
-        return DiskUse(free, size - used, used, self.blocks.unsaved_bytes + unstored_bytes, slivers)
+        return DiskUse(free, size - used, used, self.blocks.unsaved_bytes + unstored_bytes, slivers, free_files)
 
     async def defragment(self) -> None:
         """Give the gaps back to the file system.  Raises as `bft.storage.defragmentation.defragment`."""

@@ -85,8 +85,12 @@ class Edge(NamedTuple):
 
     def extended(self, leaf: bytes) -> "Edge":
         """The tree with one leaf more."""
-        kept = (self.size + 1).bit_count() - 1
-        return Edge(self.size + 1, (*self.hashes[:kept], _fold(self.hashes[kept:], sha256(_LEAF + leaf).digest())))
+        return self.extended_by(sha256(_LEAF + leaf).digest(), 1)
+
+    def extended_by(self, node: bytes, width: int) -> "Edge":
+        """The tree with one more full subtree, of `width` leaves: a power of two that divides the size."""
+        kept = (self.size + width).bit_count() - 1
+        return Edge(self.size + width, (*self.hashes[:kept], _fold(self.hashes[kept:], node)))
 
     def subtree(self, start: int, leaf: bytes) -> bytes:
         """The hash of the node that begins with leaf number `start` and ends with the next leaf, which is `leaf`."""
@@ -101,7 +105,21 @@ class Edge(NamedTuple):
         size = int.from_bytes(encoded[:_SIZE_BYTES])
         if len(encoded) != _SIZE_BYTES + _HASH_SIZE * size.bit_count():
             raise ValueError("a tree's edge has a hash for each set bit of the size")
-        return cls(size, tuple(_split(encoded[_SIZE_BYTES:])))
+        return cls(size, tuple(split(encoded[_SIZE_BYTES:])))
+
+
+def subtree_widths(size: int) -> list[int]:
+    """The numbers of leaves in the full subtrees on the edge of a tree, from left to right."""
+    return [1 << bit for bit in reversed(range(size.bit_length())) if size >> bit & 1]
+
+
+def full_subtrees(start: int, end: int, node: Callable[[int, int], bytes]) -> tuple[bytes, ...]:
+    """The hashes of the full subtrees below the node from `start` up to `end`.  `node` takes a start and a width."""
+    hashes = []
+    for width in subtree_widths(end - start):
+        hashes.append(node(start, width))
+        start += width
+    return tuple(hashes)
 
 
 def inclusion_proof(before: Edge, size: int, subtree: Subtree) -> bytes:
@@ -135,7 +153,7 @@ def verify_consistency(old_size: int, old_root: bytes, size: int, new_root: byte
     if not 0 < old_size < size or len(proof) % _HASH_SIZE:
         expected = new_root if old_size == size else root(())
         return old_size in (0, size) and size >= 0 and not proof and old_root == expected
-    path = [old_root] * (old_size.bit_count() == 1) + _split(proof)
+    path = [old_root] * (old_size.bit_count() == 1) + split(proof)
     shift = (old_size & -old_size).bit_length() - 1
     index, last = (old_size - 1) >> shift, (size - 1) >> shift
     old = new = path[0] if path else b""
@@ -172,7 +190,8 @@ def _fold(lefts: Sequence[bytes], node: bytes) -> bytes:
     return node
 
 
-def _split(joined: bytes) -> list[bytes]:
+def split(joined: bytes) -> list[bytes]:
+    """The hashes of a proof, or of any other joined hashes."""
     return [joined[at : at + _HASH_SIZE] for at in range(0, len(joined), _HASH_SIZE)]
 
 

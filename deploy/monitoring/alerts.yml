@@ -99,6 +99,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day."
+      - alert: BftArchiveFallsBehind
+        expr: bft_journal_archive_lag_bytes > ignoring(archive) group_left bft_journal_bytes_allowed / 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archive of {{ $labels.archive }} lacks half of the journal that {{ $labels.instance }} can keep: sync it before batches are lost."
+      - alert: BftArchiveSyncFails
+        expr: time() - bft_archive_success_timestamp_seconds > 7200
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive at {{ $labels.instance }} has not been synced for two hours; the log of `bft journal sync` says why."
       - alert: BftJournalCutShort
         expr: bft_journal_cut_short == 1
         for: 15m

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from bft import NotAuthorised, kv, sync
+from bft import NotAuthorised, RolledBack, kv, sync
 from bft.errors import ExitCode
 from bft.ops.free_addresses import free_base_port
 from tests.archives import files_in
@@ -94,6 +94,36 @@ def test_the_sdk_iterates_the_journal_without_a_session_and_follows_it(working: 
         following = client.journal(since=len(numbers) + 1, follow=True)
         put(working, 4)
         assert next(following).seq == len(numbers) + 1
+
+
+def test_the_replicas_know_how_far_an_archive_has_come(working: Cluster, tmp_path: Path) -> None:
+    journal(working, "sync", tmp_path / "a", "--fresh", "--metrics", tmp_path / "archive.prom")
+    size = size_of(tmp_path / "a")
+    assert f"bft_archive_size {size}.0" in (tmp_path / "archive.prom").read_text()
+    reports = [each["journal_risks"]["archives"] for each in working.status()["replicas"]]
+    assert [[(each["name"], each["size"]) for each in said] for said in reports].count([("admin", size)]) >= 2
+
+
+def test_a_client_and_an_archive_refuse_a_cluster_whose_disks_were_all_put_back(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    put(started(cluster), 1)
+    cluster.bft("cluster", "down", cluster.directory)
+    for replica in range(4):
+        shutil.copytree(cluster.replica(replica) / "data", tmp_path / f"snapshot-{replica}")
+    cluster.up()
+    with sync.connect(cluster.directory, timeout=120) as client:
+        for _ in range(30):
+            client.put(b"key", b"acknowledged")
+        journal(cluster, "sync", tmp_path / "a", "--fresh")
+        cluster.bft("cluster", "down", cluster.directory)
+        for replica in range(4):
+            shutil.rmtree(data := cluster.replica(replica) / "data")
+            (tmp_path / f"snapshot-{replica}").rename(data)
+        cluster.up()
+        with pytest.raises(RolledBack):
+            client.get(b"key")
+    assert "was rolled back" in journal(cluster, "sync", tmp_path / "a", code=ExitCode.VERIFICATION)
 
 
 @pytest.mark.slow

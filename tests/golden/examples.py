@@ -201,6 +201,9 @@ def _wire(h: History) -> Named:
         codec.Entries(1, b"head", bytes(range(32))),
         codec.FetchRecords(1, 70),
         codec.Records(1, 70, b"records"),
+        codec.FetchHashes(128),
+        codec.Hashes(128, b"run"),
+        codec.ArchiveReport(9, 128),
         codec.AskReceipt(9, 70, bytes(range(32))),
         codec.AskEventReceipt(9, 70, b"topic"),
         codec.ReceiptAnswer(9, 0, b"receipt"),
@@ -408,6 +411,7 @@ def _of_an_own_service() -> Snapshot:
     state.in_force.upgrade(UpgradeCommand(FIRST, "c0de" * 10))
     state.in_force.releases.publish("c0de" * 10, member="north", in_force="c0de" * 10)
     state.records.put(SystemRecord.LATEST_WALL_CLOCK, START_NS.to_bytes(8))
+    state.records.put(SystemRecord.RETIRED_KEY, b"\1", bytes(range(32)))
     state.finish_batch()
     state.checkpoints.take(1)
     snapshot = state.checkpoints.snapshot_at(1)
@@ -562,7 +566,7 @@ def _journal(h: History) -> Named:
 
     yield (
         "two-histories",
-        Example(TwoHistories.of(*roots).encode(epochs), read_histories, [(D, (0, 1)), (D[::-1], (2, 3))]),
+        Example(TwoHistories.of(*roots).encode(epochs.proofs), read_histories, [(D, (0, 1)), (D[::-1], (2, 3))]),
     )
     claim = JournalCheckpoint(origin_of("trade"), 64, D)
     yield "checkpoint", _of_bytes(claim.note([(D, D + D)]), read_note, (claim, [(key_id(claim.origin, D), D + D)]))

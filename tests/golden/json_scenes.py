@@ -204,6 +204,8 @@ def own_service(fields: Fields, directory: Path) -> None:
     wait_until(lambda: cluster.status()["replicas"][0]["journal"]["signed"] > 0)
     cluster.bft("journal", "sync", archive, "--from", cluster.replica(0))
     fields.run("journal show", archive, *keys, varying=("arguments", "result"))
+    fields.run("receipt make", archive, "--seq", pressed["seq"], "--out", receipt, *keys, case="call")
+    fields.run("receipt make", archive, "--offset", 1, "--out", receipt, *keys, case="event")
     fields.run("journal releases", archive, *keys, "--out", directory / "releases")
     fields.run("journal replay", archive, "--service", KEY_VALUE, *keys, case="differs", code=ExitCode.DIVERGED)
 

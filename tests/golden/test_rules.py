@@ -40,6 +40,7 @@ NOT_RULES = {
     "governance/policy.py": "_GRANTS_MAX",
     "governance/releases.py": "_DIGEST_BYTES",  # of SHA-256
     "kv/encoding.py": "_EVENTS_MAX",
+    "service/canonical.py": "BACKSLASH",
     "service/keys.py": "_NUMBER_END _DECIMAL_END",  # these follow from limits
     "service/results.py": "SHORT_RESULT_BYTES_MAX _UTF8_BYTES_MAX",
     "service/schema.py": "_LEVELS_MAX _NUMBER_END",  # these follow from limits, as the next one does

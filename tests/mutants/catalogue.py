@@ -1224,7 +1224,7 @@ MUTANTS = (
     Mutant(
         "replay: a forgery passes",
         "bft/ops/journal/replay.py",
-        "if forged := list(_forgeries(recorded, config)):",
+        "if forged := list(_forgeries(recorded.batch, config, recorded)):",
         "if forged := []:",
     ),
     Mutant("replay: another entry passes", "bft/ops/journal/replay.py", "if leaf != entry.encode():", "if not leaf:"),
@@ -1238,7 +1238,7 @@ MUTANTS = (
     Mutant(
         "export: another history is added to",
         "bft/ops/journal/export.py",
-        "archive.root_at(size).hex() != root",
+        "proven.root.hex() != root",
         "False",
     ),
     Mutant(
@@ -1527,14 +1527,14 @@ MUTANTS = (
     Mutant(
         "journal reader: a record need not have its entry's hash",
         "bft/client/_journal.py",
-        "if sha256(record := bytes(rest[: entry.record_bytes])).digest() == entry.record:",
-        "if record := bytes(rest[: entry.record_bytes]):",
+        "if record is not None and sha256(record).digest() != entry.record:",
+        "if False:",
     ),
     Mutant(
         "journal reader: the first replica that has only later segments makes a gap",
         "bft/client/_journal.py",
-        "if found is not None and found.head.first <= seq:",
-        "if found is not None:",
+        "if found.head.first <= seq:",
+        "if True:",
     ),
     Mutant(
         "journal reader: a slow replica keeps its turn",
@@ -1568,26 +1568,26 @@ MUTANTS = (
     ),
     Mutant(
         "archive: a range may end with any tree",
-        "bft/storage/archive.py",
+        "bft/storage/archive_files.py",
         "if (each.end.size, each.end.root) != (each.proof.size, each.proof.root):",
         "if False:",
     ),
     Mutant(
         "archive: a file is named before it is durable",
         "bft/storage/archive_writer.py",
-        "                files.sync(descriptor)\n",
-        "",
+        "0o644)\n                files.sync(descriptor)\n",
+        "0o644)\n",
     ),
     Mutant(
         "archive: a segment need not continue the archive",
         "bft/ops/journal/sync.py",
-        "                compare(before, found.before)\n",
-        "                pass\n",
+        "compare(before, found.before)",
+        "pass",
     ),
     Mutant(
         "archive: a gap is filled with another history",
         "bft/ops/journal/sync.py",
-        "            compare(proof, known)\n",
+        "        compare(proof, known)\n",
         "",
     ),
     Mutant(
@@ -1598,7 +1598,7 @@ MUTANTS = (
     ),
     Mutant(
         "archive: the public entries need not end with the signed tree",
-        "bft/ops/journal/archive.py",
+        "bft/ops/journal/verification.py",
         "if edge != stretch.end:",
         "if False:",
     ),
@@ -2260,8 +2260,8 @@ MUTANTS = (
     Mutant(
         "journal: the limit removes nothing",
         "bft/journal/kept.py",
-        "if self.bytes > self.limit and (before is None or first < before):",
-        "if False:",
+        "if not self._is_too_large or (before is not None and first >= before):",
+        "if True:",
     ),
     Mutant("journal: the disk's space is ignored", "bft/journal/kept.py", " - use.used - HEADROOM_BYTES", ""),
     Mutant(
@@ -2571,7 +2571,7 @@ MUTANTS = (
     Mutant(
         "wire: an administrator asks a replica that is too old",
         "bft/client/_admin_connection.py",
-        "raise BadResponse(_TOO_OLD)",
+        "raise TooOld(_TOO_OLD)",
         "pass",
     ),
     Mutant(
@@ -2634,8 +2634,8 @@ MUTANTS = (
     Mutant(
         "service: any administrator gets arguments",
         _EXAMINATION,
-        "step.operation if reads_all else",
-        "step.operation if True else",
+        "    if reads_all:\n",
+        "    if True:\n",
     ),
     Mutant(
         "service: one liar stops a rolling restart",

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from bft.codec import (
     WIRE_VERSIONS,
+    ArchiveReport,
     AskEventReceipt,
     AskJournal,
     AskReady,
@@ -18,8 +19,10 @@ from bft.codec import (
     EpochProofs,
     Examine,
     FetchEntries,
+    FetchHashes,
     FetchRecords,
     FrameSplitter,
+    Hashes,
     Heartbeat,
     Hello,
     Inspect,
@@ -230,6 +233,9 @@ FRAMES = {
     "entries": st.builds(Entries, numbers, st.binary(max_size=300), digests),
     "fetch-records": st.builds(FetchRecords, numbers, numbers),
     "records": st.builds(Records, numbers, numbers, st.binary(max_size=300)),
+    "fetch-hashes": st.builds(FetchHashes, numbers),
+    "hashes": st.builds(Hashes, numbers, st.binary(max_size=300)),
+    "archived": st.builds(ArchiveReport, numbers, numbers),
     "examine": st.builds(Examine, numbers, numbers, st.binary(max_size=300)),
     "resume": st.builds(Resume, numbers, digests),
     "ask-ready": st.builds(AskReady, st.binary(max_size=300), st.text("0123456789.", max_size=20)),

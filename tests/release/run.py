@@ -27,7 +27,8 @@ _SOAK_MINUTES: Final = 3
 _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m", "slow")
 # Other steps do what the slow tests of these files do, and CI runs test_install.py.
 ELSEWHERE: Final = [
-    f"tests/e2e/test_{name}.py" for name in ("attacks", "control_plane", "crash", "install", "old_release", "soak")
+    f"tests/e2e/test_{name}.py"
+    for name in ("attacks", "control_plane", "crash", "install", "old_release", "soak", "witness")
 ]
 
 
@@ -104,6 +105,7 @@ def steps(jobs: int, seeds: int, slow: list[str]) -> list[Step]:
         Step("coverage", "branch coverage of that run", 15 * _MINUTE, other, _coverage),
         Step("lowest", "`make test` with the lowest versions", 15 * _MINUTE, [_make("test-lowest")], tally),
         Step("kubernetes", "Kubernetes", 15 * _MINUTE, [_make("kubernetes")], tally),
+        Step("witness", "a real witness", 15 * _MINUTE, [_make("witness")], tally),
         Step("prices", "the search for underpriced requests", 15 * _MINUTE, [_make("prices")], _worst_ratio),
         Step("crash", "kills at random moments", 15 * _MINUTE, [_make("crash")], tally),
         Step("upgrade", "upgrade from 0.1.0", 30 * _MINUTE, [_make("test-upgrade")], tally),

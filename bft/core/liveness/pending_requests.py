@@ -1,12 +1,15 @@
 """A request's way from its arrival to its execution: into the pool, then to the batcher or to a timer.
 
 The primary and the backups judge a request by the same rule, `PendingRequests.refusal`.  So no backup waits for a
-request that a correct primary refuses.  `DiskGuard` judges by what each replica has seen, and so judges no relay.
+request that a correct primary refuses.  `DiskGuard` and `JournalGuard` judge by what each replica has seen, and so
+judge no relay.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
+from typing import Final
 
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import USEFUL, Proposed, Rejection
@@ -19,7 +22,14 @@ from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
 from bft.scheduling.disk_guard import DiskCost, DiskGuard, DiskUse
+from bft.scheduling.journal_guard import JournalGuard
 from bft.scheduling.request_pool import RequestPool, size_of
+from bft_crypto.names import tenant_of
+
+_REQUEST_BYTES: Final = (
+    400  # of the journal, besides the payload and the results: at most a signature, a name, an entry
+)
+_RESULT_BYTES: Final = 5  # likewise for each result
 
 
 class PendingRequests:
@@ -34,6 +44,9 @@ class PendingRequests:
         self.pool = RequestPool()
         self._throttled: set[Tenant] = set()
         self.disk = DiskGuard(quorum=context.quorums.quorum, silence_max_ns=context.parameters.silence_max_ns)
+        self.journal = JournalGuard(
+            size_bytes=context.parameters.journal_bytes_max, lasts_ns=context.parameters.journal_lasts_ns
+        )
         self._begin_anew()
 
     def _begin_anew(self) -> None:
@@ -96,6 +109,8 @@ class PendingRequests:
         known = self.pool.get(request.message.id)
         if known is not None:
             return None if known.request.digest == request.digest else Rejection.CONFLICTING
+        if not self.journal.admits(tenant, self._context.now_ns):
+            return Rejection.OVERLOADED
         if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters):
             return Rejection.OVERLOADED
         self.pool.add(request, tenant, self._context.now_ns, foreseen)
@@ -150,6 +165,7 @@ class PendingRequests:
     def on_executed(self, batch: Batch, executed: BatchOutcomes) -> None:
         """Forget the executed requests, and note which tenants proved expensive."""
         now_ns = self._context.now_ns
+        self.journal.on_executed(executed.journal_bytes, partial(self._journal_shares, batch, executed), now_ns)
         for request, disk_cost in executed.disk_costs:
             pending = self.pool.get(request.message.id)
             is_same = pending is not None and pending.request.digest == request.digest
@@ -168,6 +184,29 @@ class PendingRequests:
                 self.batcher.on_expensive(tenant, now_ns)
                 self.timers.on_expensive(tenant)
         self._drop_for_disk()
+        for tenant in self.journal.throttled(now_ns):  # their clients send again; a timer that runs goes on
+            for request_id in list(self.pool.queues.get(tenant, ())):
+                self.pool.remove(request_id)
+
+    def _journal_shares(self, batch: Batch, executed: BatchOutcomes) -> list[tuple[Tenant, int]]:
+        """A request counts against the tenant that brought it here, or else against the one that it was executed for.
+
+        So no tenant pays for a request that a faulty primary orders again.
+        """
+        seq = self._executor.last_executed
+        outcomes = {outcome.request_digest: outcome for outcome in executed.outcomes if outcome.seq == seq}
+        shares: dict[bytes, tuple[Tenant, int]] = {}
+        for place, request in enumerate(batch.requests):
+            pending = self.pool.get(request.message.id)
+            outcome = outcomes.get(request.digest)
+            size = _REQUEST_BYTES + len(request.payload) + executed.event_bytes.get(place, 0)
+            if outcome is not None:
+                size += outcome.result_bytes + _RESULT_BYTES * len(outcome.results)
+            if pending is not None and pending.request.digest == request.digest:
+                shares.setdefault(request.digest, (pending.tenant, size))
+            elif outcome is not None and outcome.name:
+                shares.setdefault(request.digest, (tenant_of(outcome.name), size))
+        return list(shares.values())
 
     def on_disk_measured(self, use: DiskUse) -> None:
         before = self.disk.room

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from bft.client import NotAuthorised
-from bft.errors import ApplicationError, BftError, Overloaded
+from bft.errors import ApplicationError, BftError, Overloaded, RolledBack
 from bft.gateways.etcd.errors import NO_LEADER, SERVICE_NOT_FOUND, Refused, refusal_of
 from bft.gateways.etcd.gateway import Send
 from bft.gateways.etcd.messages import Empty, HealthRequest, HealthResponse
@@ -26,7 +26,7 @@ async def obstacle(probe: Probe) -> Refused | None:
                 await probe(Empty())
             except (Refused, ApplicationError, Overloaded):
                 return None
-            except NotAuthorised as error:  # of the gateway's own certificate
+            except (NotAuthorised, RolledBack) as error:  # asking again would not help
                 return refusal_of(error)
             except BftError:
                 await asyncio.sleep(PROBE_INTERVAL_S / 2)

@@ -10,7 +10,7 @@ from typing import Final
 from aiohttp import web
 
 from bft.client import ClientClosed, EventsGone, NoReceipt, NotAuthorised, NotSignedYet, ReceiptGone, ResultLost
-from bft.errors import ApplicationError, BftError, NoQuorum, Overloaded, Timeout
+from bft.errors import ApplicationError, BftError, NoQuorum, Overloaded, RolledBack, Timeout
 from bft.rules.refusals import DENIED
 
 _EXECUTED: Final = {HTTPStatus.GATEWAY_TIMEOUT: "maybe", HTTPStatus.BAD_GATEWAY: "yes"}
@@ -77,6 +77,8 @@ def failure_of(error: BftError) -> HttpFailure:
                 HTTPStatus.SERVICE_UNAVAILABLE, "overloaded", text, retry_after=math.ceil(error.retry_after)
             )
         case NoQuorum() | Timeout(ambiguous=False) | NotAuthorised(ambiguous=False) | ClientClosed(ambiguous=False):
+            return unavailable(text)
+        case RolledBack(ambiguous=False):
             return unavailable(text)
         case ResultLost():
             return HttpFailure(HTTPStatus.BAD_GATEWAY, "result_lost", text)

@@ -37,6 +37,7 @@ from bft.ops.interface import Interface, interface_of, parse_json
 from bft.rules.limits import TOPIC_BYTES_MAX
 from bft.rules.refusals import DENIED
 from bft.service.canonical import loads
+from bft.service.declarations import DECLARATIONS
 from bft.service.events import ServiceEvent
 from bft.service.keys import unescaped
 from bft.service.loader import KEY_VALUE
@@ -110,7 +111,7 @@ class HttpInterface:
         """Before `stop`, give the subscriptions a moment to reach the present, so that they resume from there."""
         with suppress(TimeoutError, HttpFailure):
             async with asyncio.timeout(POSITIONS_S):
-                following = await self._next_offset(None) if self._told else 0
+                following = await self._next_offset() if self._told else 0
                 while any(told + 1 < following for told in self._told.values()):  # noqa: ASYNC110
                     await asyncio.sleep(_TOLD_S)
 
@@ -174,12 +175,17 @@ class HttpInterface:
         return web.Response(text="ok\n")
 
     async def _readyz(self, _: web.Request) -> web.Response:
-        await self._next_offset(_READY_S)
+        """A fast read, which adds nothing to the journal.  A refusal is an answer too."""
+        try:
+            with suppress(ApplicationError):
+                await self._client.query(DECLARATIONS, timeout=_READY_S)
+        except BftError as error:
+            raise unavailable(f"the cluster does not answer: {error}") from error
         return web.Response(text="ok\n")
 
-    async def _next_offset(self, timeout: float | None) -> int:
+    async def _next_offset(self) -> int:
         try:
-            return await self._client.next_offset(timeout=timeout)
+            return await self._client.next_offset()
         except BftError as error:  # the request changes nothing, so the outcome does not matter
             raise unavailable(f"the cluster does not answer: {error}") from error
 
@@ -313,7 +319,7 @@ class HttpInterface:
         stream = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
         try:
             async with self._until_stopped(0, unavailable(_STOPS)):
-                first = first or await self._next_offset(None)
+                first = first or await self._next_offset()
                 self._told[id(request)] = first - 1
                 async with aclosing(_frames(self._client.subscribe(prefix, offset=first, progress=True))) as frames:
                     async for frame, offset in frames:

@@ -1,26 +1,38 @@
 """A replica's answer to EXAMINE, from which `bft doctor` finds where replicas have come to differ.
 
-A member that runs a replica has the whole history on its disk anyway, so its administrator gets digests and the names
-of clients, operations and keys.  Arguments and values take the policy's right to read them.  Any other administrator
-needs the right to read everything even for digests, because it could try out short values that its own request wrote.
+An administrator that may read all keys gets the traces.  Any other administrator may be the thief of a member's CA, and
+could try out short values against a plain digest.  So it gets digests under the journal's secret, which all replicas
+share and no client knows: they can only be compared with each other.  It learns the names of its own member's clients
+and operations, and of the keys that it may read; every other key has an alias.
 """
 
+from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any, Final
 
 from bft.codec import Examine
 from bft.execution.activity import name_of
+from bft.execution.event_log import is_event
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.trace import Step
+from bft.execution.trace import ALIAS, Step
 from bft.messagepack import pack
+from bft.protocol.messages import Seq
+from bft.state.store import application_key
 from bft.storage.recent_results import RecentResults
+from bft_crypto.names import member_of
 
 _VALUE_BYTES_MAX: Final = 16 << 10
 _BATCHES_MAX: Final = 4096
 
 
 def examine(
-    question: Examine, results: RecentResults, state: ReplicatedState, name: str, *, has_replica: bool
+    question: Examine,
+    results: RecentResults,
+    state: ReplicatedState,
+    secrets: Mapping[Seq, bytes],
+    name: str,
+    *,
+    has_replica: bool,
 ) -> dict[str, Any]:
     """The answer for the administrator `name`, as JSON; bytes are in hexadecimal."""
     if question.key:
@@ -32,24 +44,49 @@ def examine(
     if not (has_replica or reads_all):
         return {}
     if not question.seq:
-        return {"batches": [[seq, digest.hex()] for seq, digest in sorted(results.digests().items())[:_BATCHES_MAX]]}
+        return _batches(results, None if reads_all else secrets)
     trace = results.trace(question.seq)
-    if trace is None or not trace.is_executed:
+    if trace is None or not trace.is_executed or not (reads_all or trace.seq in secrets):
         return {}
+    if reads_all:
+        return {"steps": [_whole(step, trace.batch) for step in trace.steps]}
+    salt = sha256(pack(("bft-examine-v1", secrets[trace.seq], trace.seq))).digest()
+    return {"is_keyed": True, "steps": [_restricted(step, salt, state, name) for step in trace.steps]}
 
-    def salted(*parts: object) -> str:
-        """With the batch's digest, so that a short value cannot be looked up."""
-        return sha256(pack((trace.batch, *parts))).hexdigest()[:16]
 
-    def shown(step: Step) -> dict[str, Any]:
-        return {
-            "client": step.client_name,
-            "number": step.number,
-            "operation": (step.operation if reads_all else name_of(step.operation).encode()).hex(),
-            "operations": step.operations,
-            "results": salted(step.results),
-            "writes": salted(step.writes),
-            "keys": [[key.hex(), salted(key, checksum)] for key, checksum in step.keys],
-        }
+def _batches(results: RecentResults, secrets: Mapping[Seq, bytes] | None) -> dict[str, Any]:
+    digests = sorted(results.digests().items())[:_BATCHES_MAX]
+    if secrets is None:
+        return {"batches": [[seq, digest.hex()] for seq, digest in digests]}
+    keyed = [[seq, _digest(secrets[seq], digest)] for seq, digest in digests if seq in secrets]
+    return {"is_keyed": True, "batches": keyed}
 
-    return {"steps": list(map(shown, trace.steps))}
+
+def _digest(salt: bytes, *parts: object) -> str:
+    return sha256(pack((salt, *parts))).hexdigest()[:16]
+
+
+def _whole(step: Step, salt: bytes) -> dict[str, Any]:
+    return {
+        "client": step.client_name,
+        "number": step.number,
+        "operation": step.operation.hex(),
+        "operations": step.operations,
+        "results": _digest(salt, step.results),
+        "writes": _digest(salt, step.writes),
+        "keys": [[key.hex(), _digest(salt, key, checksum)] for key, checksum in step.keys],
+    }
+
+
+def _restricted(step: Step, salt: bytes, state: ReplicatedState, name: str) -> dict[str, Any]:
+    def shown(key: bytes) -> str:
+        if state.reads.may_read(key, client_name=name):
+            return key.hex()
+        is_of_service = key.startswith(application_key(b"")) or is_event(key)
+        return (ALIAS if is_of_service else key[:1]).hex() + _digest(salt, key)
+
+    answer = _whole(step, salt)
+    answer["keys"] = [[shown(key), _digest(salt, key, checksum)] for key, checksum in step.keys]
+    if step.client_name and member_of(step.client_name) != member_of(name):
+        return answer | {"client": "", "number": 0, "operation": "", "operations": 0, "is_foreign": True}
+    return answer | {"operation": name_of(step.operation).encode().hex()}

@@ -40,6 +40,11 @@ _OF_JOURNAL: Final = {
     "bytes_max": ("bytes_max", "The setting journal_size"),
     "bytes_allowed": ("bytes_allowed", "The part of journal_size for which the disk has space"),
 }
+_OF_ARCHIVES: Final = {
+    "batches": ("size", "The last batch that an archive has, by its own report"),
+    "lag_bytes": ("lag_bytes", "Size of the replica's segments that the archive does not have yet"),
+    "report_timestamp_seconds": ("time", "Time of the archive's latest report"),
+}
 # Told from the start, because Prometheus sees no increase in a series that begins with the first rejections.
 _NO_REJECTIONS: Final = dict.fromkeys(map(str, Rejection), 0)
 
@@ -155,6 +160,15 @@ class StatusCollector(Collector):
         cut.add_metric(["disk space"], int(journal["is_full"] and journal["bytes_allowed"] < journal["bytes_max"]))
         cut.add_metric(["write error"], int(bool(journal["failure"])))
         yield cut
+        risks = self._status["journal_risks"]
+        yield GaugeMetricFamily(
+            "bft_journal_throttled_tenants", "Tenants that have added too much lately", value=len(risks["throttled"])
+        )
+        for name, (part, text) in _OF_ARCHIVES.items():
+            family = GaugeMetricFamily(f"bft_journal_archive_{name}", text, labels=["archive"])
+            for archive in risks["archives"]:
+                family.add_metric([archive["name"]], archive[part])
+            yield family
 
     def _waits(self) -> Iterator[Metric]:
         """A tenant has a series only while overdue, so that a healthy cluster has no series for any tenant."""

@@ -17,8 +17,10 @@ from bft.config.runtime import Runtime
 from bft.config.status import (
     CERTIFICATES_MAX,
     DECLARED_MAX,
+    THROTTLED_MAX,
     CertificateEnd,
     JournalExtent,
+    JournalRisks,
     OpenProposal,
     QuotaUse,
     Refusals,
@@ -217,6 +219,7 @@ class StatusReport:
             "defragmentation": self.disk.document(),
             "wal": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
             "journal": self._journal(),
+            "journal_risks": self._journal_risks(),
             "history": list(self.observations.history.samples),
         }
 
@@ -245,11 +248,29 @@ class StatusReport:
             "signed": journal.signatures.size,
             "bytes": kept.bytes,
             "bytes_max": kept.bytes_max,
-            "bytes_allowed": kept.limit,
-            "is_full": journal.fetch.lacks_room or (not missing and 10 * kept.bytes >= 9 * kept.limit),
+            "bytes_allowed": kept.allowed_bytes,
+            "is_full": journal.fetch.lacks_room or (not missing and 10 * kept.bytes >= 9 * kept.allowed_bytes),
             "fetched_segments": journal.fetch.fetched,
             "damaged_segments": kept.damaged,
             "failure": self.data.journal.failure,
+        }
+
+    def _journal_risks(self) -> JournalRisks:
+        journal = self.rounds.journal
+        reports = journal.archives.recent(time.time_ns())
+        lags = journal.kept.bytes_after([report.size for report in reports])
+        return {
+            "archives": [
+                {
+                    "name": name,
+                    "size": min(size, journal.kept.certified.size),
+                    "time": time_ns // SECOND,
+                    "lag_bytes": lag,
+                }
+                for (name, size, time_ns), lag in zip(reports, lags, strict=True)
+            ],
+            "throttled": self.core.journal_guard.throttled(time.monotonic_ns())[:THROTTLED_MAX],
+            "has_all_hashes": journal.hash_fetch.is_whole,
         }
 
     def _accounts(self) -> dict[str, dict[str, dict[str, int]]]:

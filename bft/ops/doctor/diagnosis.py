@@ -15,11 +15,11 @@ from bft import messagepack
 from bft.core.quorum import Quorums
 from bft.errors import BftError
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
-from bft.ops.doctor.divergence import explain_divergence
+from bft.ops.doctor.divergence import explain_divergence, own_traces
 from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.stopped_replicas import HANGS, explain_silence
 from bft.ops.governance.upgrade import NotYet, next_versions, older_bft_advice
-from bft.ops.journal.reach import journal_notes
+from bft.ops.journal.reach import journal_notes, lagging_archives
 from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge, stuck
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
 from bft.ops.status.releases import approved_releases
@@ -55,6 +55,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
         *_near_quota(observations, weak=quorums.weak),
         *_revocations_differ(cluster, observations, weak=quorums.weak),
         *expiring(cluster.directory, observations, weak=quorums.weak),
+        *lagging_archives(observations),
         *differences,
         *silences,
     ]
@@ -167,4 +168,4 @@ def _divergence(cluster: ClusterDirectory, observations: Sequence[Observation], 
     except BftError:
         return []
     answering = [o.id for o in observations if o.reachable]
-    return asyncio.run(explain_divergence(cluster.config, identity, answering, after=after))
+    return asyncio.run(explain_divergence(cluster.config, identity, answering, after=after, own=own_traces(cluster)))

@@ -3,34 +3,46 @@
 The replicas' answers to EXAMINE are compared.  Up to f replicas may say anything, so every finding names its sources,
 and blames the service only if more than f replicas differ from the most common answer.  Where that is so, smaller
 differences are left out: otherwise a faulty replica could hide a wrong service behind invented ones.
+
+A replica hides names from an administrator that may not read all keys.  A member finds them on its own replica's disk.
 """
 
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
 from itertools import zip_longest
 from os.path import commonprefix
-from typing import Annotated, Final, TypeVar
+from types import MappingProxyType
+from typing import Annotated, Final, TypeAlias, TypeVar
 
 import msgspec.json
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from bft.client.admin import BadResponse, ask_for_json
 from bft.client.identity import ClientIdentity
 from bft.codec import Examine
 from bft.codec.sizes import PROVE_KEY
-from bft.config import ClusterConfig
+from bft.config import ClusterConfig, load_replica
 from bft.core.quorum import Quorums
-from bft.errors import InvalidMessage
+from bft.errors import BftError, InvalidMessage
 from bft.execution.activity import and_others
 from bft.execution.event_log import is_event, readable_event
+from bft.execution.trace import ALIAS, BatchTrace
+from bft.ops.directory import ClusterDirectory
 from bft.ops.escaping import plain
 from bft.service.canonical import readable_call
 from bft.state.store import application_key
+from bft.storage.recent_results import read_trace
 
 P = TypeVar("P")
 T = TypeVar("T", bound=Hashable)
 
+Traces: TypeAlias = Mapping[int, Callable[[int], BatchTrace | None]]  # by replica: reads the trace of a batch
+
+_NO_TRACES: Final[Traces] = MappingProxyType({})
 _BATCHES_MAX: Final = 8  # that are looked into
 _KEYS_MAX: Final = 5
 _SHOWN_BYTES: Final = 120
@@ -50,21 +62,33 @@ class _Step(Struct, frozen=True):
     number: int = 0
     operation: _Hex = ""
     operations: int = 0
+    is_foreign: bool = False  # the request of another member, without names
 
 
 class _Answer(Struct):
+    is_keyed: bool = False  # the digests cannot be compared with those of an answer that is not
     batches: tuple[tuple[Annotated[int, Meta(gt=0, lt=1 << 62)], _Text], ...] = ()
     steps: tuple[_Step, ...] = ()
     is_readable: bool = False
     value: _Hex | None = None
 
 
+def own_traces(cluster: ClusterDirectory) -> Traces:
+    """The traces on the disks of the replicas in the directory."""
+    traces = {}
+    for replica in cluster.local:
+        with suppress(BftError):
+            data = load_replica(cluster.replica(replica)).data
+            traces[replica] = partial(read_trace, data, cluster.config.parameters.checkpoint_interval)
+    return traces
+
+
 async def explain_divergence(
-    config: ClusterConfig, identity: ClientIdentity, replicas: list[int], *, after: int = 0
+    config: ClusterConfig, identity: ClientIdentity, replicas: list[int], *, after: int = 0, own: Traces = _NO_TRACES
 ) -> list[str]:
     """Findings about the recent batches beyond `after` that the replicas executed differently; none if they agree."""
     quorums = Quorums.of(config.parameters.n)
-    asked = _Replicas(config, identity, replicas)
+    asked = _Replicas(config, identity, replicas, own)
     rows: list[tuple[int, dict[int, _Step]]] = []  # a batch, and one of its steps at each replica
     for seq in _differing(await asked.digests(after), quorums)[:_BATCHES_MAX]:
         rows += [(seq, steps) for steps in await asked.steps(seq)]
@@ -78,13 +102,19 @@ async def explain_divergence(
 
 
 async def find_dissent(
-    config: ClusterConfig, identity: ClientIdentity, replicas: list[int], suspects: Collection[int], *, after: int
+    config: ClusterConfig,
+    identity: ClientIdentity,
+    replicas: list[int],
+    suspects: Collection[int],
+    *,
+    after: int,
+    own: Traces = _NO_TRACES,
 ) -> tuple[list[int], str] | None:
     """The suspects that executed a request beyond batch `after` unlike f + 1 replicas, and the first such request.
 
     One of f + 1 replicas is correct, so faulty replicas cannot make a suspect look wrong.
     """
-    weak, asked = Quorums.of(config.parameters.n).weak, _Replicas(config, identity, replicas)
+    weak, asked = Quorums.of(config.parameters.n).weak, _Replicas(config, identity, replicas, own)
 
     def outvoted(said: Mapping[int, Hashable]) -> list[int]:
         vouched = {answer for answer, count in Counter(said.values()).items() if count >= weak}
@@ -100,7 +130,8 @@ async def find_dissent(
 class _Replicas:
     """The replicas that have answered every question so far."""
 
-    def __init__(self, config: ClusterConfig, identity: ClientIdentity, replicas: list[int]) -> None:
+    def __init__(self, config: ClusterConfig, identity: ClientIdentity, replicas: list[int], own: Traces) -> None:
+        self._own = own
         self._config = config
         self._identity = identity
         self._replicas = replicas
@@ -114,15 +145,23 @@ class _Replicas:
     async def digests(self, after: int) -> list[tuple[int, dict[int, str]]]:
         """The batches beyond `after` in order, each with its digest at each replica that has one."""
         digests: dict[int, dict[int, str]] = {}
-        for replica, answer in (await self.examine()).items():
-            for seq, digest in answer.batches:
+        answers = await self.examine()
+        keyed = [replica for replica, answer in answers.items() if answer.is_keyed]
+        plain = [replica for replica, answer in answers.items() if not answer.is_keyed]  # also those of release 0.1
+        self._replicas = max(keyed, plain, key=len)
+        for replica in self._replicas:
+            for seq, digest in answers[replica].batches:
                 digests.setdefault(seq, {})[replica] = digest
         return [(seq, digests[seq]) for seq in sorted(digests) if seq > after]
 
     async def steps(self, seq: int) -> list[dict[int, _Step]]:
         """Each step of a batch, at each replica that has executed it."""
         answers = {replica: answer.steps for replica, answer in (await self.examine(seq)).items() if answer.steps}
-        return [dict(zip(answers, row, strict=True)) for row in zip_longest(*answers.values(), fillvalue=_Step())]
+        rows = [dict(zip(answers, row, strict=True)) for row in zip_longest(*answers.values(), fillvalue=_Step())]
+        for replica in sorted(self._own.keys() & answers.keys()):
+            if (trace := self._own[replica](seq)) is not None and len(trace.steps) == len(answers[replica]):
+                return _with_names(rows, replica, trace)
+        return rows
 
     async def _ask(self, replica: int, question: Examine) -> _Answer | None:
         try:
@@ -133,6 +172,8 @@ class _Replicas:
 
     async def describe(self, key: bytes) -> str:
         """A finding about a key of the tree that replicas wrote differently."""
+        if key.startswith(ALIAS):
+            return "a key or an event differs; the policy does not let this administrator read it"
         is_own = key.startswith(application_key(b""))
         what = f"the key {_text(key[1:])}" if is_own else "an event"
         answers = await self.examine(key=key)
@@ -154,6 +195,26 @@ class _Replicas:
         return f"{what} differs: {_by_answer(held, shown)}"
 
 
+def _with_names(rows: list[dict[int, _Step]], replica: int, trace: BatchTrace) -> list[dict[int, _Step]]:
+    """Put the names from one replica's own trace into the steps of all replicas."""
+    keys: dict[str, str] = {}
+    for row, step in zip(rows, trace.steps, strict=False):
+        keys |= {alias: key.hex() for (alias, _), (key, _) in zip(row[replica].keys, step.keys, strict=False)}
+    named = []
+    for row, step in zip_longest(rows, trace.steps):
+        request = {}
+        if step is not None and step.client_name:
+            request = {"client": step.client_name, "number": step.number, "operation": step.operation.hex()}
+            request |= {"operations": step.operations, "is_foreign": False}
+        named.append(
+            {
+                other: replace(each, keys=tuple([(keys.get(key, key), value) for key, value in each.keys]), **request)
+                for other, each in row.items()
+            }
+        )
+    return named
+
+
 def _dissent(said: Mapping[int, T]) -> int:
     """How many replicas differ from the most common answer."""
     return len(said) - max(Counter(said.values()).values())
@@ -173,7 +234,9 @@ def _written(steps: Mapping[int, _Step]) -> list[tuple[str, dict[int, str | None
     """The keys that one step wrote, in hexadecimal, each with the digest of its value at each replica."""
     written = {replica: dict(step.keys) for replica, step in steps.items()}
     keys = dict.fromkeys([key for each in written.values() for key in each])
-    shown = [key for key in keys if key.startswith(application_key(b"").hex()) or is_event(bytes.fromhex(key))]
+    shown = [
+        key for key in keys if key.startswith((application_key(b"").hex(), ALIAS.hex())) or is_event(bytes.fromhex(key))
+    ]
     return [(key, {replica: each.get(key) for replica, each in written.items()}) for key in shown]
 
 
@@ -181,6 +244,8 @@ def _request(steps: Mapping[int, _Step]) -> str:
     """A step as most replicas name it."""
     names = Counter([(step.client, step.number, step.operation, step.operations) for step in steps.values()])
     client, number, operation, operations = names.most_common(1)[0][0]
+    if 2 * sum([step.is_foreign for step in steps.values()]) > len(steps):
+        return "a request of another member"
     what = f"request {number} of {plain(client)}" if client else "a timer"
     if operation:
         what += f", {(readable_call(bytes.fromhex(operation)) or _text(bytes.fromhex(operation)))[: 2 * _SHOWN_BYTES]}"

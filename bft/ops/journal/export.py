@@ -7,7 +7,7 @@ interruption, also where the archive has filled a gap since.
 import json
 import os
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -22,6 +22,7 @@ from bft.ops.progress import ignore
 from bft.proofs.journal import JournalBatch
 from bft.service.results import NotOk
 from bft.storage.archive import Archive
+from bft.storage.archive_files import without
 
 _APPLICATION: Final = int.from_bytes(b"bftj")
 FORMAT_VERSION: Final = 1
@@ -63,7 +64,10 @@ class Exported(NamedTuple):
 
 
 def export_sqlite(archive: Archive, path: Path, progress: Callable[[int, int], None] = ignore) -> Exported:
-    """Add the batches that the file lacks; `progress` gets the batches done and wanted.  Raises BftError or OSError."""
+    """Add the batches that the file lacks; `progress` gets the batches done and wanted.  Raises BftError or OSError.
+
+    Damaged batches are left out, and `archive.damage` lists them afterwards.
+    """
     if not path.exists():  # closing any descriptor of the file would release this process's locks
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
     added = 0
@@ -72,7 +76,7 @@ def export_sqlite(archive: Archive, path: Path, progress: Callable[[int, int], N
             while True:
                 database.execute("BEGIN IMMEDIATE")  # and only then look, because another export may run
                 ranges = _open(database, archive, path)
-                if missing := list(_without(archive.ranges, ranges)):
+                if missing := without(archive.ranges, ranges):
                     count = _add(database, archive, missing[0], ranges)
                     progress(added + count, added + sum(map(len, missing)))
                     added += count
@@ -101,9 +105,10 @@ def _open(database: sqlite3.Connection, archive: Archive, path: Path) -> list[ra
     found, size, root = database.execute("SELECT origin, size, root FROM journal").fetchone() or (None, 0, "")
     if found != origin:
         raise ConfigurationError(f"{path} has the journal {found}, and the archive has {origin}: name a new file")
-    if size and not any(size in kept for kept in archive.ranges):
+    proven = archive.proven_root(size) if size else None
+    if size and proven is None:
         raise ConfigurationError(f"{path} has batch {size}, which the archive lacks: sync it, or name a new file")
-    if size and archive.root_at(size).hex() != root:
+    if proven is not None and proven.root.hex() != root:
         raise ConfigurationError(
             f"{path} has another history up to batch {size} than the archive: name a new file, and keep the archive "
             "that this file came from, because the two prove that the replicas lied"
@@ -111,27 +116,20 @@ def _open(database: sqlite3.Connection, archive: Archive, path: Path) -> list[ra
     return [range(first, last + 1) for first, last in database.execute("SELECT * FROM exported ORDER BY first")]
 
 
-def _without(ranges: Sequence[range], others: Sequence[range]) -> Iterator[range]:
-    """Both are in order."""
-    for each in ranges:
-        start = each.start
-        for other in others:
-            if before := range(start, min(other.start, each.stop)):
-                yield before
-            start = max(start, other.stop)
-        if start < each.stop:
-            yield range(start, each.stop)
-
-
 def _add(database: sqlite3.Connection, archive: Archive, wanted: range, ranges: list[range]) -> int:
-    """Add the first of the wanted batches, and return how many."""
+    """Add the first of the wanted batches, up to any damage, and return how many."""
     last = size = 0
-    for batch in archive.batches(wanted.start, wanted.stop - 1):
-        last, size = batch.entry.seq, size + _ENTRY_BYTES + batch.entry.record_bytes
+    for batch in archive.read(wanted.start, wanted.stop - 1):
+        if isinstance(batch, range):
+            break
+        last = batch.entry.seq
+        size += _ENTRY_BYTES + batch.entry.record_bytes
         for table, row in _rows(batch, archive.epochs.config_at(last)):
             database.execute(f"INSERT INTO {table} VALUES ({','.join('?' * len(row))})", row)  # noqa: S608 (our names)
         if size >= _TRANSACTION_BYTES:
             break
+    if not last:
+        return 0
     database.execute("UPDATE journal SET size = ?1, root = ?2 WHERE size < ?1", (last, archive.root_at(last).hex()))
     first = next((each.start for each in ranges if each.stop == wanted.start), wanted.start)
     stop = next((each.stop for each in ranges if each.start == last + 1), last + 1)

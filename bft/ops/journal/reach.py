@@ -4,6 +4,7 @@ Everything here is the replicas' own word.  So the cluster's reach is what f+1 r
 change of the members: a faulty replica could otherwise prevent its own replacement.
 """
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Any, TypeAlias
 
@@ -32,7 +33,40 @@ def journal_notes(observations: Sequence[Observation]) -> list[str]:
             f"{_claim(journals, rare)}, and fewer than {weak} of the replicas that answer keep all of that: "
             "`bft journal sync` saves it in an archive"
         )
-    return notes
+    return [*notes, *_risk_notes(observations, weak)]
+
+
+def lagging_archives(observations: Sequence[Observation]) -> list[str]:
+    """The doctor's findings: the archives that are about to lose batches, or have lost some, as f+1 replicas say."""
+    weak = Quorums.of(len(observations)).weak
+    reports: dict[str, list[dict[str, Any]]] = {}
+    for o in observations:
+        journal = o.get("journal")
+        for archive in {each["name"]: each for each in _risks(o).get("archives", ())}.values():
+            if 2 * archive["lag_bytes"] > journal["bytes_allowed"] or archive["size"] + 1 < journal["first"]:
+                reports.setdefault(archive["name"], []).append(archive)
+    findings = []
+    for name, said in sorted(reports.items()):
+        if len(said) >= weak:
+            size = sorted([each["size"] for each in said])[-weak]
+            findings.append(
+                f"the archive of {name} ends with batch {size}, and the replicas are about to drop later batches, or "
+                "have done so: run `bft journal sync` there"
+            )
+    return findings
+
+
+def _risks(observation: Observation) -> dict[str, Any]:
+    return observation.get("journal_risks") or {}
+
+
+def _risk_notes(observations: Sequence[Observation], weak: int) -> list[str]:
+    throttled = Counter([tenant for o in observations for tenant in set(_risks(o).get("throttled", ()))])
+    return [
+        f"{tenant} is throttled, because it fills the journal too fast: see journal_size and journal_minutes"
+        for tenant, count in sorted(throttled.items())
+        if count >= weak
+    ]
 
 
 def endangered(observations: Sequence[Observation], leaving: Collection[int], *, n: int) -> str:
@@ -43,6 +77,9 @@ def endangered(observations: Sequence[Observation], leaving: Collection[int], *,
     journals, weak = _journals(observations), Quorums.of(n).weak
     gone = {replica: journal for replica, journal in journals.items() if replica in leaving}
     if not (rare := _rare(gone, [journal for replica, journal in journals.items() if replica not in gone], weak)):
+        lacking = _lacking_hashes(observations, leaving)
+        if lacking and len(journals) - len(gone) - len(lacking) < weak:
+            return f"fewer than {weak} of the replicas that stay have all of the journal's hashes yet: sync an archive"
         return ""
     return (
         f"{_claim(journals, rare)}, and fewer than {weak} of the replicas that stay keep all of that: save it with "
@@ -54,11 +91,22 @@ def fetching(observations: Sequence[Observation], leaving: Collection[int]) -> d
     """The replicas that stay, and have room for a part that a leaving one keeps; each with the segments fetched."""
     journals = _journals(observations)
     gone = [journal for replica, journal in journals.items() if replica in leaving]
+    lack_hashes = _lacking_hashes(observations, leaving)
     return {
         replica: journal["fetched_segments"]
         for replica, journal in journals.items()
-        if replica not in leaving and not journal["is_full"] and not all(_covers(journal, other) for other in gone)
+        if replica not in leaving
+        and (replica in lack_hashes or not (journal["is_full"] or all(_covers(journal, other) for other in gone)))
     }
+
+
+def _lacking_hashes(observations: Sequence[Observation], leaving: Collection[int]) -> list[int]:
+    """The replicas that stay and have yet to fetch some hashes, if a leaving one has them all."""
+    has_all = {o.id: _risks(o).get("has_all_hashes") for o in observations}
+    if not any(has_all.get(replica) for replica in leaving):
+        return []
+    keeping = [replica for replica, journal in _journals(observations).items() if journal["bytes_max"]]
+    return [replica for replica in keeping if replica not in leaving and has_all[replica] is False]
 
 
 def _journals(observations: Sequence[Observation]) -> dict[int, _Journal]:

@@ -52,13 +52,15 @@ def overrides_in(batch: JournalBatch, config: ClusterConfig) -> list[tuple[int, 
 
 
 def history_of(archive: Archive, progress: Callable[[int, int], None] = ignore) -> ReleaseHistory:
-    """Read the whole archive.  Raises BftError."""
+    """Read the whole archive, without the batches that are damaged.  Raises BftError."""
     history = ReleaseHistory()
     if archive.epochs.current.release:
         history.approved_at[archive.epochs.current.release] = 0
     claims: dict[str, dict[bytes, Seq]] = {}  # by release and replica: since when it overrides
     for kept in archive.ranges:
-        for batch in archive.batches(kept.start, kept.stop - 1):
+        for batch in archive.read(kept.start, kept.stop - 1):
+            if isinstance(batch, range):
+                continue
             seq = batch.entry.seq
             config = archive.epochs.config_at(seq)
             for done in _decisions(batch):
@@ -72,7 +74,7 @@ def history_of(archive: Archive, progress: Callable[[int, int], None] = ignore) 
                     len(since) == Quorums.of(len(config.replicas)).weak
                 ):  # one is correct, so the latest is not too early
                     history.corrections.append(Correction(override.code, max(since.values()), seq))
-            progress(seq, archive.checkpoint.size)
+            progress(seq, archive.size)
     return history
 
 

@@ -7,13 +7,13 @@ say what differs.
 
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from datetime import datetime
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 from traceback import extract_tb
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from bft.codec import Limits, MessageType, encode_body
 from bft.config import ClusterConfig
@@ -30,17 +30,22 @@ from bft.ops.journal.stretches import ReleaseChoice, Stretch
 from bft.ops.journal.words import describe, event_line, operation_lines
 from bft.ops.progress import ignore
 from bft.ops.reexecution import Reexecution
+from bft.ops.restored_state import first_difference
 from bft.proofs.evidence import open_evidence
 from bft.proofs.journal import JournalBatch, read_batch
 from bft.proofs.journal_operations import JournalOperation, operations_of, timer_events_of
-from bft.protocol.messages import Outcome, ReplyStatus, Seq
+from bft.protocol.messages import Batch, Outcome, ReplyStatus, Seq
 from bft.service.loader import KEY_VALUE
 from bft.state.blocks import Blocks
 from bft.state.snapshot import Snapshot
 from bft.storage import backup as backups
 from bft.storage.archive import Archive
+from bft.storage.archive_files import without
+from bft.storage.backup import StoredBatch
 from bft.storage.block_file import scratch_blocks
 from bft_crypto.verifier import verify
+
+_KEY_SHOWN: Final = 120  # bytes
 
 
 class JournalDiffers(BftError):
@@ -72,6 +77,16 @@ class Replayed(NamedTuple):
     in_force: Versions  #: after the last batch
     known: Versions  #: by the code
     stretches: tuple[Stretch, ...] = ()  #: which code executed which batches; none for the built-in service
+    fingerprint: str = ""  #: of the cluster's first cluster.toml
+    began_with: Path | None = None  #: the file with the first state; None: the empty state
+    from_backups: int = 0  #: how many of the last batches came from backups, and so have no recorded results
+
+
+class Code(NamedTuple):
+    """What executes the batches of a service of one's own.  No code is ever taken from the archive."""
+
+    service: str = ""  #: to try in place of the cluster's own
+    releases: Path | None = None  #: a folder with approved releases, besides the installed one
 
 
 def replay_archive(
@@ -82,34 +97,144 @@ def replay_archive(
     service: str = "",
     releases: Path | None = None,
     until: Moment | None = None,
+    compare: Path | None = None,
     progress: Callable[[int, int], None] = ignore,
 ) -> Replayed:
     """Execute the archive from the beginning, or from the checkpoint in `backup`, on a state in TMPDIR.
 
     Each stretch is executed by its approved release if that is installed or in the folder `releases`, and otherwise by
-    the installed code.  No code is ever taken from the archive.  `progress` gets the batches done and wanted.  Raises
-    JournalDiffers, or another BftError.
+    the installed code.  The state has to be that of the backup `compare` at its checkpoint.  `progress` gets the
+    batches done and wanted.  Raises JournalDiffers, or another BftError.
     """
     last = last_before(archive, until) if isinstance(until, datetime) else until
-    last = archive.checkpoint.size if last is None else min(last, archive.checkpoint.size)
+    last = archive.size if last is None else min(last, archive.size)
+    with replaying(archive, backup, genesis, Code(service, releases), progress) as replay:
+        if last <= replay.run.first:
+            raise InvalidArgument(
+                f"nothing to replay: the state is that after batch {replay.run.first}, and the archive or --until ends "
+                f"with batch {last}"
+            )
+        replay.require_batches(last)
+        if compare is not None:
+            replay.compare_with(compare, last)
+        replay.advance(last, last)
+        return replay.result()
+
+
+@contextmanager
+def replaying(
+    archive: Archive, backup: Path | None, genesis: Path | None, code: Code, progress: Callable[[int, int], None]
+) -> Iterator["Replay"]:
+    """A replay that has executed nothing yet, with its state in TMPDIR.  Raises BftError."""
     with scratch_blocks(Path(tempfile.gettempdir())) as blocks:
         first, base = _beginning(archive, blocks, backup, genesis)
-        _require_batches(archive, first + 1, last)
-        with closing(Reexecution(archive.epochs, blocks, base, first, service)) as run:
-            history = ReleaseHistory() if run.service == KEY_VALUE else history_of(archive)
-            choice = ReleaseChoice(run.service, history, releases, is_trial=bool(service))
-            requests = 0
-            compared = first
-            time_ns = 0
-            for batch in archive.batches(first + 1, last):
-                choice.prepare(run)
-                execute_checked(run, batch, choice)
-                requests, time_ns = requests + len(batch.batch.requests), batch.entry.time_ns
-                compared = batch.entry.seq - 1 if batch.entry.state else compared
-                progress(run.seq - first, last - first)
-            runtime = runtime_of(None if run.code is None else run.code.release)
-            versions = run.state.in_force.versions, run.known_versions
-            return Replayed(first, last, time_ns, requests, compared, runtime, *versions, tuple(choice.stretches))
+        with closing(Reexecution(archive.epochs, blocks, base, first, code.service)) as run:
+            yield Replay(archive, run, code, backup or genesis, progress)
+
+
+class Replay:
+    """Executes and checks the batches of one cluster.  Methods raise JournalDiffers, or another BftError."""
+
+    def __init__(
+        self,
+        archive: Archive,
+        run: Reexecution,
+        code: Code,
+        began_with: Path | None,
+        progress: Callable[[int, int], None],
+    ) -> None:
+        self.run: Final = run
+        self._archive = archive
+        self._began_with = began_with
+        self._progress = progress
+        history = ReleaseHistory() if run.service == KEY_VALUE else history_of(archive)
+        self._choice = ReleaseChoice(run.service, history, code.releases, is_trial=bool(code.service))
+        self._requests = 0
+        self._compared = run.first
+        self._time_ns = 0
+        self._from_backups = 0
+
+    def require_batches(self, last: Seq) -> None:
+        """Raises MissingBatches if the archive has a gap on the way to `last`."""
+        first = self.run.seq + 1
+        gaps = without([range(first, last + 1)], self._archive.ranges)
+        if gaps:
+            until = f"--until {gaps[0].start - 1}, or " if gaps[0].start > first else ""
+            raise MissingBatches(
+                f"the archive lacks the batches {gaps[0][0]} to {gaps[0][-1]}: sync it from a replica that has them, "
+                f"or give {until}--backup with a checkpoint from {gaps[0][-1]} on"
+            )
+
+    def advance(self, seq: Seq, last: Seq) -> None:
+        """Execute the archive's batches up to `seq`.  `last` is only for the progress."""
+        run = self.run
+        for batch in self._archive.batches(run.seq + 1, seq):
+            self._choice.prepare(run)
+            execute_checked(run, batch, self._choice)
+            self._requests += len(batch.batch.requests)
+            self._time_ns = batch.entry.time_ns
+            if batch.entry.state:
+                self._compared = batch.entry.seq - 1
+            self._progress(run.seq - run.first, last - run.first)
+
+    def execute_stored(self, stored: StoredBatch) -> None:
+        """Execute the next batch from a backup, which has no results to compare."""
+        batch = stored.load()
+        if forged := list(_forgeries(batch, self.run.epochs.config_at(stored.seq))):
+            raise JournalDiffers(f"the replicas ordered a forgery in batch {stored.seq}", stored.seq, forged[:1])
+        self._choice.prepare(self.run)
+        self.run.execute(batch)
+        self._requests += len(batch.requests)
+        self._time_ns = batch.time_ns
+        self._from_backups += 1
+
+    def compare_with(self, backup: Path, last: Seq) -> None:
+        """Advance to the checkpoint of a backup, where the states have to be equal."""
+        found = backups.verify(backup, self._archive.epochs)
+        seq = found.certificate.seq
+        if found.root is None:
+            raise InvalidArgument(f"{backup} has batches, but no state to compare: name another backup")
+        if seq <= self.run.first:
+            raise InvalidArgument(f"{backup} has checkpoint {seq}, and the replay begins after that: name a later one")
+        if seq > last:
+            raise MissingBatches(
+                f"{backup} has checkpoint {seq}, and the archive or --until ends with batch {last}: sync the archive"
+            )
+        self.advance(seq, last)
+        own = self.run.state.checkpoints.snapshot_at(seq)
+        if own is None:
+            raise VerificationFailed(f"{backup} has a state after batch {seq}, where no checkpoint is taken")
+        if own.root != found.root:
+            with scratch_blocks(Path(tempfile.gettempdir())) as blocks:
+                raise self.differs_from(f"the state in {backup}", first_difference(own, found.load(blocks)))
+        self._compared = seq
+
+    def differs_from(self, what: str, key: bytes | None) -> JournalDiffers:
+        """The finding that another state, which differs under `key`, is not the one after the last batch."""
+        run = self.run
+        details = [f"the first difference is under the key {key[:_KEY_SHOWN]!r} of the state's tree"] if key else []
+        if self._compared > run.first:
+            details.append(f"the states were equal at checkpoint {self._compared}")
+        details += _about_code(run, run.state.in_force.approved_codes, None)
+        text = f"{what} does not follow from the journal up to batch {run.seq}"
+        return JournalDiffers(text, min(self._compared + 1, run.seq), details)
+
+    def result(self) -> Replayed:
+        run = self.run
+        return Replayed(
+            run.first,
+            run.seq,
+            self._time_ns,
+            self._requests,
+            self._compared,
+            runtime_of(None if run.code is None else run.code.release),
+            run.state.in_force.versions,
+            run.known_versions,
+            tuple(self._choice.stretches),
+            self._archive.epochs.configs[0].fingerprint,
+            self._began_with,
+            self._from_backups,
+        )
 
 
 def _beginning(
@@ -121,23 +246,33 @@ def _beginning(
             raise InvalidArgument(f"{backup} has batches, but no state: name another backup, or none")
         require_same_journal(archive, found.certificate.seq, state := found.load(blocks))
         return found.certificate.seq, state
-    root = archive.epochs.configs[0].genesis_root
-    if genesis is None and root is None:
+    if genesis is None and archive.epochs.configs[0].genesis_root is None:
         return 0, None
+    return 0, load_genesis(archive, genesis, blocks)
+
+
+def load_genesis(archive: Archive, genesis: Path | None, blocks: Blocks) -> Snapshot:
+    """The first state of a restored cluster.  Raises BftError."""
+    root = archive.epochs.configs[0].genesis_root
     if root is None:
-        raise InvalidArgument("this cluster was not restored, and began with an empty state: leave out --genesis")
+        raise InvalidArgument(
+            f"the cluster of {archive.path} was not restored, and began with an empty state: it takes no --genesis, "
+            "and has no --earlier archive"
+        )
     if genesis is None:
         raise InvalidArgument(
-            "this cluster began with a restored state: give --genesis with the file `genesis` from a replica's "
-            "directory, or --backup"
+            f"the cluster of {archive.path} began with a restored state: give --genesis with the file `genesis` from "
+            "a replica's directory, or --backup"
         )
     try:
         state = Snapshot.from_export(blocks, backups.read_genesis(genesis))
     except ValueError as error:
         raise VerificationFailed(f"{genesis}: the file is damaged: {error}: copy it again") from error
     if state.root != root:
-        raise VerificationFailed(f"{genesis}: not the state whose genesis_root cluster.toml names: copy it again")
-    return 0, state
+        raise VerificationFailed(
+            f"{genesis}: not the state whose genesis_root the cluster.toml of {archive.path} names: copy it again"
+        )
+    return state
 
 
 def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
@@ -155,22 +290,6 @@ def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
     )
 
 
-def _require_batches(archive: Archive, first: Seq, last: Seq) -> None:
-    if last < first:
-        raise InvalidArgument(
-            f"nothing to replay: the state is that after batch {first - 1}, and the archive or --until ends with "
-            f"batch {last}"
-        )
-    missing = next((kept.stop for kept in archive.ranges if first in kept), first)
-    if missing <= last:
-        resumes = next((kept.start for kept in archive.ranges if kept.start > missing), last + 1)
-        raise MissingBatches(
-            f"the archive lacks the batches {missing} to {resumes - 1}: sync it from a replica that has them, or give "
-            + f"--until {missing - 1}, or " * (missing > first)
-            + f"--backup with a checkpoint from {resumes - 1} on"
-        )
-
-
 # --- one batch
 
 
@@ -181,7 +300,7 @@ def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseCho
     if not run.can_go_on:
         text = f"the replicas of epoch {config.epoch} signed {where}, although their epoch had ended"
         raise JournalDiffers(text, entry.seq, [])
-    if forged := list(_forgeries(recorded, config)):
+    if forged := list(_forgeries(recorded.batch, config, recorded)):
         raise JournalDiffers(f"the replicas executed a forgery in {where}", entry.seq, forged)
     approved = run.state.in_force.approved_codes
     correction = None if choice is None else choice.correction_for(run)
@@ -199,16 +318,17 @@ def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseCho
         raise _state_differs(run, run.seq, (certified, run.state.checkpoints.root_at(run.seq) or b""), about_code())
 
 
-def _forgeries(recorded: JournalBatch, config: ClusterConfig) -> Iterator[str]:
+def _forgeries(batch: Batch, config: ClusterConfig, recorded: JournalBatch | None = None) -> Iterator[str]:
     """Also of requests that were not executed, because a correct replica votes for no batch that has a forgery."""
     domain = config.domain  # a client signs a waiting request again when an epoch begins
-    for place, signed in enumerate(recorded.batch.requests):
+    for place, signed in enumerate(batch.requests):
         key = signed.message.client
         if not verify(key, domain.signing_input(MessageType.REQUEST, signed.payload), signed.signature):
             yield f"request {place} is not signed for epoch {config.epoch} by its client's key {key.hex()}"
-            yield from [_line("recorded", done, config) for done in _operations(recorded, place)[:1]]
+            if recorded is not None:
+                yield from [_line("recorded", done, config) for done in _operations(recorded, place)[:1]]
             return
-    for evidence in recorded.batch.evidence:
+    for evidence in batch.evidence:
         try:
             open_evidence(encode_body(evidence)[1], config)
         except VerificationFailed as error:

@@ -63,22 +63,32 @@ Item: TypeAlias = SelectedOperation | TimerEvent | Note | range  # a range: batc
 
 
 def select(archive: Archive, wanted: Selection) -> Iterator[Item]:
-    """What fits, in the order of execution, and every gap that could hide more.  Raises BftError."""
+    """What fits, in the order of execution, and every gap that could hide more.  Raises BftError.
+
+    Damaged batches count as a gap, and `archive.damage` lists them afterwards.
+    """
     if wanted.key is not None and archive.epochs.current.service != KEY_VALUE:
         raise InvalidArgument("the journal names keys only for the key-value service: select by --topic or --client")
     first = max(1, wanted.since) if isinstance(wanted.since, int) else 1
-    last = min(wanted.until, archive.checkpoint.size) if isinstance(wanted.until, int) else archive.checkpoint.size
+    last = min(wanted.until, archive.size) if isinstance(wanted.until, int) else archive.size
     for kept in archive.ranges:
         if run := range(max(first, kept.start), min(last + 1, kept.stop)):
             if first < run.start:
                 yield range(first, run.start)
             for part in _in_time(archive, run, wanted):
-                for batch in archive.batches(part.start, part.stop - 1):
-                    items = items_of(batch, archive.epochs.config_at(batch.entry.seq))
-                    yield from [item for item in items if _fits(item, wanted)]
+                yield from _selected(archive, part, wanted)
             first = run.stop
     if first <= last:
         yield range(first, last + 1)
+
+
+def _selected(archive: Archive, part: range, wanted: Selection) -> Iterator[Item]:
+    for batch in archive.read(part.start, part.stop - 1):
+        if isinstance(batch, range):
+            yield batch
+        else:
+            items = items_of(batch, archive.epochs.config_at(batch.entry.seq))
+            yield from [item for item in items if _fits(item, wanted)]
 
 
 def items_of(batch: JournalBatch, config: ClusterConfig) -> Iterator[SelectedOperation | TimerEvent | Note]:
@@ -111,9 +121,13 @@ def _in_time(archive: Archive, run: range, wanted: Selection) -> Iterator[range]
         return
     since_ns = ns_of(wanted.since) if isinstance(wanted.since, datetime) else 0
     times = range(since_ns, ns_of(wanted.until) if isinstance(wanted.until, datetime) else 1 << 64)
+
+    def may_fit(entry: JournalEntry | range) -> bool:
+        return isinstance(entry, range) or entry.time_ns in times
+
     start = run.start
-    for fits, entries in groupby(archive.entries(run.start, run.stop - 1), lambda entry: entry.time_ns in times):
-        stop = start + sum(1 for _ in entries)
+    for fits, entries in groupby(archive.read_entries(run.start, run.stop - 1), may_fit):
+        stop = start + sum(len(entry) if isinstance(entry, range) else 1 for entry in entries)
         if fits:
             yield range(start, stop)
         start = stop
@@ -155,14 +169,18 @@ def last_before(archive: Archive, time: datetime) -> Seq | None:
     So every archive that reaches the time gives the same answer.  Raises BftError if the time may lie in a gap.
     """
     until_ns = ns_of(time)
+    previous = 0
     for kept in archive.ranges:
-        for entry in archive.entries(kept.start, kept.stop - 1):
-            if entry.time_ns < until_ns:
+        for entry in archive.read_entries(kept.start, kept.stop - 1):
+            if isinstance(entry, range):
                 continue
-            if entry.seq == kept.start > 1:
+            if entry.time_ns < until_ns:
+                previous = entry.seq
+            elif entry.seq == previous + 1:
+                return previous
+            else:
                 raise InvalidArgument(
                     f"the archive lacks the batches before {entry.seq}, which is already later than --until: give a "
                     "later time, or a batch's number"
                 )
-            return entry.seq - 1
     return None

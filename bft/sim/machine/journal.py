@@ -4,17 +4,33 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import NoReturn
 
+from bft.journal.hashes import HashTree, Run
 from bft.journal.kept import UnprovenSegment
 from bft.journal.notes import read_note
 from bft.journal.records import NewOutcome, decode_record
-from bft.journal.segments import Segments
+from bft.journal.segments import NotKept, Segments
 from bft.protocol.messages import Digest, Outcome, Seq
 from bft.rounds.ports import JournalPorts
 from bft.sim.signatures.symbolic import symbolic_replica
 from bft_crypto.digests import sha256, tagged
 from bft_crypto.keys import SIGNATURE_SIZE
+
+
+class MemoryHashes:
+    """A `HashFile`."""
+
+    def __init__(self) -> None:
+        self.content = bytearray()
+
+    def read(self, offset: int, length: int) -> bytes:
+        return bytes(self.content[offset : offset + length])
+
+    def write(self, offset: int, data: bytes) -> None:
+        self.content += bytes(max(0, offset - len(self.content)))
+        self.content[offset : offset + len(data)] = data
 
 
 class MemoryJournal:
@@ -24,6 +40,8 @@ class MemoryJournal:
         self.sealed: dict[Seq, bytes] = {}
         self.unsynced: set[Seq] = set()
         self.note = b""
+        self.hashes = MemoryHashes()
+        self._reports = b""
         self.has_lost = False  # a segment, by a fault that a replica is not meant to survive alone
         self.lies: random.Random | None = None  # of a faulty replica, whose reads are wrong now and then
         self.on_sealed: Callable[[Seq], None] = lambda _: None
@@ -78,6 +96,12 @@ class MemoryJournal:
     def save_checkpoint(self, note: bytes) -> None:
         self.note = note
 
+    def save_reports(self, encoded: bytes) -> None:
+        self._reports = encoded
+
+    def load_reports(self) -> bytes:
+        return self._reports
+
     # --- faults
 
     def crash(self, chance: random.Random) -> None:
@@ -88,7 +112,8 @@ class MemoryJournal:
         self.unsynced.clear()
 
     def damage(self, chance: random.Random) -> None:
-        """Change a byte of some segment."""
+        """Change a byte of some segment, and one of the hashes."""
+        self.hashes.content = bytearray(_flipped(bytes(self.hashes.content), random.Random(len(self.hashes.content))))
         if self.sealed:
             first = chance.choice(self.firsts)
             self.sealed[first], self.has_lost = _flipped(self.sealed[first], chance), True
@@ -96,6 +121,7 @@ class MemoryJournal:
     def replace(self, sealed: Mapping[Seq, bytes]) -> None:
         """The disk is lost, or an old copy is put back."""
         self.sealed, self._unproven, self.has_lost = dict(sealed), {}, True
+        self.hashes.content.clear()
 
 
 def _flipped(data: bytes, chance: random.Random) -> bytes:
@@ -180,6 +206,18 @@ class JournalChecker:
                 return ""  # nothing proves the earlier segments to a replica that lacks them
             if holders < len(journals):
                 return f"{holders} of {len(journals)} correct replicas have the journal from {first} on"
+        return self._lacking_hashes(journals, size)
+
+    def _lacking_hashes(self, journals: Sequence[MemoryJournal], size: int) -> str:
+        """For replicas that have all segments."""
+        trees = [HashTree(each.hashes, self._interval) for each in journals]
+        for first in range(1, size + 1, self._interval):
+            right = Run.of(self._segments.head(first))
+            for tree in trees:
+                with suppress(NotKept):
+                    if tree.run_before(right.after.size, since=first - 1) == right:
+                        continue
+                return f"a correct replica lacks the hashes of the batches from {first} on"
         return ""
 
     def check_results(self) -> None:

@@ -341,6 +341,9 @@ class SymbolicMemberKeys:
     def replicas(self) -> tuple[tuple[bytes, ...], int]:
         return self.next_replicas(b"")  # a simulated change keeps the keys
 
+    def offered_keys(self, command: bytes) -> tuple[str, list[bytes]]:
+        return "", []
+
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
         keys = tuple([symbolic_replica(replica).key for replica in range(self._n)])
         return keys, Quorums.of(self._n).quorum if keys else 0

@@ -55,6 +55,9 @@ class Authority:
     def next_replicas(self, command: bytes) -> tuple[tuple[bytes, ...], int]:
         return (KEYS["ada"].public.raw, KEYS["bob"].public.raw), 2
 
+    def offered_keys(self, command: bytes) -> tuple[str, list[bytes]]:
+        return "", []
+
     def change_error(self, command: bytes, proposer: str) -> ApplicationError | None:
         return None if command else ApplicationError("bad_change", "no change")
 

@@ -33,9 +33,13 @@ def journal(made, tmp_path, monkeypatch) -> Path:
 def test_verify_says_until_when_the_archive_is_complete_and_whose_keys_it_trusts(bft, journal, made):
     assert bft("journal", "sync", "archive", "--from", "replica").code == 0
     code, out, err = bft("journal", "verify", "archive")
-    assert (code, out.splitlines()) == (
+    assert (code, out.splitlines()[:3]) == (
         0,
-        ["valid: all 128 batches until 2027-01-15 08:02:08 UTC", "signed by replicas 0, 1 of epoch 0 (east, north)"],
+        [
+            "valid: all 128 batches until 2027-01-15 08:02:08 UTC",
+            "signed by replicas 0, 1 of epoch 0 (east, north)",
+            "taken on trust:",
+        ],
     )
     assert "the archive's own copy of cluster.toml, whose fingerprint is" in err
     assert bft("journal", "verify", "archive", "--cluster", made[0]).err == ""
@@ -70,6 +74,7 @@ def test_a_sync_from_the_data_directory_says_which_directory_to_name(bft, journa
 
 def test_an_old_checkpoint_is_pointed_out(bft, journal, monkeypatch):
     monkeypatch.setattr("time.time_ns", lambda: archives.BEGAN_NS + 130 * archives.SECOND)
+    assert bft("journal", "sync", "archive", "--from", "replica").err.startswith("trusting the replica's own")
     assert bft("journal", "sync", "archive", "--from", "replica").err == ""
     monkeypatch.setattr("time.time_ns", lambda: archives.BEGAN_NS + 3600 * archives.SECOND)
     assert "--fresh" in bft("journal", "sync", "archive", "--from", "replica").err

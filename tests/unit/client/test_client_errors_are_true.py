@@ -26,6 +26,7 @@ class Cluster:
         self.events: list[tuple[float, int, int, Authenticated[Request] | Outcome | None]] = []
         self.order = count()
         self.sessions: dict[int, dict[int, Outcome]] = {}
+        self.registered_at: dict[bytes, int] = {}
         self.opened: set[int] = set()
         self.executed: Counter[bytes] = Counter()
         self.loss = self.chance.choice([0.0, 0.1, 0.5])
@@ -38,11 +39,12 @@ class Cluster:
         message = request.message
         if message.kind is RequestKind.REGISTER:
             session = message.number
+            seq = self.registered_at.setdefault(request.digest, next(self.order))
             if session in self.opened and session not in self.sessions:
-                return outcome_of(request, status=ReplyStatus.RESULT_DISCARDED)
+                return outcome_of(request, status=ReplyStatus.RESULT_DISCARDED, seq=seq)
             self.opened.add(session)
             self.sessions.setdefault(session, {})
-            return outcome_of(request, results=(session.to_bytes(8, "big"),))
+            return outcome_of(request, results=(session.to_bytes(8, "big"),), seq=seq)
         outcomes = self.sessions.get(message.session)
         if outcomes is None:
             return outcome_of(request, status=ReplyStatus.UNKNOWN_SESSION, seq=next(self.order))

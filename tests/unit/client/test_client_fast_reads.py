@@ -9,6 +9,7 @@ import pytest
 from bft.client import _fast_reads
 from bft.client._deadline_timer import DeadlineTimer
 from bft.client._fast_reads import FLIGHTS_MAX, FastReader
+from bft.client.protocol.latest_seen import LatestSeen
 from bft.client.protocol.read_collector import ATTEMPTS_MAX
 from bft.codec import Limits, MessageType, Query, QueryAnswer, decode_body
 from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
@@ -45,7 +46,9 @@ class Replicas:
         self.delays_s = [0.0] * 4
         self.down: set[int] = set()
         self.dialling: set[int] = set()
-        self.reader = FastReader(Quorums.of(4), self)
+        self.seen = LatestSeen(Quorums.of(4))
+        self.rollbacks: list[tuple[int, int]] = []
+        self.reader = FastReader(Quorums.of(4), self, self.seen, lambda *seqs: self.rollbacks.append(seqs))
 
     def read(self, operation: bytes, until: float = math.inf):
         return self.reader.read(operation, until=until)

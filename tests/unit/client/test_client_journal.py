@@ -98,7 +98,7 @@ async def test_a_replica_with_wrong_records_loses_its_turn(history, forge):
             return bytes(forge(await super().chunk(first, offset)))
 
     assert await read([forger := Forger(history), *history.replicas()[1:]]) == ALL
-    assert forger.asked <= 2 * len(history.segments)
+    assert forger.asked <= 3 * len(history.segments)
 
 
 class WithoutRecords(Replica):

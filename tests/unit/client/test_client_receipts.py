@@ -123,8 +123,8 @@ async def test_a_failed_cas_is_false_with_its_receipt_too(scene):
 
 async def test_a_count_that_takes_several_requests_has_no_receipt(scene):
     count = asyncio.ensure_future(scene.with_receipt.range(revision=3, count=True))
-    for uncounted in (9, 0):
-        scene.reply(await scene.request(), 0, 1, results=(encode_ok(pack(((), None, 17, 5, 2, uncounted))),))
+    for seq, uncounted in ((5, 9), (6, 0)):
+        scene.reply(await scene.request(), 0, 1, results=(encode_ok(pack(((), None, 17, 5, 2, uncounted))),), seq=seq)
     with pytest.raises(bft.NoReceipt, match="several requests") as raised:
         await count
     assert raised.value.result.count == 4

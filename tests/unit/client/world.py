@@ -102,6 +102,7 @@ class World:
         self.now = 100.0
         self.connections = FakeConnections(Limits.of(parameters), n)
         self.nonces = iter(range(1000, 2000))
+        self._seqs: dict[bytes, int] = {}
         self.dispatcher = Dispatcher(
             epochs=Epochs((cluster_of(parameters),)),
             settings=ClientSettings(**settings),
@@ -165,9 +166,13 @@ class World:
         replicas,
         results: tuple[bytes, ...] | None = None,
         status: ReplyStatus = ReplyStatus.EXECUTED,
-        seq: int = 5,
+        seq: int | None = None,
         view: int = 0,
     ) -> None:
+        """By default the request was ordered after all that the client has seen; a call in batch 5 at the earliest."""
+        if seq is None:
+            earliest = 1 if request.message.kind is RequestKind.REGISTER else 5
+            seq = self._seqs.setdefault(request.digest, max(earliest, self.dispatcher.seen.seq + 1))
         outcome = outcome_of(request, results=results, status=status, seq=seq)
         for replica in replicas:
             self.reply(outcome, replica, view=view)

@@ -75,6 +75,8 @@ def test_clients_get_through_only_what_clients_and_administrators_send():
         MessageType.ASK_JOURNAL,
         MessageType.FETCH_ENTRIES,
         MessageType.FETCH_RECORDS,
+        MessageType.FETCH_HASHES,
+        MessageType.ARCHIVED,
     }
     assert "type 18" in refusal(STATUS, LIMITS.client)
 

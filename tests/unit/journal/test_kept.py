@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from bft.journal.kept import HEADROOM_BYTES, KeptJournal
+from bft.journal.kept import HEADROOM_BYTES, HEADROOM_FILES, KeptJournal
 from bft.journal.segments import NotKept
 from bft.scheduling.disk_guard import DiskUse
 from bft.sim.machine.journal import MemoryJournal
@@ -62,6 +62,13 @@ def test_the_journal_shrinks_when_the_disk_has_less_than_the_headroom_and_a_copy
     written = Written().until(40)
     written.kept.on_measured(DiskUse(free=HEADROOM_BYTES + 10 * BLOCK, gaps=0, used=16 * BLOCK, unsaved=2 * BLOCK))
     assert written.files.firsts == [33, 37]
+
+
+def test_the_journal_leaves_inodes_free_however_much_space_there_is():
+    written = Written().until(40)
+    written.kept.on_measured(DiskUse(free=1 << 40, gaps=0, used=0, unsaved=0, free_files=HEADROOM_FILES - 8))
+    assert written.files.firsts == [33, 37]
+    assert written.until(48).files.firsts == [41, 45]
 
 
 def test_a_failed_write_costs_only_its_segment():

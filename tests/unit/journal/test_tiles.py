@@ -1,25 +1,26 @@
 """Tiles are named and filled as `tlog-tiles` says."""
 
+from collections.abc import Iterator
+
 import pytest
 
-from bft.journal.tiles import BUNDLES, Tile, Tiler, index_path
+from bft.journal.hashes import HashTree, Run
+from bft.journal.tiles import BUNDLES, WIDTH, Tile, index_path
+from bft.sim.machine.journal import MemoryHashes
+from bft.storage.archive_tiles import Content, known_hashes, lower_tiles, upper_tiles
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
 
 LEAVES = [b"%d" % number for number in range(70_000)]
 
 
-def tiles(start: int, end: int, tiler: Tiler | None = None) -> dict[Tile, bytes]:
-    tiler = tiler or Tiler(start)
-    made = [tile for leaf in LEAVES[start:end] for tile in tiler.add(leaf)]
-    return {tile: tile.join(items) for tile, items in [*made, *tiler.partial()]}
-
-
-def edge_at(size: int) -> Edge:
-    edge = Edge()
-    for leaf in LEAVES[:size]:
-        edge = edge.extended(leaf)
-    return edge
+def tiles(size: int) -> Iterator[Content]:
+    batches = range(1, size + 1)
+    yield from lower_tiles(batches, lambda number: LEAVES[:size][number * WIDTH :][:WIDTH])
+    tree = HashTree(MemoryHashes(), WIDTH)
+    tree.add(Run(Edge(), WIDTH, tuple([merkle.root(LEAVES[at : at + WIDTH]) for at in range(0, size - 255, WIDTH)])))
+    for tile in upper_tiles(batches, size):
+        yield known_hashes(tile, tree)
 
 
 def test_paths_are_those_of_the_specification():
@@ -29,7 +30,7 @@ def test_paths_are_those_of_the_specification():
 
 
 def test_a_tree_of_70000_leaves_has_the_tiles_of_the_specifications_example():
-    made = tiles(0, 70_000)
+    made = {tile: tile.join(items) for tile, items in tiles(70_000)}
     full = [Tile(level, number) for level in (BUNDLES, 0) for number in range(273)]
     assert set(made) == {*full, Tile(BUNDLES, 273, 112), Tile(0, 273, 112), Tile(1, 0), Tile(1, 1, 17), Tile(2, 0, 1)}
     assert made[Tile(2, 0, 1)] == merkle.root(LEAVES[:65536])
@@ -37,22 +38,9 @@ def test_a_tree_of_70000_leaves_has_the_tiles_of_the_specifications_example():
     assert made[Tile(BUNDLES, 0)].startswith(b"\0\x010\0\x011")
 
 
-@pytest.mark.parametrize("start", [100, 256, 65_500])
-def test_after_a_gap_exactly_those_tiles_are_made_that_begin_after_it(start):
-    assert tiles(start, 66_100) == {tile: data for tile, data in tiles(0, 66_100).items() if tile.start >= start}
-
-
-@pytest.mark.parametrize(("start", "stop"), [(0, 100), (0, 256), (0, 900), (100, 200), (100, 900)])
-def test_a_resumed_tiler_makes_the_same_tiles(start, stop):
-    before = tiles(start, stop)
-    resumed = Tiler.resume(start, edge_at(stop), before.__getitem__)
-    assert resumed is not None
-    assert (before | tiles(stop, 1100, resumed)).items() >= tiles(start, 1100).items()
-
-
-@pytest.mark.parametrize("level", [BUNDLES, 0, 1])
-@pytest.mark.parametrize("damage", [lambda data: data[:-1] + b"!", lambda data: data[:-1], lambda _: b""])
-def test_a_tiler_does_not_resume_from_a_damaged_tile(level, damage):
-    before = tiles(0, 900)
-    before[Tile.last(level, 900)] = damage(before[Tile.last(level, 900)])
-    assert Tiler.resume(0, edge_at(900), before.__getitem__) is None
+@pytest.mark.parametrize("interval", [8, 100, 128, 768])
+@pytest.mark.parametrize("tile", [Tile(0, 3, 255), Tile(1, 0, 40)])
+def test_a_partial_tile_has_the_width_of_every_checkpoint_and_no_other(interval, tile):
+    at_checkpoints = [Tile.last(tile.level, size) for size in range(0, 20_000, interval)]
+    widths = {each.width for each in at_checkpoints if each.number == tile.number and 0 < each.width <= tile.width}
+    assert tile.widths_at_checkpoints(interval) == sorted(widths)

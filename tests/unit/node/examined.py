@@ -46,7 +46,10 @@ class Examined:
         results.close()
         cluster = SimpleNamespace(replicas=[SimpleNamespace(member="north")])
         self._node: Any = SimpleNamespace(
-            config=SimpleNamespace(cluster=cluster), _results=results, _state=stage.executor.state
+            config=SimpleNamespace(cluster=cluster),
+            _results=results,
+            _state=stage.executor.state,
+            executor=stage.executor,
         )
 
     def set_policy(self, policy: Policy) -> None:

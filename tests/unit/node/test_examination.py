@@ -21,12 +21,25 @@ def examined(data: Path, member: str = "", start: bytes = b"", end: bytes | None
     return replica
 
 
-def test_a_member_with_a_replica_gets_names_and_no_argument_or_value(tmp_path: Path) -> None:
+def test_a_member_with_a_replica_learns_neither_the_clients_nor_the_keys_of_others(tmp_path: Path) -> None:
     replica = examined(tmp_path)
     step = replica.ask(3)["steps"][2]
-    assert (step["number"], bytes.fromhex(step["operation"])) == (3, b"stamp")
-    assert KEY.hex() in dict(step["keys"])
+    assert (step["client"], step["operation"]) == ("", "")
+    assert step["keys"]
+    assert b"stamps".hex() not in str(step)
     assert replica.ask(key=KEY) == {}
+
+
+def test_a_member_with_a_replica_gets_the_names_of_the_keys_that_it_may_read(tmp_path: Path) -> None:
+    step = examined(tmp_path, "north", b"stamps/", b"stamps0").ask(3)["steps"][2]
+    assert KEY.hex() in dict(step["keys"])
+
+
+def test_only_a_reader_of_everything_gets_digests_under_a_salt_that_clients_know(tmp_path: Path) -> None:
+    replica = examined(tmp_path, "south")
+    plain, keyed = replica.ask(3, member="south")["steps"][2], replica.ask(3)["steps"][2]
+    assert not {digest for _, digest in plain["keys"]} & {digest for _, digest in keyed["keys"]}
+    assert (plain["results"], plain["writes"]) != (keyed["results"], keyed["writes"])
 
 
 @pytest.mark.parametrize("seq", [0, 3])

@@ -8,6 +8,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from bft.node.monitoring import metrics
+from bft.ops.journal.metrics import registry_of
+from bft.ops.journal.sync import Synced
 
 MONITORING = Path(__file__).parents[3] / "deploy" / "monitoring"
 JOURNAL = {part: 0 for part, _ in metrics._OF_JOURNAL.values()} | {"damaged_segments": 0, "is_full": 0, "failure": ""}
@@ -25,6 +27,8 @@ def exported(**changes: Any) -> CollectorRegistry:
     status |= {"certificates": [{"name": "alice", "not_after": 1}]}
     status |= {"service_failures": [{"occasion": "timer", "count": 0}]}
     status |= {"journal": JOURNAL, "uptime_s": 0}
+    archive = {"name": "auditor", "size": 0, "time": 0, "lag_bytes": 0}
+    status |= {"journal_risks": {"archives": [archive], "throttled": [], "has_all_hashes": True}}
     registry = CollectorRegistry()
     registry.register(metrics.StatusCollector(status | changes))
     return registry
@@ -62,7 +66,8 @@ def test_a_journal_is_cut_short_only_if_it_loses_batches_that_the_operator_wante
 def all_names() -> set[str]:
     some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
     registry = exported(**some, waits_ms={"alice": 3000}, peers=[{"id": 1, "connected": True, "dropped_frames": 0}])
-    return {sample.name for family in registry.collect() for sample in family.samples}
+    families = [*registry.collect(), *registry_of(Synced(0, 0, None, 0, "")).collect()]
+    return {sample.name for family in families for sample in family.samples}
 
 
 def test_the_reference_lists_exactly_the_metrics_that_exist():

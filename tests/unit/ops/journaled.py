@@ -26,7 +26,7 @@ from bft.service import StateMachine
 from bft.service.canonical import dumps_in_order
 from bft.service.loader import service_class
 from bft.storage import backup
-from bft.storage.archive import PRIVATE
+from bft.storage.archive_files import PRIVATE
 from bft.storage.archive_writer import ArchiveWriter
 from bft_crypto.merkle import Edge
 from tests.e2e import harness
@@ -72,9 +72,9 @@ class Journaled(Recording):
     def seq(self) -> int:
         return self.executor.last_executed
 
-    def begin_epoch(self) -> None:
-        """Change the threshold to 2."""
-        self.agree(CommandKind.MEMBERS, MemberChange(2).encode())
+    def begin_epoch(self, change: MemberChange | None = None, *, by: str = "") -> None:
+        """By default, change the threshold to 2."""
+        self.agree(CommandKind.MEMBERS, (change or MemberChange(2)).encode(), by=by)
         end = self.until_checkpoint()
         ended = self.state.checkpoints.snapshot_at(end)
         assert ended is not None
@@ -95,6 +95,8 @@ class Journaled(Recording):
             asyncio.run(writer.store(head, _each(records)))
             writer.add(head, self._signed(head.after))
         writer.commit()
+        if (signed := writer.next_note()) is not None:
+            writer.publish(*signed)
         return path
 
     def _signed(self, edge: Edge) -> ProvenRoot:

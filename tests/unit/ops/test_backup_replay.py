@@ -61,6 +61,28 @@ def test_a_committed_batch_replaces_one_that_was_only_prepared(write: Write):
     assert last(write(prepared(1, 10)), write(committed(1, 11, view=1))) == (1, 11)
 
 
+def test_prepared_batches_of_one_view_follow_each_other(write: Write):
+    assert last(write(committed(1, 10), prepared(2, 20), prepared(3, 30))) == (3, 30)
+
+
+@pytest.mark.parametrize("later", [committed(3, 30, view=1), committed(3, 30), prepared(3, 30, view=1)])
+def test_nothing_that_may_have_followed_another_batch_is_executed_on_a_prepared_one(write: Write, later):
+    dead = write(committed(1, 10), prepared(2, 20), later)
+    assert last(dead) == (2, 20)
+    assert last(dead, write(committed(2, 21, view=1))) == (3, 30)
+
+
+def test_a_restore_leaves_the_choice_about_such_batches_to_the_operator(write: Write, tmp_path, capsys):
+    (tmp_path / "cluster.toml").write_text(CONFIG.dump())
+    file = write(committed(1, 10), prepared(2, 20), committed(3, 30, view=1))
+    restore = ["restore", str(file), "--cluster", str(tmp_path), "--out"]
+    assert run([*restore, str(tmp_path / "refused")]) == 8
+    assert "--until 2 leaves out the 1 later batches" in capsys.readouterr().err
+    assert run([*restore, str(tmp_path / "short"), "--until", "2"]) == 0
+    assert run([*restore, str(tmp_path / "long"), "--trust-prepared"]) == 0
+    assert "after batch 3" in capsys.readouterr().out
+
+
 def test_one_survivors_batches_continue_the_checkpoint_of_another(write: Write):
     assert last(write(checkpoint=16), write(committed(9, 90), committed(17, 170), checkpoint=8)) == (17, 170)
 

@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,15 +13,18 @@ from tlog_scales.backend import LocalBackend
 from tlog_scales.reader import TilesReader
 from tlog_scales.signing import Vkey, VkeySet
 
-from bft.errors import EnvironmentFailure, NoQuorum, VerificationFailed
+from bft.errors import ConfigurationError, EnvironmentFailure, NoQuorum, VerificationFailed
 from bft.journal.segments import Head
 from bft.journal.tiles import BUNDLES, Tile
 from bft.ops.journal import sync as journal_sync
-from bft.ops.journal.archive import ArchiveGap, verify_archive
-from bft.ops.journal.sync import Origin, sync_archive
+from bft.ops.journal.archive import ArchiveGap
+from bft.ops.journal.origin import Origin
+from bft.ops.journal.sync import sync_archive
+from bft.ops.journal.verification import verify_archive
 from bft.proofs.epochs import Epochs
 from bft.proofs.journal_roots import TwoHistories
 from bft.storage import files
+from bft.storage.archive import Archive
 from bft.storage.archive_writer import published_keys
 from bft_crypto import merkle
 from tests.archives import (
@@ -35,7 +39,7 @@ from tests.archives import (
     sync,
     with_west_replaced,
 )
-from tests.unit.ops.journaled import bft
+from tests.unit.ops.journaled import bft, putting
 
 SIZE = 608
 
@@ -112,14 +116,15 @@ def test_a_directory_with_other_files_does_not_become_an_archive(history, tmp_pa
 
 def test_the_journal_of_another_cluster_is_not_added(archive, tmp_path):
     before = files_in(archive)
-    with pytest.raises(VerificationFailed, match="if this is the cluster's archive"):
+    with pytest.raises(ConfigurationError, match="has other keys"):
         sync(archive, History(make_world(tmp_path / "cluster"), 32).replicas())
     assert files_in(archive) == before
 
 
 def test_a_sync_of_a_restored_cluster_into_the_old_archive_asks_for_a_new_directory(archive, tmp_path):
-    with pytest.raises(VerificationFailed, match="also a restored one, needs a new directory"):
-        sync(archive, History(make_world(tmp_path / "cluster"), 32).replicas())
+    restored = replace(make_world(tmp_path / "cluster").config, cluster="restored")
+    with pytest.raises(ConfigurationError, match="also a restored one, needs a new directory"):
+        sync_archive(archive, Origin(Epochs((restored,)), b"", Replicas([])))
 
 
 def test_a_signed_journal_that_no_replica_keeps_is_an_error(history, tmp_path):
@@ -143,9 +148,9 @@ def test_a_follower_goes_on_after_an_outage_and_stops_at_sigterm(history, first,
         reports.append(text)
         become(Replica)
 
-    sync(tmp_path, replicas, follow=tell, report=report)
+    sync(tmp_path, replicas, are_present=True, follow=tell, report=report)
     assert sizes == [64, 128]
-    assert ["is down; trying again" in text for text in reports] == [True]
+    assert ["is down" in text for text in reports] == [True]
     assert verify_archive(tmp_path, first).coverage.batches == 128
 
 
@@ -167,11 +172,12 @@ def test_gaps_are_reported_with_sequence_numbers_and_times(first, with_gaps):
     ]
 
 
-def test_only_tiles_without_a_gap_are_published(first, whole, with_gaps):
+def test_the_upper_tiles_are_published_over_a_gap_and_the_lower_ones_after_it(history, whole, with_gaps):
     tiles = files_in(with_gaps / "public/tile")
-    assert set(tiles) == {"0/002.p/96", "entries/002.p/96"}
+    lower = {f"{level}/002.p/{width}" for level in ("0", "entries") for width in (32, 64, 96)}
+    assert set(tiles) == {*lower, "1/000.p/1", "1/000.p/2"}
     assert tiles.items() <= files_in(whole / "public/tile").items()
-    assert verify_archive(with_gaps / "public", first).coverage.gaps == [ArchiveGap(1, 512, None, at(513))]
+    assert verify_archive(with_gaps / "public", history.epochs).coverage.gaps == [ArchiveGap(1, 512, None, at(513))]
 
 
 def test_a_later_sync_fills_the_gaps(history, first, whole, with_gaps):
@@ -204,15 +210,32 @@ def test_a_replica_with_keys_of_an_ended_epoch_neither_adds_to_the_archive_nor_s
     assert synced.failures == "replica 0: shows a checkpoint of epoch 0, which has ended"
 
 
-def test_the_retired_keys_behind_an_earlier_range_are_named(first, with_gaps):
-    assert [(each.size, signers) for each, signers in verify_archive(with_gaps, first).retired] == [(96, (3,))]
+def test_the_hashes_over_a_gap_prove_the_range_before_it_with_the_present_keys(first, with_gaps):
+    verdict = verify_archive(with_gaps, first)
+    assert verdict.is_linked
+    assert verdict.retired == []
 
 
-def test_a_reader_is_warned_of_the_retired_keys_behind_an_earlier_range(history, tmp_path):
-    sync(archive := tmp_path / "archive", history.replicas(last=96, signers=(2, 3)))
-    sync(archive, history.replicas(289, signers=(2, 3)))
+@pytest.fixture
+def unlinked(history, tmp_path):
+    """Replicas of release 0.1 have dropped the batches 97 to 288 with their hashes."""
+    for start, last in ((1, 96), (289, SIZE)):
+        replicas = history.replicas(start, last, signers=(2, 3))
+        for replica in replicas:
+            replica.has_hashes = False
+        sync(tmp_path / "archive", replicas)
+    return tmp_path / "archive"
+
+
+def test_without_those_hashes_the_retired_keys_behind_an_earlier_range_are_named(first, unlinked):
+    verdict = verify_archive(unlinked, first)
+    assert not verdict.is_linked
+    assert [(each.size, signers) for each, signers in verdict.retired] == [(96, (3,))]
+
+
+def test_a_reader_is_warned_of_the_retired_keys_behind_an_earlier_range(unlinked):
     assert "warning: retired keys signed this (replicas 3)" in bft(
-        "journal", "show", archive, "--since", 2, "--until", 8
+        "journal", "show", unlinked, "--since", 2, "--until", 8
     )
 
 
@@ -227,10 +250,10 @@ def test_a_checkpoint_that_contradicts_the_archive_leaves_only_a_proof(history, 
         sync(archive, other.replicas(last=shown, signers=(2, 3)))
     after = files_in(archive)
     (tmp_path / "proof").write_bytes(after.pop("public/two-histories"))
-    assert after == before
-    for path in (archive, archive / "public", tmp_path / "proof"):
+    assert after | {"cluster.epochs": b""} == before | {"cluster.epochs": b""}
+    for path, epochs in ((archive, first), (archive / "public", history.epochs), (tmp_path / "proof", history.epochs)):
         with pytest.raises(TwoHistories, match=f"first {differs} batches") as raised:
-            verify_archive(path, first)
+            verify_archive(path, epochs)
         assert "(east, north)" in str(raised.value)
         assert "(south, west)" in str(raised.value)
 
@@ -239,14 +262,14 @@ def test_a_checkpoint_that_contradicts_the_archive_leaves_only_a_proof(history, 
 def test_one_replica_with_another_signed_history_stops_the_first_sync(history, other, first, tmp_path, shown):
     with pytest.raises(VerificationFailed, match=f"two histories of the first {shown}"):
         sync(tmp_path, [*history.replicas(last=128)[:3], Replica(other, last=shown)])
-    assert set(files_in(tmp_path)) == {"cluster.toml", "public/two-histories"}
+    assert set(files_in(tmp_path)) == {"cluster.toml", "cluster.epochs", "public/two-histories"}
 
 
 @pytest.mark.parametrize("start", [1, 97])
 def test_a_gap_is_not_filled_with_another_history(history, other, tmp_path, start):
     """The other history's checkpoint lies beyond the archive's, and so contradicts nothing by itself."""
     sync(tmp_path, history.replicas(129, 160, signers=(2, 3)))
-    with pytest.raises(VerificationFailed, match="two histories of the first 128"):
+    with pytest.raises(VerificationFailed, match=r"two histories of the first (96|128)"):
         sync(tmp_path, other.replicas(start))
 
 
@@ -330,6 +353,8 @@ PRIVATE_DAMAGE = {
     **{f"a {edit} record": (in_segment(edit, entries=False), "segments/001") for edit in EDITS},
     **{f"a {edit} entry with its record": (in_segment(edit, entries=True), "segments/001") for edit in EDITS},
     "a missing segment": (remove("private/segments/005"), "161 to 192, is missing"),
+    "a changed epoch-change proof": (flip("cluster.epochs", 99), "cluster.epochs"),
+    "a changed hash": (flip("private/hashes", 0), "hashes does not fit"),
     "a missing last segment": (remove("private/segments/018"), "577 to 608, is missing"),
     "a cut last segment": (cut("private/segments/018", 1), "577 to 608, is damaged"),
 }
@@ -343,7 +368,7 @@ PUBLIC_DAMAGE = {
     "a forged line": (forge_line, "replica 3 did not sign"),
     "a changed list of ranges": (flip("public/ranges"), "ranges"),
     "a missing list of ranges": (remove("public/ranges"), "ranges is missing"),
-    "a changed epoch-change proof": (flip("public/epochs", 99), "epochs"),
+    "a changed key of the archive": (flip("public/archive.vkey", -5), "archive.vkey"),
     "a changed key": (flip("public/keys.json", -30), "keys.json"),
     "the keys of an ended epoch alone": (keep_first_keys, "keys.json"),
 }
@@ -362,11 +387,11 @@ def test_verify_finds_damage_and_a_repair_heals_it(history, first, whole, archiv
 
 
 @pytest.mark.parametrize("name", PUBLIC_DAMAGE)
-def test_verify_finds_damage_in_a_copy_of_the_public_part(history, first, archive, name):
+def test_verify_finds_damage_in_a_copy_of_the_public_part(history, archive, name):
     damage, reason = PUBLIC_DAMAGE[name]
     damage(archive, history)
     with pytest.raises(VerificationFailed, match=reason):
-        verify_archive(archive / "public", first)
+        verify_archive(archive / "public", history.epochs)
 
 
 def test_an_archive_that_has_lost_all_records_is_not_valid(first, archive):
@@ -375,16 +400,22 @@ def test_an_archive_that_has_lost_all_records_is_not_valid(first, archive):
         verify_archive(archive, first)
 
 
-@pytest.mark.parametrize("name", ["ranges", "epochs"])
+@pytest.mark.parametrize("name", ["public/ranges", "cluster.epochs"])
 def test_a_pipe_in_place_of_a_file_is_not_waited_for(first, archive, name):
-    (archive / "public" / name).unlink()
-    os.mkfifo(archive / "public" / name)
+    (archive / name).unlink()
+    os.mkfifo(archive / name)
     with pytest.raises(VerificationFailed, match=f"{name} is no regular file"):
         verify_archive(archive, first)
 
 
-def test_the_public_part_alone_proves_all_entries(first, whole):
-    verdict = verify_archive(whole / "public", first)
+def test_the_public_part_has_no_epoch_change_proof_and_says_where_to_get_it(history, first, whole):
+    assert not any(history.epochs.proofs[0][:60] in content for content in files_in(whole / "public").values())
+    with pytest.raises(VerificationFailed, match=r"put a member's cluster\.epochs beside your cluster\.toml"):
+        verify_archive(whole / "public", first)
+
+
+def test_the_public_part_alone_proves_all_entries(history, whole):
+    verdict = verify_archive(whole / "public", history.epochs)
     assert (verdict.coverage.batches, verdict.coverage.until_ns, verdict.has_records) == (SIZE, at(SIZE), False)
 
 
@@ -404,10 +435,11 @@ def test_an_end_that_was_cut_off_with_its_range_is_found(history, first, archive
         verify_archive(tmp_path / "short", first)
 
 
-def test_the_checkpoint_of_another_history_is_not_taken_for_the_archives(other, first, archive):
+def test_the_checkpoint_of_another_history_is_not_taken_for_the_archives(history, other, archive):
     (archive / "public/checkpoint").write_bytes(other.note(SIZE))
+    (archive / "public/archive.vkey").unlink()
     with pytest.raises(VerificationFailed, match="not the checkpoint of the archive's entries"):
-        verify_archive(archive / "public", first)
+        verify_archive(archive / "public", history.epochs)
 
 
 def test_a_signed_entry_that_contradicts_its_record_is_found(history, first, tmp_path):
@@ -426,12 +458,34 @@ def test_a_lost_public_part_is_made_again_although_the_replicas_have_dropped_eve
     assert verify_archive(archive, first).coverage.batches == SIZE
 
 
-def test_a_segment_that_no_replica_has_is_healed_by_the_file_of_another_archive(history, first, whole, archive):
+def test_a_segment_that_no_replica_has_is_a_gap_until_the_file_of_another_archive_heals_it(
+    history, first, whole, archive
+):
     (archive / "private/segments/001").unlink()
-    with pytest.raises(VerificationFailed, match=r"segments/001.* copy the file from another archive"):
-        sync(archive, history.replicas(289, signers=(2, 3)), repair=True)
+    replicas = history.replicas(289, signers=(2, 3))
+    sync(archive, replicas, repair=True)
+    assert [gap[:2] for gap in verify_archive(archive, first).coverage.gaps] == [(33, 64)]
     shutil.copy(whole / "private/segments/001", archive / "private/segments")
+    sync(archive, replicas)
     assert verify_archive(archive, first).coverage.batches == SIZE
+
+
+def test_a_flipped_bit_costs_one_batch_and_a_repair_needs_no_source(history, tmp_path):
+    archive = putting(20).archive(tmp_path / "archive")
+    flip("private/segments/001", 20)(archive, history)
+    export = "journal", "export", archive, "--sqlite", tmp_path / "journal.db"
+    assert "added 23 batches" in bft(*export, code=8)
+    assert "put(key='k', value='20')" in bft("journal", "show", archive, "--since", "2020-01-01", code=8)
+    assert "lacks batches 9 to 9" in bft("journal", "sync", archive, "--repair", code=13)
+    assert "lacks the batches 9 to 9" in bft(*export, code=13)
+
+
+def test_a_copy_that_was_made_during_a_sync_yields_the_segments_that_it_has(history, whole, tmp_path):
+    sync(tmp_path, history.replicas(last=128))
+    shutil.rmtree(tmp_path / "public")
+    shutil.copytree(whole / "public", tmp_path / "public")
+    opened = Archive.open(tmp_path, history.epochs)
+    assert [batch.entry.encode() for batch in opened.batches(1, opened.size)] == history.leaves[:128]
 
 
 def test_a_damaged_partial_tile_does_not_spread_to_the_next(history, first, tmp_path):

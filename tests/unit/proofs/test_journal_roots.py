@@ -34,7 +34,7 @@ def test_correct_replicas_cannot_be_accused_of_two_histories(history, tmp_path, 
         "a false step": late._replace(steps=((32, bytes(32), bytes(32)),)),
         "one signer": ProvenRoot(early.checkpoint._replace(note=lie)),
     }[slander]
-    (tmp_path / "proof").write_bytes(TwoHistories.of(early, second).encode(history.epochs))
+    (tmp_path / "proof").write_bytes(TwoHistories.of(early, second).encode(history.epochs.proofs))
     with pytest.raises(VerificationFailed) as raised:
         TwoHistories.load(tmp_path / "proof", history.epochs)
     assert not isinstance(raised.value, TwoHistories)

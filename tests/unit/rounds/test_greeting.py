@@ -39,7 +39,12 @@ def test_both_ends_name_the_option_that_one_copy_lacks(dialled):
 
 
 @pytest.mark.parametrize(
-    "name", [f.name for f in fields(Parameters) if f.name not in ("n", "begins", "timeout_min_ns", "thresholds")]
+    "name",
+    [
+        f.name
+        for f in fields(Parameters)
+        if f.name not in ("n", "begins", "timeout_min_ns", "journal_bytes_max", "journal_lasts_ns", "thresholds")
+    ],
 )
 def test_every_parameter_is_compared_whether_public_or_internal(name, tmp_path):
     value = getattr(CLUSTER.parameters, name)

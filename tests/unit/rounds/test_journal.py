@@ -196,7 +196,7 @@ def test_those_batches_also_survive_a_restart_before_the_fetch_has_come_back_to_
     own.files.close()
     files = JournalWriter(tmp_path, sync=False)
     kept, asked = fetched(source, kept=KeptJournal(files, interval=INTERVAL, bytes_max=1 << 30))
-    assert {int(path.name): path.read_bytes() for path in files.path.iterdir()} == source.files.sealed
+    assert {int(path.name): path.read_bytes() for path in files.path.glob("0*")} == source.files.sealed
     assert [question.seq for _, _, question in asked if isinstance(question, FetchEntries)] == [13, 9]
     assert kept.bytes == source.kept.bytes
 

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from bft.errors import EnvironmentFailure, VerificationFailed
-from bft.ops.journal.archive import verify_archive
+from bft.ops.journal.verification import verify_archive
 from bft.storage import files
-from bft.storage.archive import Archive, Published, encode_stretches
+from bft.storage.archive import Archive
+from bft.storage.archive_files import Published, encode_stretches
 from bft.storage.directory import DirectoryLock
 from bft_crypto import merkle
 from bft_crypto.merkle import Edge
@@ -41,10 +42,11 @@ def test_a_reader_begins_in_the_middle_without_the_beginning(history, archive):
     assert opened.root_at(77) == merkle.root(history.leaves[:77])
 
 
-def test_a_reader_yields_nothing_of_a_segment_from_another_history(history, other, archive):
+def test_a_reader_yields_nothing_that_only_another_history_has(history, other, archive):
     (archive / "private/segments/001").write_bytes(other.segments[33])
-    with pytest.raises(VerificationFailed, match="nothing proves batch 33"):
-        next(Archive.open(archive, history.epochs).entries(33, 64))
+    opened = Archive.open(archive, history.epochs)
+    assert [entry.encode() for entry in opened.entries(33, 64)] == history.leaves[32:64]
+    assert [each for each in opened.read(33, 64) if isinstance(each, range)] == [range(41, 42)]
 
 
 def test_an_archive_does_not_open_under_the_checkpoint_of_another_history(history, other, archive):
@@ -54,9 +56,10 @@ def test_an_archive_does_not_open_under_the_checkpoint_of_another_history(histor
 
 
 def test_a_range_cannot_end_with_a_tree_that_was_not_signed(history, archive):
-    (stretch,) = Published.load(archive / "public", history.epochs).stretches
+    (stretch,) = Published.load(archive / "public", history.epochs, []).stretches
     forged = stretch._replace(end=Edge(320, (bytes(32), bytes(32))))
-    (archive / "public/ranges").write_bytes(encode_stretches([forged]))
+    for folder in ("public", "private"):
+        (archive / folder / "ranges").write_bytes(encode_stretches([forged]))
     with pytest.raises(VerificationFailed, match="does not end with the root"):
         Archive.open(archive, history.epochs)
 
@@ -88,6 +91,11 @@ def test_an_archive_takes_one_sync_at_a_time(history, archive):
     with pytest.raises(EnvironmentFailure, match="one sync at a time"):
         sync(archive, history.replicas())
     lock.release()
+
+
+def without_own_signature(public: dict[str, bytes]) -> dict[str, bytes]:
+    """An archive that has lost its key before it published anything makes another one."""
+    return public | {"archive.vkey": b"", "checkpoint": b"".join(public["checkpoint"].splitlines()[:-1])}
 
 
 class PowerLosses:
@@ -132,6 +140,7 @@ class PowerLosses:
                     self._copy(directory / name, copy / name)
                 else:
                     (copy / name).write_bytes(content)
+                    (copy / name).chmod(0o600)
 
 
 @pytest.mark.campaign
@@ -145,11 +154,12 @@ def test_after_a_power_loss_at_any_point_the_archive_holds_and_the_next_sync_com
     monkeypatch.undo()
     monkeypatch.setattr(files, "sync", lambda _: None)
     monkeypatch.setattr(files, "sync_directory", lambda _: None)
-    expected, replicas = files_in(tmp_path / "archive/public"), history.replicas(signers=(2, 3))
+    expected = without_own_signature(files_in(tmp_path / "archive/public"))
+    replicas = history.replicas(signers=(2, 3))
     assert len(losses.copies) > 30
     for copy in losses.copies:
         if (copy / "public/checkpoint").exists():
             verify_archive(copy, history.epochs)
         sync(copy, replicas)
-        assert files_in(copy / "public").items() >= expected.items()
+        assert without_own_signature(files_in(copy / "public")).items() >= expected.items()
         assert verify_archive(copy, history.epochs).coverage.batches == 384

@@ -1,0 +1,84 @@
+"""Downloads the records of a segment from one replica, with many chunks in flight."""
+
+import asyncio
+import math
+import time
+from collections import deque
+from typing import Final
+
+from bft.client._admin_connection import BadResponse
+from bft.client._journal_sources import JournalSource
+from bft.journal.segments import CHUNK_BYTES
+from bft.protocol.messages import Seq
+
+_FIRST_CHUNKS: Final = 4
+_CHUNKS_MAX: Final = 32  # 8 MiB: 400 MB a second at a round trip of 20 ms
+_QUEUEING_S: Final = 0.2
+
+
+class Window:
+    """How many chunks to ask one replica for at a time.  It grows until the answers begin to queue on the link."""
+
+    def __init__(self) -> None:
+        self.chunks = _FIRST_CHUNKS
+        self._fastest_s = math.inf
+
+    def on_answer(self, took_s: float) -> None:
+        self._fastest_s = min(self._fastest_s, took_s)
+        step = 1 if took_s <= 2 * self._fastest_s + _QUEUEING_S else -1
+        self.chunks = min(max(self.chunks + step, 1), _CHUNKS_MAX)
+
+
+class Download:
+    """The unchecked bytes of the segment that begins with batch `first`, from `offset` up to `end`.  To be closed."""
+
+    def __init__(self, source: JournalSource, window: Window, first: Seq, offset: int, end: int) -> None:
+        self._source = source
+        self._window = window
+        self._first = first
+        self._asked = offset  # up to here
+        self._end = end
+        self._chunks: deque[asyncio.Task[bytes | BadResponse]] = deque()
+        self._unread = bytearray()
+
+    def has(self, length: int) -> bool:
+        """Whether `read` would not wait."""
+        return len(self._unread) >= length
+
+    async def read(self, length: int) -> bytes | None:
+        """The next bytes; None if the replica does not keep the segment.  Raises BadResponse."""
+        while not self.has(length):
+            self._ask_ahead()
+            chunk = await self._chunks[0]
+            del self._chunks[0]
+            if isinstance(chunk, BadResponse):
+                raise chunk
+            if not chunk:
+                return None
+            self._unread += chunk
+        self._ask_ahead()
+        data = bytes(memoryview(self._unread)[:length])
+        del self._unread[:length]
+        return data
+
+    async def aclose(self) -> None:
+        for task in self._chunks:
+            task.cancel()
+        await asyncio.gather(*self._chunks, return_exceptions=True)
+
+    def _ask_ahead(self) -> None:
+        while self._asked < self._end and len(self._chunks) < self._window.chunks:
+            self._chunks.append(asyncio.create_task(self._fetch(self._asked)))
+            self._asked += CHUNK_BYTES
+
+    async def _fetch(self, offset: int) -> bytes | BadResponse:
+        """Returns an error, because nobody may be left to catch it."""
+        began = time.monotonic()
+        try:
+            chunk = await self._source.chunk(self._first, offset)
+        except BadResponse as error:
+            return error
+        if chunk and len(chunk) != min(CHUNK_BYTES, self._end - offset):  # a trickle would never end
+            return BadResponse("sent a part of the wrong length")
+        self._window.on_answer(time.monotonic() - began)
+        return chunk

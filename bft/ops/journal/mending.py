@@ -1,0 +1,160 @@
+"""The part of a sync that looks back: the hashes over the gaps, and segments that are damaged or were given up."""
+
+import asyncio
+from bisect import bisect_left
+from contextlib import aclosing, suppress
+
+from bft.client.admin import JournalReader, NotServed
+from bft.errors import VerificationFailed
+from bft.journal.hashes import Run
+from bft.journal.segments import Head, NotKept
+from bft.ops.journal.archive import Progress
+from bft.proofs.journal_roots import ProvenRoot, compare
+from bft.storage.archive_files import joined
+from bft.storage.archive_segments import ArchivedSegments
+from bft.storage.archive_writer import ArchiveWriter
+from bft_crypto.merkle import Edge
+
+
+class Mender:
+    """Works on the committed ranges, and deletes nothing; the caller commits.  Methods raise BftError or OSError."""
+
+    def __init__(self, writer: ArchiveWriter, reader: JournalReader, progress: Progress) -> None:
+        self._writer = writer
+        self._reader = reader
+        self._progress = progress
+        self.healed = 0  # segments
+
+    # --- gaps
+
+    async def link(self, *, thorough: bool) -> None:
+        """Get the hashes over each gap, which prove that the batches after it continue those before it.
+
+        Unless `thorough`, the hashes that the archive has already are not checked.  Raises TwoHistories.
+        """
+        segments = self._writer.segments
+        before = None
+        for stretch in self._writer.stretches:
+            gap = range(0 if before is None else before.end.size, stretch.start, segments.hashes.unit)
+            top = stretch.start if thorough else _lowest_known(segments, gap)
+            found = (segments.edge_at(top) or segments.edge_at(stretch.start)) if top > gap.start else None
+            if found is not None:
+                await self._fetch_hashes(segments, found[0], gap.start)
+            if before is not None and (later := segments.edge_at(before.end.size, by=stretch.proof)) is not None:
+                compare(later[1], before.proof)
+            before = stretch
+
+    async def _fetch_hashes(self, segments: ArchivedSegments, end: Edge, since: int) -> None:
+        top = end.size
+        while end.size > since:
+            await asyncio.sleep(0)
+            run = _own_run(segments, end, since) or await self._reader.hashes(end)
+            if run is None:
+                return
+            self._writer.add_hashes(run := run.since(since))
+            end = run.before
+            self._progress(top - end.size, top - since)
+
+    def adopt(self) -> None:
+        """Count in the files in the gaps that the hashes prove, as after the loss of both lists of ranges."""
+        segments = self._writer.segments
+        for gap in self._writer.gaps:
+            for first in filter(lambda first: segments.path(first).exists(), gap[:: segments.interval]):
+                with suppress(VerificationFailed):
+                    head = segments.unproven_head(first)
+                    proof = self._writer.root_at(head.after.size)
+                    before = self._writer.root_at(head.before.size)
+                    if proof and before and (before.root, proof.root) == (head.before.root, head.after.root):
+                        self._writer.add(head, proof)
+
+    # --- damage
+
+    async def repair(self) -> None:
+        """Check every segment, fetch the damaged ones again, and give up the batches that no source has."""
+        segments = self._writer.segments
+        total = sum([len(each.batches) for each in self._writer.stretches])
+        done = 0
+        for stretch in self._writer.stretches:
+            for first in stretch.batches[:: segments.interval]:
+                await self._mend(segments, first, stretch.proof)
+                done += segments.interval
+                self._progress(done, total)
+
+    async def retry_lost(self) -> None:
+        """Likewise, for the segments with batches that were given up."""
+        segments = self._writer.segments
+        for stretch in self._writer.stretches:
+            for lost in self._writer.lost:
+                start = max(segments.batches_of(lost.start).start, stretch.batches.start)
+                for first in range(start, min(lost.stop, stretch.batches.stop), segments.interval):
+                    await self._mend(segments, first, stretch.proof)
+
+    async def _mend(self, segments: ArchivedSegments, first: int, later: ProvenRoot) -> None:
+        await asyncio.sleep(0)
+        batches = segments.batches_of(first)
+        try:
+            head, _ = segments.head(first)
+        except VerificationFailed:
+            head = None
+        bad = [batches] if head is None else _unusable(segments, head)
+        if bad and await self._fetch_again(first, later):
+            bad = []
+            self.healed += 1
+        elif head is not None and bad != [batches] and not _has_head(segments, head):
+            self._writer.restore_head(head)
+            if not bad:
+                self.healed += 1
+        self._writer.flush()
+        self._writer.set_lost(batches, bad)
+
+    async def _fetch_again(self, first: int, later: ProvenRoot) -> bool:
+        found = await self._reader.head(first, [later])
+        if found is None or found.head.first != first:
+            return False
+        if found.proof.checkpoint != later.checkpoint:  # a lagging replica has proven it by its own checkpoint
+            own = self._writer.root_at(found.proof.size)
+            if own is None:
+                return False
+            compare(own, found.proof)
+        try:
+            async with aclosing(self._reader.records(found)) as records:
+                await self._writer.store(found.head, records)
+        except NotServed:
+            return False
+        self._writer.note_healed(found.head)
+        return True
+
+
+def _lowest_known(segments: ArchivedSegments, gap: range) -> int:
+    """From where on the archive has the hashes of a gap, which it gets backwards."""
+
+    def is_known(start: int) -> bool:
+        try:
+            return bool(segments.hashes.node(start, gap.step))
+        except NotKept:
+            return False
+
+    return gap.start + gap.step * bisect_left(gap, True, key=is_known)
+
+
+def _own_run(segments: ArchivedSegments, end: Edge, since: int) -> Run | None:
+    """The last hashes of a trusted tree, from the file of hashes or from a segment that no range names."""
+    with suppress(NotKept):
+        if (run := segments.hashes.run_before(end.size, since=since)).after == end:
+            return run
+    with suppress(VerificationFailed):
+        if (run := Run.of(segments.unproven_head(end.size))).after == end:
+            return run
+    return None
+
+
+def _unusable(segments: ArchivedSegments, head: Head) -> list[range]:
+    found = segments.batches(head, head.first, head.after.size)
+    return joined([range(seq, seq + 1) for seq, batch in found if isinstance(batch, VerificationFailed)])
+
+
+def _has_head(segments: ArchivedSegments, head: Head) -> bool:
+    try:
+        return segments.unproven_head(head.first) == head
+    except VerificationFailed:
+        return False

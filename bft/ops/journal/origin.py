@@ -1,0 +1,158 @@
+"""Where a sync gets the journal from, and whose keys it trusts.  A source gives only bytes and proofs."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bft.client.admin import BadResponse, JournalSources, PresentReplicas
+from bft.client.identity import identity_directory, load_identity, watch_identity
+from bft.config import ClusterConfig, ReplicaConfig, load_cluster, load_replica, read_file
+from bft.config.cluster import FILE_NAME
+from bft.config.replica import FILE_NAME as REPLICA_FILE
+from bft.errors import EnvironmentFailure, InvalidArgument, VerificationFailed
+from bft.journal.hashes import HashTree
+from bft.journal.notes import NOTE_BYTES_MAX
+from bft.journal.segments import NotKept, Segments
+from bft.ops.directory import local_epochs
+from bft.ops.progress import Report, ignore
+from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs
+from bft.proofs.journal_roots import with_proofs
+from bft.protocol.messages import Seq
+from bft.storage import journal
+from bft.storage.archive_files import PRIVATE, load_proofs, read_bounded
+from bft.storage.hash_file import HASHES, SparseFile
+from bft_crypto.merkle import Edge, consistency_proof
+
+
+class Origin(NamedTuple):
+    """The trusted keys, and the untrusted sources."""
+
+    epochs: Epochs
+    cluster_file: bytes  # for a new archive to pin
+    sources: JournalSources
+
+    @classmethod
+    def cluster(cls, path: Path, identity: str, without: Sequence[int] = ()) -> "Origin":
+        """The present replicas of the cluster.toml at `path`.  Raises BftError."""
+        who = watch_identity(load_identity(identity_directory(path, identity)))
+        return cls(local_epochs(path), _cluster_file(path), PresentReplicas(who.latest, without))
+
+    @classmethod
+    def offline(cls, archive: Path, cluster: Path | None, replica: Path | None, report: Report = ignore) -> "Origin":
+        """The files of a replica, which may be running and notices nothing, or no source at all.  Raises BftError.
+
+        The keys are those of `cluster`, or else those that the archive has pinned.  Only a new archive takes them from
+        the replica, and then `report` is told.
+        """
+        config = None if replica is None else _load_replica(replica)
+        if cluster is not None:
+            epochs = load_epochs(cluster)
+        elif (archive / FILE_NAME).exists():
+            cluster = archive
+            epochs = Epochs((load_cluster(archive),))
+        elif config is not None and not (archive / PRIVATE / "segments").exists():
+            cluster = config.cluster_file
+            epochs = Epochs((config.cluster,))
+            report(f"trusting the replica's own {FILE_NAME}, whose fingerprint is {config.cluster.fingerprint}")
+        else:
+            raise InvalidArgument(f"{archive} has no {FILE_NAME}: name the cluster's first one with --cluster")
+        interval = epochs.current.parameters.checkpoint_interval
+        sources = _Directories([] if config is None else [_ReplicaFiles(config, interval)])
+        return cls(epochs, _cluster_file(cluster), sources)
+
+
+def _cluster_file(path: Path) -> bytes:
+    return read_file(path / FILE_NAME if path.is_dir() else path)
+
+
+def _load_replica(directory: Path) -> ReplicaConfig:
+    if directory.is_dir() and not (directory / REPLICA_FILE).exists():
+        raise EnvironmentFailure(
+            f"{directory} has no {REPLICA_FILE}: name a replica's directory, such as mycluster/replica-0, or a "
+            "replaced one in mycluster/left"
+        )
+    return load_replica(directory)
+
+
+class _ReplicaFiles:
+    """A replica's directory as a `JournalSource`."""
+
+    def __init__(self, config: ReplicaConfig, interval: int) -> None:
+        self.id: Final = config.id
+        self.data: Final = config.data
+        self._interval = interval
+        self._note = b""
+        self._hashes = HashTree(SparseFile(config.data / journal.JOURNAL / HASHES), interval)
+        self._list()
+
+    def _list(self) -> None:
+        self._files = journal.JournalDirectory(self.data)
+        self._segments = Segments(self._files, self._interval)
+
+    async def note(self) -> bytes:
+        try:
+            if (note := read_bounded(self._files.path / journal.CHECKPOINT, NOTE_BYTES_MAX)) != self._note:
+                self._list()
+        except OSError as error:
+            raise BadResponse(f"{error.filename}: {error.strerror}") from error
+        self._note = note
+        return note
+
+    async def head(self, seq: Seq, size: int) -> tuple[bytes, bytes]:
+        await asyncio.sleep(0)  # lets a signal end the sync
+        while seq <= size:  # a damaged segment does not hide the later ones
+            with suppress(NotKept):
+                if (head := self._segments.head_from(seq)).after.size > size:
+                    break
+                seq = head.first
+                return head.encode(), self._consistency_proof(head.after, size)
+            seq = next((first for first in self._files.firsts if first > seq), size + 1)
+        return b"", b""
+
+    def _consistency_proof(self, old: Edge, size: int) -> bytes:
+        """From the hashes if a later segment is damaged.  Raises NotKept."""
+        try:
+            return self._segments.consistency_proof(old, size)
+        except NotKept:
+            return consistency_proof(old, size, self._hashes.subtree)
+
+    async def chunk(self, first: Seq, offset: int) -> bytes:
+        with suppress(NotKept):
+            return self._segments.chunk(first, offset)
+        return b""
+
+    async def hashes(self, size: int) -> bytes:
+        with suppress(NotKept):
+            return self._hashes.run_before(size).encode()
+        return b""
+
+    async def executed(self) -> Seq:
+        raise BadResponse("does not run")
+
+    async def report(self, size: int) -> None:
+        pass
+
+    async def close(self) -> None:
+        pass
+
+
+class _Directories:
+    """`JournalSources` that are files."""
+
+    are_present: Final = False
+
+    def __init__(self, replicas: Sequence[_ReplicaFiles]) -> None:
+        self._replicas = replicas
+
+    def of(self, _config: ClusterConfig) -> Sequence[_ReplicaFiles]:
+        return self._replicas
+
+    async def discover(self, epochs: Epochs) -> Epochs:
+        for replica in self._replicas:
+            first = Epochs(epochs.configs[:1])
+            with suppress(VerificationFailed, OSError):
+                first = load_proofs(replica.data / KNOWN_EPOCHS, first)
+            epochs = with_proofs(epochs, first.proofs)
+        return epochs

@@ -1,0 +1,81 @@
+"""Makes receipts afterwards from an archive alone, and proofs of their entries for other tools (C2SP `tlog-proof`)."""
+
+from base64 import b64encode
+from bisect import bisect_right
+from dataclasses import replace
+from typing import Final
+
+from bft.errors import BftError, VerificationFailed
+from bft.journal.entries import JournalEntry
+from bft.journal.notes import NOTE_BYTES_MAX
+from bft.ops.journal.replay import MissingBatches
+from bft.proofs.cosignatures import split_note
+from bft.proofs.envelope import Provenance
+from bft.proofs.event_receipt import EventReceipt, receipt_of_event
+from bft.proofs.journal import JournalBatch
+from bft.proofs.journal_path import JournalPath, SignedEntry
+from bft.proofs.receipt import Receipt, calls_of, receipt_of_call
+from bft.protocol.messages import Outcome, Seq
+from bft.storage.archive import Archive
+from bft.storage.archive_files import CHECKPOINT, PUBLIC, read_bounded
+from bft_crypto import merkle
+
+_HEADER: Final = b"c2sp.org/tlog-proof@v1"
+
+
+def receipts_of_calls(archive: Archive, seq: Seq) -> list[Receipt]:
+    """A receipt for each operation that the batch executed, for any client.  Raises BftError."""
+    batch = _batch(archive, seq)
+    names = {each.name for each in batch.outcomes if isinstance(each, Outcome)}
+    places = sorted([place for name in names for place in calls_of(batch, name)])
+    if not places:
+        raise BftError(f"batch {seq} has no call: `bft journal show` lists the calls with their batches")
+    provenance, signed = _signed(archive, batch.entry)
+    receipts = [receipt_of_call(provenance, signed, batch, place) for place in places]
+    return [replace(receipt, position=at) for receipt in receipts for at in range(len(receipt.results))]
+
+
+def receipt_of_offset(archive: Archive, offset: int) -> EventReceipt:
+    """The receipt of the event at this offset.  Raises BftError."""
+
+    def next_offset(seq: Seq) -> int:
+        return next(archive.entries(seq, seq)).next_offset
+
+    for kept in archive.ranges:
+        place = bisect_right(kept, offset, key=next_offset)
+        if place < len(kept):
+            batch = _batch(archive, kept[place])
+            for at, event in enumerate(batch.events):
+                if event.offset == offset:
+                    return receipt_of_event(*_signed(archive, batch.entry), batch, at)
+            if place or kept.start == 1:
+                raise BftError(f"there is no event at offset {offset}: `bft journal show` lists the events")
+            break
+    raise MissingBatches(f"the archive lacks the batch with offset {offset}: sync it")
+
+
+def tlog_proof(archive: Archive, path: JournalPath) -> bytes:
+    """The `.tlog-proof` of a receipt's entry, which is its extra data.  Raises OSError.
+
+    Under the public checkpoint the proof has the archive's own line and the cosignatures.
+    """
+    public = read_bounded(archive.path / PUBLIC / CHECKPOINT, NOTE_BYTES_MAX)
+    note = public if split_note(public)[0] == split_note(path.note)[0] else path.note
+    index = JournalEntry.decode(path.entry).seq - 1
+    hashes = [b64encode(each) for each in merkle.split(path.inclusion)]
+    return b"\n".join([_HEADER, b"extra " + b64encode(path.entry), b"index %d" % index, *hashes, b"", note])
+
+
+def _batch(archive: Archive, seq: Seq) -> JournalBatch:
+    if not any(seq in kept for kept in archive.ranges):
+        raise MissingBatches(f"the archive lacks batch {seq}: sync it")
+    return next(archive.batches(seq, seq))
+
+
+def _signed(archive: Archive, entry: JournalEntry) -> tuple[Provenance, SignedEntry]:
+    """Under the latest checkpoint to which the archive has the hashes."""
+    for checkpoint in [each.proof.checkpoint for each in reversed(archive.stretches) if each.end.size >= entry.seq]:
+        if (proof := archive.segments.inclusion_proof(entry.seq, checkpoint)) is not None:
+            signed = SignedEntry(checkpoint.note, entry.encode(), proof)
+            return archive.epochs.provenance(checkpoint.config.epoch), signed
+    raise VerificationFailed(f"the archive lacks the hashes from batch {entry.seq} to a signed checkpoint: sync it")

@@ -1,0 +1,362 @@
+"""Verifies all of an archive offline, or a copy of its folder `public`.
+
+The segments, or else the bundles, are proven by the signed end of their range.  Their hashes go into a tree in a
+temporary file, and so do the proven hashes over the gaps.  The upper tiles are then compared with that tree.
+"""
+
+import json
+import os
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bft.errors import EnvironmentFailure, VerificationFailed
+from bft.journal.entries import JournalEntry
+from bft.journal.hashes import HashTree, Run
+from bft.journal.notes import NOTE_BYTES_MAX
+from bft.journal.segments import NotKept
+from bft.journal.tiles import BUNDLES, TILE_BYTES_MAX, WIDTH, Tile
+from bft.ops.journal.archive import ArchiveExtent, Progress
+from bft.ops.progress import ignore
+from bft.proofs.cosignatures import NoteKey, split_note
+from bft.proofs.envelope import FILE_BYTES_MAX
+from bft.proofs.epochs import KNOWN_EPOCHS, Epochs
+from bft.proofs.journal import ProvenCheckpoint, validate_entry, verify_checkpoint
+from bft.proofs.journal_roots import ProvenRoot, TwoHistories, compare
+from bft.protocol.messages import ReplicaId, Seq
+from bft.storage.archive import Archive
+from bft.storage.archive_files import (
+    CHECKPOINT,
+    EPOCHS,
+    KEYS,
+    OWN_KEY,
+    PRIVATE,
+    PUBLIC,
+    TWO_HISTORIES,
+    Published,
+    Stretch,
+    epoch_files,
+    load_lost,
+    load_own_key,
+    load_proofs,
+    naming,
+    read_bounded,
+    without,
+)
+from bft.storage.archive_segments import partial_widths, read_tile
+from bft.storage.archive_tiles import known_hashes, lower_tiles, proven_leaves, upper_tiles
+from bft.storage.archive_writer import published_keys
+from bft.storage.hash_file import HASHES, SparseFile
+from bft_crypto import merkle
+from bft_crypto.merkle import Edge
+
+_EPOCHS_ADVICE: Final = f"if the members have changed, put a member's {KNOWN_EPOCHS} beside your cluster.toml"
+
+
+class VerifiedArchive(NamedTuple):
+    """An archive that has passed verification."""
+
+    coverage: ArchiveExtent
+    has_records: bool  # False: only the public part was there
+    retired: list[tuple[ProvenCheckpoint, tuple[ReplicaId, ...]]]  # the signers whose keys have left the cluster
+    uncovered: int  # files among the tiles that nothing proves, and so were not checked
+    is_linked: bool  # the latest checkpoint proves every range, also across the gaps
+    own_key: NoteKey | None  # with which the archive has signed the checkpoint; None in an archive of 0.1
+
+
+def verify_archive(
+    path: Path,
+    epochs: Epochs,
+    progress: Progress = ignore,
+    *,
+    witnesses: Sequence[NoteKey] = (),
+    checkpoints: Sequence[Path] = (),
+) -> VerifiedArchive:
+    """Verify an archive, a copy of its folder `public`, or a proof of two histories.  Raises BftError.
+
+    Each of the `witnesses` has to have cosigned the archive's checkpoint, and the archive has to continue the signed
+    notes in the files `checkpoints`.  A valid proof of two histories is raised as TwoHistories.
+    """
+    is_whole = (path / PUBLIC).is_dir() or (path / PRIVATE).is_dir()
+    public = path / PUBLIC if is_whole else path
+    proofs = epoch_files(path) if is_whole else [public / EPOCHS]
+    try:
+        for each in proofs if path.is_dir() else ():
+            epochs = load_proofs(each, epochs)
+        if (proof := path if path.is_file() else public / TWO_HISTORIES).is_file():
+            raise _two_histories(proof, epochs)
+        if is_whole and not (path / PRIVATE).is_dir():
+            raise VerificationFailed(f"{path / PRIVATE}, with all records, is missing: name {public} to check the rest")
+        _require_epochs(public, epochs)
+        published = Published.load(public, epochs, proofs)
+        _verify_keys(public, published.epochs, published.checkpoint.size)
+        own_key = _verify_lines(public, published, witnesses)
+        with tempfile.TemporaryDirectory(prefix="bft-verify-") as scratch:
+            verifier = _Verifier(path if is_whole else None, public, published, Path(scratch), progress)
+            verdict = verifier.run(own_key)
+            for each in checkpoints:
+                verifier.verify_continues(each)
+            return verdict
+    except OSError as error:
+        raise EnvironmentFailure.of_file(path, error) from error
+
+
+def _two_histories(path: Path, epochs: Epochs) -> TwoHistories:
+    try:
+        return TwoHistories.load(path, epochs)
+    except VerificationFailed as error:
+        error.args = (f"{error}; {_EPOCHS_ADVICE}",)
+        raise
+
+
+def _require_epochs(public: Path, epochs: Epochs) -> None:
+    """The folder has no proofs, so say what is missing before the signatures fail for that reason."""
+    try:
+        listed = json.loads(read_bounded(public / KEYS, FILE_BYTES_MAX))["epochs"][-1]["epoch"]
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return
+    if type(listed) is int and listed > epochs.current.epoch:
+        raise VerificationFailed(
+            f"{public / KEYS} has keys of a later epoch than {epochs.current.epoch}, which nothing proves: "
+            f"{_EPOCHS_ADVICE}"
+        )
+
+
+def _verify_keys(public: Path, epochs: Epochs, size: int) -> None:
+    """The file may lack the epochs after batch `size`: the verifier may know more, and a sync writes it second."""
+    found = read_bounded(public / KEYS, FILE_BYTES_MAX)
+    configs = epochs.configs
+    counts = range(len(configs), epochs.config_at(size).epoch - configs[0].epoch, -1)
+    if not any(found == published_keys(Epochs(configs[:count])) for count in counts):
+        raise VerificationFailed(f"{public / KEYS} does not list the keys of the cluster's replicas")
+
+
+def _verify_lines(public: Path, published: Published, witnesses: Sequence[NoteKey]) -> NoteKey | None:
+    """Returns the archive's own key."""
+    text, lines = split_note(published.note)
+    own = load_own_key(public)
+    if own is not None and not own.signed_line(text, lines):
+        raise VerificationFailed(f"the key in {public / OWN_KEY} has not signed {public / CHECKPOINT}")
+    for witness in witnesses:
+        if not witness.signed_line(text, lines):
+            raise VerificationFailed(
+                f"the witness {witness.name} has not cosigned {public / CHECKPOINT} with the given key, so other "
+                "auditors may have another history: sync with --witness"
+            )
+    return own
+
+
+class _Verifier:
+    """`archive` is None for a copy of the public folder."""
+
+    def __init__(
+        self, archive: Path | None, public: Path, published: Published, scratch: Path, progress: Progress
+    ) -> None:
+        self._public = public
+        self._epochs = published.epochs
+        self._checkpoint = published.checkpoint
+        self._stretches = published.stretches
+        self._has_records = archive is not None
+        lost = [] if archive is None else load_lost(archive)
+        self._archive = Archive(archive or public, published.epochs, published.stretches, lost)
+        self._segments = self._archive.segments
+        self._proven = HashTree(SparseFile(scratch / HASHES), self._segments.interval)
+        self._times: dict[Seq, int] = {}  # at the ends of the ranges, without records
+        self._progress = progress
+        self._done = self._files = 0
+        self._total = sum([len(each.batches) for each in self._stretches])
+
+    def run(self, own_key: NoteKey | None) -> VerifiedArchive:
+        if self._has_records:
+            coverage, apart = self._verify_whole()
+        else:
+            coverage, apart = self._verify_public()
+        size = self._stretches[-1].end.size
+        for tile in upper_tiles(range(1, size + 1), size):
+            self._verify_upper_tile(tile)
+        signed = {each.size: each for each in [*[each.proof.checkpoint for each in apart], self._checkpoint]}
+        retired = [(each, self._epochs.retired(each.config, each.signers)) for each in signed.values()]
+        files = sum([len(names) for _, _, names in os.walk(self._public / "tile")])
+        uncovered = max(0, files - self._files)
+        retired = [each for each in retired if each[1]]
+        return VerifiedArchive(coverage, self._has_records, retired, uncovered, not apart, own_key)
+
+    def verify_continues(self, path: Path) -> None:
+        """Raises TwoHistories, or VerificationFailed if the archive cannot tell."""
+        with naming(path):
+            held = ProvenRoot(verify_checkpoint(read_bounded(path, NOTE_BYTES_MAX), self._epochs))
+        if held.size > self._checkpoint.size:
+            raise VerificationFailed(f"{path} has {held.size} batches, and the archive only {self._checkpoint.size}")
+        found = self._segments.edge_at(held.size, by=ProvenRoot(self._checkpoint))
+        if found is None:
+            raise VerificationFailed(f"the archive lacks the hashes that lead from the {held.size} batches of {path}")
+        compare(found[1], held)
+
+    # --- with the records
+
+    def _verify_whole(self) -> tuple[ArchiveExtent, list[Stretch]]:
+        """Also returns the ranges that the next one does not prove."""
+        for stretch in self._stretches:
+            for first in stretch.batches[:: self._segments.interval]:
+                self._verify_segment(first)
+        own = self._archive.proven_root(self._checkpoint.size)
+        if own is None or own.root != self._checkpoint.root:
+            raise VerificationFailed(f"{self._public / CHECKPOINT} is not the checkpoint of the archive's entries")
+        apart = []
+        for before, stretch in zip([None, *self._stretches], self._stretches, strict=False):
+            self._verify_gap(0 if before is None else before.end.size, stretch.start)
+            if before is not None:
+                later = self._segments.edge_at(before.end.size, by=stretch.proof)
+                apart += [before] if later is None else []
+                compare(before.proof, later and later[1])
+            with suppress(NotKept):
+                self._require_tiled(stretch, self._proven.edge_at(stretch.tiled.size))
+        covered = 0  # two ranges may share a tile
+        for stretch in self._stretches:
+            for tile, items in lower_tiles(stretch.batches, partial(proven_leaves, self._segments)):
+                if tile.start >= covered:
+                    self._verify_tile(tile, items)
+            covered = stretch.end.size
+        return ArchiveExtent.of(self._archive, self._checkpoint), apart
+
+    def _verify_segment(self, first: Seq) -> None:
+        segments, batches = self._segments, self._segments.batches_of(first)
+        self._advance(len(batches))
+        is_given_up = without([batches], self._archive.ranges) == [batches]
+        try:
+            head, _ = segments.head(first)
+        except VerificationFailed:
+            if is_given_up:
+                return
+            raise
+        if not is_given_up and segments.unproven_head(first) != head:
+            raise VerificationFailed(
+                f"{segments.path(first)} does not have the entries {first} to {batches[-1]} that the replicas signed"
+            )
+        for seq, batch in segments.batches(head, first, batches[-1]):
+            if isinstance(batch, VerificationFailed) and any(seq in each for each in self._archive.ranges):
+                raise batch
+        self._take(Run.of(head))
+
+    def _verify_gap(self, since: int, size: int) -> None:
+        """Backwards, as far as the archive has the hashes."""
+        found = self._segments.edge_at(size)
+        end = Edge() if found is None else found[0]
+        with suppress(NotKept):
+            while end.size > since:
+                if (run := self._segments.hashes.run_before(end.size, since=since)).after != end:
+                    raise self._damaged_hashes()
+                self._take(run)
+                end = run.before
+
+    def _take(self, run: Run) -> None:
+        if self._segments.hashes.contradicts(run):
+            raise self._damaged_hashes()
+        self._proven.add(run)
+
+    def _damaged_hashes(self) -> VerificationFailed:
+        return VerificationFailed(f"{self._archive.path / PRIVATE / HASHES} does not fit the signed checkpoints")
+
+    # --- without the records
+
+    def _verify_public(self) -> tuple[ArchiveExtent, list[Stretch]]:
+        """As `_verify_whole`.  A range begins with its first tile."""
+        for stretch in self._stretches:
+            self._verify_bundles(stretch)
+        ranges = [range(each.tiled.size + 1, each.end.size + 1) for each in self._stretches]
+        if not any(self._checkpoint.size in each for each in ranges):
+            raise VerificationFailed(
+                f"no tile has batch {self._checkpoint.size}: after a gap the tiles begin at a multiple of {WIDTH}, and "
+                "until then only the whole archive can be verified"
+            )
+        self._verify_level_one(self._stretches[-1].tiled)
+        latest = self._stretches[-1].proof
+        apart = [each for each in self._stretches[:-1] if self._segments.prove(each.end, latest) is None]
+        return ArchiveExtent.of_ranges(list(filter(None, ranges)), self._checkpoint, self._times.get), apart
+
+    def _verify_bundles(self, stretch: Stretch) -> None:
+        edge = stretch.tiled
+        while edge.size < stretch.end.size:
+            before = edge
+            bundle = Tile(BUNDLES, edge.size // WIDTH, min(WIDTH, stretch.end.size - edge.size))
+            if len(leaves := bundle.split(read_tile(self._public, bundle))) != bundle.width:
+                raise VerificationFailed(f"{self._public / bundle.path} is missing, or lacks entries")
+            for leaf in leaves:
+                edge = edge.extended(leaf)
+                self._verify_entry(leaf, edge, stretch)
+            self._verify_tile(bundle, leaves)
+            self._verify_tile(bundle._replace(level=0), list(map(merkle.leaf_hash, leaves)))
+            if bundle.width == WIDTH:
+                self._proven.add(Run(before, WIDTH, (merkle.root(leaves),)))
+            self._advance(bundle.width)
+        if edge != stretch.end:
+            raise VerificationFailed(f"{self._public}: the entries up to {edge.size} are not those that were signed")
+
+    def _verify_entry(self, leaf: bytes, edge: Edge, stretch: Stretch) -> None:
+        checkpoint = self._checkpoint
+        if edge.size == checkpoint.size and edge.root != checkpoint.root:
+            raise VerificationFailed(f"{self._public / CHECKPOINT} is not the checkpoint of the archive's entries")
+        try:
+            validate_entry(entry := JournalEntry.decode(leaf), edge.size, self._epochs)
+        except ValueError as error:
+            raise VerificationFailed(f"{self._public}: batch {edge.size}: {error}") from error
+        if edge.size in (stretch.tiled.size + 1, stretch.end.size, checkpoint.size):
+            self._times[edge.size] = entry.time_ns
+
+    def _verify_level_one(self, end: Edge) -> None:
+        """Take the hashes over the gaps from the tiles, if those are all there.  `end` is trusted."""
+        if not end.size or end.size % WIDTH:
+            return
+        runs = list(self._level_one(end.size))
+        if sum([len(run.hashes) for run in runs]) * WIDTH < end.size:
+            return
+        if runs[-1].after != end:
+            raise VerificationFailed(f"{self._public / 'tile/1'} does not fit the entries")
+        for run in runs:
+            self._proven.add(run)
+
+    def _level_one(self, size: int) -> Iterator[Run]:
+        edge = Edge()
+        while edge.size < size:
+            tile = Tile(1, edge.size // WIDTH**2, min(WIDTH, (size - edge.size) // WIDTH))
+            widest = [tile._replace(width=each) for each in partial_widths(self._public, tile)[-1:]]
+            hashes = tile.split(
+                read_tile(self._public, tile) or b"".join([read_tile(self._public, each) for each in widest])
+            )
+            if len(b"".join(hashes)) < tile.width * len(edge.root):
+                return
+            yield (run := Run(edge, WIDTH, tuple(hashes)))
+            edge = run.after
+
+    # --- tiles
+
+    def _require_tiled(self, stretch: Stretch, edge: Edge) -> None:
+        if edge != stretch.tiled:
+            raise VerificationFailed(f"{self._public}: the list of ranges has a wrong tree at {edge.size}")
+
+    def _verify_upper_tile(self, tile: Tile) -> None:
+        """A tile over a gap need not be there: release 0.1 made none."""
+        known, hashes = known_hashes(tile, self._proven)
+        end = known.start + known.width * known.span
+        is_due = any(each.start <= known.start and end <= each.end.size for each in self._stretches)
+        if hashes:
+            self._verify_tile(known, hashes, is_due=is_due)
+
+    def _verify_tile(self, tile: Tile, items: list[bytes], *, is_due: bool = True) -> None:
+        """The tile, and the narrower ones of earlier checkpoints."""
+        path = self._public / tile.path
+        if (found := read_tile(self._public, tile)) != tile.join(items) and (found or is_due):
+            raise VerificationFailed(f"{path} {'does not fit the entries' if found else 'is missing'}")
+        self._files += path.exists()
+        for narrower in [tile._replace(width=each) for each in partial_widths(self._public, tile) if each < tile.width]:
+            found = read_bounded(self._public / narrower.path, TILE_BYTES_MAX)
+            if found and found != narrower.join(items):
+                raise VerificationFailed(f"{self._public / narrower.path} does not fit the entries")
+            self._files += bool(found)
+
+    def _advance(self, batches: int) -> None:
+        self._done += batches
+        self._progress(self._done, self._total)

@@ -1,0 +1,128 @@
+"""Asks witnesses to cosign an archive's checkpoints (C2SP `tlog-witness`).  Needs the extra `witness`.
+
+A witness cosigns a checkpoint only if it continues the last one that it has cosigned for the journal.  So two auditors
+that require the same honest witness have the same history, whatever the replicas do.
+"""
+
+import asyncio
+import math
+import re
+import time
+from base64 import b64encode
+from collections.abc import Callable, Sequence
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+from bft.errors import BftError, ExitCode, VerificationFailed
+from bft.ops.escaping import plain
+from bft.proofs.cosignatures import NoteKey, split_note
+from bft.proofs.journal import ProvenCheckpoint
+from bft_crypto import merkle
+
+_ANSWER_S: Final = 5.0
+_RETRY_S: Final = 30.0  # after a failure, so that a silent witness does not hold a follower up
+_ANSWER_BYTES_MAX: Final = 1 << 16
+_ATTEMPTS_MAX: Final = 3  # another archive of the cluster may have moved the witness on
+_SIZE: Final = re.compile(rb"(0|[1-9][0-9]{0,18})\n")
+_SHOWN_BYTES: Final = 100
+
+Prover = Callable[[int], bytes | None]  # the consistency proof from an earlier size; None if the hashes are missing
+
+
+class Witness(NamedTuple):
+    """A witness that an archive sends its checkpoints to."""
+
+    key: NoteKey
+    url: str  # the prefix of its add-checkpoint
+
+
+class NotCosigned(BftError):
+    """A witness did not cosign the archive's checkpoint, and may do so later."""
+
+    exit_code = ExitCode.UNAVAILABLE
+
+
+class WitnessClient:
+    """The witnesses of one sync."""
+
+    def __init__(self, witnesses: Sequence[Witness]) -> None:
+        self._witnesses = witnesses
+        self._sizes: dict[Witness, int] = {}  # that each has cosigned last, as far as is known
+        self._retry_at: dict[Witness, float] = {}
+        self.failures: Final[dict[Witness, BftError]] = {}  # of those whose line the latest note lacks
+
+    async def cosign(self, checkpoint: ProvenCheckpoint, note: bytes, own: NoteKey, prove: Prover) -> bytes:
+        """The note, which has the line of the archive's key `own`, with the cosignatures that it can get."""
+        text, lines = split_note(note)
+        submitted = text + b"\n" + own.signed_line(text, lines)
+
+        async def line_of(witness: Witness) -> bytes:
+            if witness.key.signed_line(text, lines) or time.monotonic() < self._retry_at.get(witness, -math.inf):
+                return b""
+            try:
+                line = await self._ask(witness, checkpoint.size, submitted, own, prove)
+            except (NotCosigned, VerificationFailed) as error:
+                self.failures[witness] = error
+                return b""
+            self.failures.pop(witness, None)
+            return line
+
+        return note + b"".join(dict.fromkeys(await asyncio.gather(*map(line_of, self._witnesses))))
+
+    async def _ask(self, witness: Witness, size: int, note: bytes, own: NoteKey, prove: Prover) -> bytes:
+        """Raises NotCosigned, or VerificationFailed if the witness says that it knows another history."""
+        name = f"the witness {witness.key.name}"
+        for _ in range(_ATTEMPTS_MAX):
+            old = self._sizes.get(witness, 0)
+            if old > size:
+                del self._sizes[witness]
+                raise NotCosigned(f"{name} has cosigned {old} batches already, and the archive has {size}: sync again")
+            if (proof := prove(old)) is None:
+                del self._sizes[witness]
+                self._retry_at[witness] = time.monotonic() + _RETRY_S
+                raise NotCosigned(f"{name} needs a proof from batch {old}, and the archive lacks the hashes for it")
+            hashes = b"".join([b64encode(each) + b"\n" for each in merkle.split(proof)])
+            self._retry_at[witness] = time.monotonic() + _RETRY_S
+            status, answer = await _post(witness, b"old %d\n%s\n%s" % (old, hashes, note))
+            known = int(answer) if status == HTTPStatus.CONFLICT and _SIZE.fullmatch(answer) else None
+            if status == HTTPStatus.OK and (line := witness.key.signed_line(split_note(note)[0], answer)):
+                self._sizes[witness] = size
+                del self._retry_at[witness]
+                return line
+            if known is None or known == old:
+                raise _refusal(name, status, answer, own, old)
+            self._sizes[witness] = known
+            del self._retry_at[witness]
+        raise NotCosigned(f"{name} names another size each time: sync again")
+
+
+async def _post(witness: Witness, body: bytes) -> tuple[int, bytes]:
+    """Raises NotCosigned."""
+    import aiohttp  # noqa: PLC0415 (an extra)
+
+    answer = b""
+    try:
+        async with (
+            asyncio.timeout(_ANSWER_S),
+            aiohttp.ClientSession(trust_env=True, auto_decompress=False, skip_auto_headers=["Accept-Encoding"]) as http,
+            http.post(f"{witness.url.rstrip('/')}/add-checkpoint", data=body, allow_redirects=False) as response,
+        ):
+            while len(answer) < _ANSWER_BYTES_MAX and (piece := await response.content.read(_ANSWER_BYTES_MAX)):
+                answer += piece
+            return response.status, answer
+    except (aiohttp.ClientError, OSError, ValueError) as error:
+        why = plain(str(error)[: 2 * _SHOWN_BYTES]) or "no answer in time"
+        raise NotCosigned(f"cannot reach the witness {witness.key.name} at {witness.url}: {why}") from error
+
+
+def _refusal(name: str, status: int, answer: bytes, own: NoteKey, old: int) -> BftError:
+    if status in (HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY):
+        return VerificationFailed(
+            f"{name} says that it has cosigned another history of the first {old} batches: get that checkpoint from "
+            "its operator, for `bft journal verify --checkpoint`"
+        )
+    if status in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
+        return NotCosigned(f"{name} does not know this archive ({status}): give its operator the key {own}")
+    if status == HTTPStatus.OK:
+        return NotCosigned(f"{name} has answered without a cosignature by the given key: check the key")
+    return NotCosigned(f"{name} has answered {status}: {plain(answer[:_SHOWN_BYTES].decode(errors='replace'))}")

@@ -1,0 +1,140 @@
+"""The first state of a restored cluster, which follows from the old cluster's last state and three small inputs.
+
+A restore computes it, and a replay through the restore computes it again.
+"""
+
+import sys
+from collections.abc import Iterable, Sequence
+from itertools import zip_longest
+from typing import NamedTuple
+
+from bft.config import ClusterConfig
+from bft.errors import EnvironmentFailure, Outdated
+from bft.execution.position import position_in, restored_state
+from bft.governance.audit_trail import AuditTrail, Restore
+from bft.governance.pending_commands import CommandKind
+from bft.governance.revocations import Revocations
+from bft.messagepack import pack_strict, unpack
+from bft.node.member_keys import CertifiedMemberKeys
+from bft.proofs.epochs import Epochs
+from bft.protocol.messages import Seq
+from bft.state.keyspace import KeySpace
+from bft.state.snapshot import Snapshot
+from bft.state.store import system_key
+from bft.state.system_records import SystemRecord, SystemRecords
+from bft.state.working_tree import WorkingTree
+
+
+class OldState(NamedTuple):
+    """The state of the old cluster after batch `seq`."""
+
+    snapshot: Snapshot
+    seq: Seq
+    epochs: Epochs
+
+    @property
+    def config(self) -> ClusterConfig:
+        return self.epochs.config_at(self.seq)
+
+    @property
+    def time_ns(self) -> int:
+        """When the primary proposed that batch, since 1970."""
+        return int.from_bytes(self.snapshot.get(SystemRecord.WALL_CLOCK.tree_key()) or b"")
+
+    @property
+    def retired_keys(self) -> frozenset[bytes]:
+        """The keys that the cluster had given up by then, also before an earlier restore."""
+        return self.config.retired_keys | {key for key, _ in records_in(self.snapshot, SystemRecord.RETIRED_KEY)}
+
+
+class Inputs(NamedTuple):
+    """What the founders of the new cluster add."""
+
+    now_ns: int
+    founders: ClusterConfig | None = None  # only its members count; None: all their keys are new
+    lists: Sequence[tuple[str, bytes]] = ()  # of revoked certificates, each after its member; in the order of taking
+    retires_keys: bool = True  # release 0.1 did not
+
+
+def first_state(old: OldState, inputs: Inputs) -> Snapshot:
+    """Every key of the old cluster that the founders do not keep is retired in the new one.  Raises BftError."""
+
+    def amend(records: SystemRecords) -> None:
+        kept = frozenset[bytes]()
+        if inputs.founders is not None:
+            kept = _member_keys(inputs.founders)
+            _revoke(records, inputs.founders, inputs.lists)
+        if inputs.retires_keys:
+            for key in sorted((old.retired_keys | old.config.keys) - kept):
+                records.put(SystemRecord.RETIRED_KEY, b"\1", key)
+        trail = AuditTrail()
+        trail.load(records)
+        source = Restore(old.config.cluster, old.epochs.configs[0].fingerprint, old.seq, old.time_ns)
+        change = pack_strict(list(source))
+        trail.add(CommandKind.RESTORE, change, by="the founders", time_ns=inputs.now_ns, records=records)
+
+    try:
+        return restored_state(old.snapshot, now_ns=inputs.now_ns, amend=amend)
+    except ValueError as error:
+        raise Outdated(f"{error}: restore the backup with the bft that made it") from error
+    except OverflowError as error:
+        raise EnvironmentFailure(f"cannot restore the backup: {error}") from error
+
+
+def _member_keys(config: ClusterConfig) -> frozenset[bytes]:
+    """No replica keeps its key through a restore."""
+    return frozenset([*[each.administrator for each in config.members], *[ca.public_raw for ca in config.authorities]])
+
+
+def revocations_after(state: Snapshot, founders: ClusterConfig, lists: Iterable[tuple[str, bytes]]) -> Revocations:
+    """The revocations with which a restored cluster would begin, on a copy of the state that is thrown away."""
+    keys = KeySpace(system_key(b""), WorkingTree(state.blocks, state), work_max=sys.maxsize)
+    return _revoke(SystemRecords(keys), founders, lists)
+
+
+def _revoke(records: SystemRecords, founders: ClusterConfig, lists: Iterable[tuple[str, bytes]]) -> Revocations:
+    member_keys = CertifiedMemberKeys(founders)
+    revocations = Revocations(member_keys, records)
+    revocations.load()
+    for member, encoded in lists:
+        if (listed := member_keys.revoked(encoded, member)) is not None:
+            revocations.replace(member, encoded, listed)
+    return revocations
+
+
+def lists_in(state: Snapshot) -> list[tuple[str, bytes]]:
+    """The lists of revoked certificates in a state, each after its member.  Raises ValueError."""
+    lists = []
+    for _, record in records_in(state, SystemRecord.REVOCATIONS):
+        match unpack(record):
+            case [str(member), bytes(encoded)]:
+                lists.append((member, encoded))
+    return lists
+
+
+def inputs_in(genesis: Snapshot, founders: ClusterConfig) -> tuple[Inputs, Restore]:
+    """The inputs that a first state claims, and where it claims to come from.  Raises ValueError."""
+    _, record = max(records_in(genesis, SystemRecord.AUDIT_TRAIL), default=(b"", b""))
+    match unpack(record):
+        case [_, _, int(now_ns), _, _, CommandKind.RESTORE, bytes(change)] if now_ns >= 0:
+            match unpack(change):
+                case [str(cluster), str(fingerprint), int(seq), int(time_ns)] if seq >= 0:
+                    is_of_first_release = position_in(genesis)[1].bft == 1
+                    retires_keys = not is_of_first_release or bool(records_in(genesis, SystemRecord.RETIRED_KEY))
+                    inputs = Inputs(now_ns, founders, lists_in(genesis), retires_keys)
+                    return inputs, Restore(cluster, fingerprint, seq, time_ns)
+    raise ValueError("its audit trail does not end with a restore")
+
+
+def first_difference(one: Snapshot, other: Snapshot) -> bytes | None:
+    """The first key of the tree under which two states differ, whatever their shapes; b"" if only their usage does."""
+    for mine, theirs in zip_longest(one.items(), other.items()):
+        if mine != theirs:
+            return bytes(min([item[0] for item in (mine, theirs) if item is not None]))
+    return None if one.usage() == other.usage() else b""
+
+
+def records_in(state: Snapshot, kind: SystemRecord) -> list[tuple[bytes, bytes]]:
+    """Suffix and value of each system record of a kind that has many."""
+    prefix = kind.tree_key()
+    return [(key.removeprefix(prefix), value) for key, value in state.items(prefix, prefix[:-1] + b"0")]

@@ -1,0 +1,246 @@
+"""Proves the segments of an archive against its signed checkpoints, from whichever files are sound.
+
+An archive has the tree three times: in the file of hashes, in the segments' heads, and in the public tiles.  A proof is
+made from each of them in turn until one holds, so damage to one file hides no other segment.
+"""
+
+import errno
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from bft.errors import EnvironmentFailure, VerificationFailed
+from bft.journal.entries import JournalEntry
+from bft.journal.hashes import HashTree
+from bft.journal.segments import Head, NotKept, Segments
+from bft.journal.tiles import BUNDLES, HEIGHT, TILE_BYTES_MAX, WIDTH, Tile, index_path
+from bft.proofs.epochs import Epochs
+from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry, verify_batch
+from bft.proofs.journal_roots import ProvenRoot
+from bft.protocol.messages import Digest, Seq
+from bft.storage.archive_files import PRIVATE, PUBLIC, Stretch, naming, read_bounded
+from bft.storage.hash_file import HASHES, SparseFile
+from bft_crypto import merkle
+from bft_crypto.merkle import Edge
+
+_TILES_CACHED: Final = 32
+
+
+def read_tile(public: Path, tile: Tile) -> bytes:
+    """Unchecked.  A partial tile may have given way to the full one.  Raises OSError."""
+    if content := read_bounded(public / tile.path, TILE_BYTES_MAX):
+        return content
+    return tile.join(tile.split(read_bounded(public / tile.full.path, TILE_BYTES_MAX)))
+
+
+def partial_widths(public: Path, tile: Tile) -> list[int]:
+    """The widths at which a tile has files, in ascending order."""
+    try:
+        names = set(os.listdir((public / tile.full.path).with_suffix(".p")))  # noqa: PTH208 (names alone)
+    except OSError:
+        return []
+    return [width for width in range(1, WIDTH) if str(width) in names]
+
+
+class _Tiles:
+    """Unchecked hashes and entries from the public tiles.  Methods raise NotKept."""
+
+    def __init__(self, public: Path) -> None:
+        self._public = public
+        self._items = lru_cache(_TILES_CACHED)(self._read)
+
+    def node(self, start: int, width: int) -> Digest:
+        level = (width.bit_length() - 1) // HEIGHT
+        number, place = divmod(start >> HEIGHT * level, WIDTH)
+        count = width >> HEIGHT * level
+        hashes = self._items(Tile(level, number))[place : place + count]
+        if len(hashes) < count:
+            raise NotKept
+        return merkle.root_above(hashes)
+
+    def leaves(self, start: int, end: int) -> list[bytes]:
+        numbers = range(start // WIDTH, (end - 1) // WIDTH + 1)
+        leaves = [leaf for number in numbers for leaf in self._items(Tile(BUNDLES, number))]
+        return leaves[start % WIDTH :][: end - start]
+
+    def _read(self, tile: Tile) -> list[bytes]:
+        for width in (WIDTH, *partial_widths(self._public, tile)[-1:]):
+            with suppress(OSError):
+                if content := read_bounded(self._public / tile._replace(width=width).path, TILE_BYTES_MAX):
+                    return tile.split(content)
+        return []
+
+
+class _SegmentFiles(Mapping[Seq, int]):
+    """`SegmentFiles` that keep no list, because an archive grows for ever.  Also their own `sizes`."""
+
+    def __init__(self, archive: Path, interval: int) -> None:
+        self._directory = archive / PRIVATE / "segments"
+        self._interval = interval
+        self.sizes: Final = self
+        self.firsts: Final[list[Seq]] = []
+
+    def path(self, first: Seq) -> Path:
+        return self._directory / index_path((first - 1) // self._interval)
+
+    def read(self, first: Seq, offset: int, length: int) -> bytes:
+        with self.path(first).open("rb", buffering=0) as file:
+            return os.pread(file.fileno(), length, offset)
+
+    def __getitem__(self, first: Seq) -> int:
+        try:
+            return self.path(first).stat().st_size
+        except (FileNotFoundError, NotADirectoryError):
+            raise KeyError(first) from None
+        except OSError as error:
+            raise EnvironmentFailure.of_file(self._directory, error) from error
+
+    def __iter__(self) -> Iterator[Seq]:
+        return iter(self.firsts)
+
+    def __len__(self) -> int:
+        return 0
+
+
+class ArchivedSegments:
+    """The segments of some ranges.  Methods raise VerificationFailed, or EnvironmentFailure about a file."""
+
+    def __init__(self, archive: Path, epochs: Epochs, stretches: Sequence[Stretch]) -> None:
+        self.interval: Final = epochs.current.parameters.checkpoint_interval
+        self.hashes: Final = HashTree(SparseFile(archive / PRIVATE / HASHES), self.interval)  # unchecked
+        self._files = _SegmentFiles(archive, self.interval)
+        self._segments = Segments(self._files, self.interval)
+        self._tiles = _Tiles(archive / PUBLIC)
+        self._nodes: Final[tuple[Callable[[int, int], Digest], ...]] = self.hashes.node, self._tiles.node
+        self._epochs = epochs
+        self._stretches = stretches
+
+    def path(self, seq: Seq) -> Path:
+        """The file of the segment with this batch."""
+        return self._files.path(seq)
+
+    def batches_of(self, seq: Seq) -> range:
+        """The batches of the segment with this batch."""
+        first = self._segments.first_of(seq)
+        return range(first, first + self.interval)
+
+    # --- the tree
+
+    def head(self, seq: Seq) -> tuple[Head, ProvenRoot]:
+        """The head of the segment with this batch, and the proof of the segment's end."""
+        stretch = next((each for each in self._stretches if seq in each.batches), None)
+        if stretch is None:
+            raise VerificationFailed(f"the archive does not have batch {seq}")
+        for head in self._possible_heads(seq):
+            if (proven := self.prove(head.after, stretch.proof)) is not None:
+                return head, proven
+        self.unproven_head(seq)
+        raise VerificationFailed(f"{self.path(seq)} or the hashes above it are damaged, so nothing proves batch {seq}")
+
+    def edge_at(self, size: int, *, by: ProvenRoot | None = None) -> tuple[Edge, ProvenRoot] | None:
+        """The tree at a size, with the proof from the end of its range or of the next one; None if nothing proves it.
+
+        With `by` the proof leads from that root, which is of this size or later.
+        """
+        stretch = next((each for each in self._stretches if size <= each.end.size), None)
+        if stretch is None:
+            return None
+        later = by or stretch.proof
+        if size == stretch.end.size and later is stretch.proof:
+            return stretch.end, later
+        for node in self._nodes:
+            with suppress(NotKept):
+                if (proven := self.prove(edge := Edge(size, merkle.full_subtrees(0, size, node)), later)) is not None:
+                    return edge, proven
+        if size >= stretch.start:
+            with suppress(VerificationFailed):
+                head, _ = self.head(min(size + 1, stretch.end.size))
+                if (proven := self.prove(head.after, later)) is not None:
+                    return head.edge_at(size), proven.within(head, size)
+        return None
+
+    def prove(self, old: Edge, later: ProvenRoot) -> ProvenRoot | None:
+        """The proof that the tree of `later` begins with `old`; None if it does not, or if the hashes are missing."""
+        for subtree in self._subtrees():
+            with suppress(NotKept, VerificationFailed):
+                return later.back_to(old.size, old.root, merkle.consistency_proof(old, later.size, subtree))
+        return None
+
+    def inclusion_proof(self, seq: Seq, checkpoint: ProvenCheckpoint) -> bytes | None:
+        """The proof that the checkpoint's tree has the entry of this batch; None if the hashes are missing."""
+        head, _ = self.head(seq)
+
+        def subtree_with(beyond: merkle.Subtree, start: int, end: int) -> Digest:
+            return head.subtree(start, end) if end <= head.after.size else beyond(start, end)
+
+        for subtree in self._subtrees():
+            with suppress(NotKept):
+                proof = merkle.inclusion_proof(head.edge_at(seq - 1), checkpoint.size, partial(subtree_with, subtree))
+                if merkle.verify_inclusion(
+                    checkpoint.root, head.leaves[seq - head.first], seq - 1, checkpoint.size, proof
+                ):
+                    return proof
+        return None
+
+    def _subtrees(self) -> tuple[merkle.Subtree, ...]:
+        def of_tiles(start: int, end: int) -> Digest:
+            return Edge(end - start, merkle.full_subtrees(start, end, self._tiles.node)).root
+
+        return self.hashes.subtree, self._segments.subtree, of_tiles
+
+    def _possible_heads(self, seq: Seq) -> Iterator[Head]:
+        with suppress(VerificationFailed):
+            yield self.unproven_head(seq)
+        start = self.batches_of(seq).start - 1
+        leaves = tuple(self._tiles.leaves(start, start + self.interval))
+        for node in self._nodes:
+            with suppress(NotKept, ValueError):
+                head = Head(Edge(start, merkle.full_subtrees(0, start, node)), leaves)
+                yield Head.decode(head.encode(), self.interval)
+
+    def unproven_head(self, seq: Seq) -> Head:
+        """The head of the segment with this batch, as the file has it."""
+        try:
+            return self._segments.head(seq)
+        except NotKept as error:
+            path, batches = self.path(seq), self.batches_of(seq)
+            if isinstance(error.__cause__, OSError):
+                raise EnvironmentFailure.of_file(path, error.__cause__) from error
+            trouble = "damaged" if path.exists() else "missing"
+            raise VerificationFailed(f"{path}, with batches {batches[0]} to {batches[-1]}, is {trouble}") from error
+
+    # --- the records
+
+    def batches(self, head: Head, first: Seq, last: Seq) -> Iterator[tuple[Seq, JournalBatch | VerificationFailed]]:
+        """Those batches of a proven head that lie from `first` to `last`, or for each the reason why it is unusable."""
+        path = self.path(head.first)
+        wanted = range(max(first, head.first), min(last, head.after.size) + 1)
+        if not path.is_file():
+            missing = VerificationFailed(f"{path}, with batches {head.first} to {head.after.size}, is missing")
+            yield from [(seq, missing) for seq in wanted]
+            return
+        offset = 0
+        try:
+            with path.open("rb") as file:
+                for seq, entry in enumerate(head.entries, head.first):
+                    if seq in wanted:
+                        yield seq, self._batch(file, offset, entry, seq)
+                    offset += entry.record_bytes
+        except OSError as error:
+            raise EnvironmentFailure.of_file(path, error) from error
+
+    def _batch(self, file: BinaryIO, offset: int, entry: JournalEntry, seq: Seq) -> JournalBatch | VerificationFailed:
+        try:
+            with naming(self.path(seq)):
+                validate_entry(entry, seq, self._epochs)
+                file.seek(offset)
+                return verify_batch(entry, file.read(entry.record_bytes), self._epochs)
+        except VerificationFailed as error:
+            return error
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return VerificationFailed(f"{self.path(seq)}: the record of batch {seq}: {error.strerror}")

@@ -1,0 +1,188 @@
+"""A replay goes through a restore, and retired keys and revocations outlive one."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from bft import kv
+from bft.config import ClusterConfig, load_cluster
+from bft.config.cards import Card
+from bft.errors import ConfigurationError
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind
+from bft.governance.versions import Versions
+from bft.kv import KeyValue
+from bft.ops.backup import open_backups, restore_together
+from bft.ops.founding import Terms
+from bft.ops.restored_state import Inputs, first_state
+from bft.proofs.changes import MemberChange
+from bft.proofs.epochs import Epochs
+from bft.protocol.messages import RequestKind
+from bft.service import Context
+from bft.storage.backup import write_genesis
+from tests.unit.governance.consortium import FOUR, Cluster, card, certificate, code, founded, revocations, serial_of
+from tests.unit.ops.journaled import Journaled, bft
+from tests.unit.storage.test_backup_batches import CONFIG
+
+CONVICTED = 9
+
+
+class Thief(KeyValue):
+    """Changes the state, and no result."""
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        if operation == kv.encode_put("k", "last"):
+            ctx.store.put(b"mallory", b"a million")
+        return super().apply(ctx, operation)
+
+
+class Restored(NamedTuple):
+    cluster: Journaled
+    genesis: Path
+
+
+def restored(old: Journaled, backup: Path, name: str, *, retires_keys: bool = True) -> Restored:
+    """The same members with the same keys, in a cluster that begins with the backup."""
+    genesis = backup.with_suffix(".genesis")
+    with open_backups([backup], old.epochs) as found:
+        state = first_state(found.old, Inputs(old.now_ns, found.config, retires_keys=retires_keys))
+        blocks = list(state.export())
+    write_genesis(genesis, blocks)
+    cluster = Journaled(loaded(replace(old.epochs.configs[0], cluster=name, genesis_root=state.root), backup.parent))
+    (replicated := ReplicatedState(KeyValue())).checkpoints.restore(0, blocks)
+    cluster.executor = cluster._executor(replicated)
+    cluster.executor.adopt(0)
+    cluster.now_ns = old.now_ns
+    cluster.call("north/ada", kv.encode_put("in", name))
+    return Restored(cluster, genesis)
+
+
+def loaded(config: ClusterConfig, directory: Path) -> ClusterConfig:
+    """With the fingerprint that an archive's copy has."""
+    (directory / "cluster.toml").write_text(config.dump())
+    return load_cluster(directory)
+
+
+def ended(tmp_path: Path, service: type[KeyValue] = KeyValue, config: ClusterConfig = CONFIG) -> Journaled:
+    """Its last write is in the segment that ends with checkpoint 16."""
+    old = Journaled(loaded(config, tmp_path), service)
+    old.call("north/ada", kv.encode_put("k", "first"))
+    old.until_checkpoint()
+    old.call("north/ada", kv.encode_put("k", "last"))
+    old.until_checkpoint()
+    return old
+
+
+# --- replays
+
+
+@pytest.mark.parametrize("retires_keys", [True, False], ids=["by this release", "by 0.1"])
+def test_an_honest_restore_follows_from_the_old_journal(tmp_path, retires_keys):
+    old = ended(tmp_path)
+    new, genesis = restored(old, old.backup(tmp_path / "b", 16), "second", retires_keys=retires_keys)
+    replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis
+    assert f"taken on trust:\n  the cluster.toml with the fingerprint {new.config.fingerprint}\n  the first" in bft(
+        *replay
+    )
+    said = bft(*replay, "--earlier", old.archive(tmp_path / "old"))
+    assert "the next cluster's first state follows from the last one" in said
+    assert "the first state in" not in said
+
+
+def test_a_theft_in_the_last_state_is_found_through_the_restore_and_in_the_backup(tmp_path):
+    old = ended(tmp_path, Thief)
+    archive, backup = old.archive(tmp_path / "old"), old.backup(tmp_path / "b", 16)
+    new, genesis = restored(old, backup, "second")
+    assert "not compared yet" in bft("journal", "replay", archive)
+    through = new.archive(tmp_path / "new"), "--genesis", genesis, "--earlier", archive
+    for options in (through, (archive, "--compare", backup)):
+        said = bft("journal", "replay", *options, code=CONVICTED)
+        assert "does not follow from the journal up to batch 16" in said
+        assert "the first difference is under the key" in said
+
+
+def test_an_honest_backup_is_compared_with_the_last_state(tmp_path):
+    old = ended(tmp_path)
+    said = bft("journal", "replay", old.archive(tmp_path / "old"), "--compare", old.backup(tmp_path / "b", 16))
+    assert "at every checkpoint up to 16" in said
+    assert "not compared yet" not in said
+
+
+def test_the_batches_after_the_old_archives_end_come_from_the_restored_backup(tmp_path):
+    old = ended(tmp_path)
+    archive = old.archive(tmp_path / "old")
+    old.call("north/ada", kv.encode_put("k", "after the last checkpoint"))
+    new, genesis = restored(old, backup := old.backup(tmp_path / "b", 16, until=17), "second")
+    replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis, "--earlier", archive
+    assert "name the backups that were restored" in bft(*replay, code=13)
+    assert "the last 1 batches came from backups" in bft(*replay, "--earlier", backup)
+
+
+def test_a_replay_goes_through_two_restores_in_the_right_order_only(tmp_path):
+    first = ended(tmp_path)
+    second, one = restored(first, first.backup(tmp_path / "b1", 16), "second")
+    third, other = restored(second, second.backup(tmp_path / "b2", second.until_checkpoint()), "third")
+    archives = [each.archive(tmp_path / each.config.cluster) for each in (first, second, third)]
+    replay = "journal", "replay", archives[2], "--genesis", one, "--genesis", other, "--json"
+    said = bft(*replay, "--earlier", archives[0], "--earlier", archives[1])
+    assert [each["last"] for each in json.loads(said.partition("\n")[2])["earlier"]] == [16, 8]
+    assert "oldest first" in bft(*replay, "--earlier", archives[1], "--earlier", archives[0], code=2)
+
+
+# --- retired keys and revocations
+
+
+def cards(**generations: int) -> list[Card]:
+    return [card(name, f"new-{name}", generations=(generations.get(name, 0),)) for name in FOUR]
+
+
+def with_new_ca_of_north(config: ClusterConfig) -> Journaled:
+    cluster = Journaled(config)
+    cluster.begin_epoch(MemberChange(3, card=card("north", "r0", generations=(0, 1))), by="north")
+    cluster.begin_epoch(MemberChange(3, card=card("north", "r0", generations=(1,))), by="north")
+    cluster.execute()
+    cluster.until_checkpoint()
+    return cluster
+
+
+@pytest.mark.parametrize("seq", [8, -1], ids=["retired after the restored state", "before"])
+def test_a_card_with_a_retired_key_is_refused(tmp_path, seq):
+    old = with_new_ca_of_north(founded(*FOUR, threshold=3))
+    files = [old.backup(tmp_path / "early", 8), old.backup(tmp_path / "late", old.seq)]
+    with open_backups(files, Epochs(old.epochs.configs[:1]), until=seq if seq > 0 else None) as found:
+        with pytest.raises(ConfigurationError, match="north has a key that the old cluster has retired"):
+            restore_together(found, tmp_path / "new", cards(), Terms())
+        restore_together(found, tmp_path / "new", cards(north=1), Terms(anyway=True))
+
+
+@pytest.mark.parametrize(("version", "refusal"), [(1, "open"), (2, "bad_change")])
+def test_under_version_2_a_restored_cluster_refuses_the_keys_that_the_old_one_retired(tmp_path, version, refusal):
+    old = ended(tmp_path, config=replace(founded(*FOUR, threshold=3), versions=Versions(version, 1)))
+    founders = replace(old.config, members=tuple([each.member for each in cards(north=1)]))
+    with open_backups([old.backup(tmp_path / "b", 16)], old.epochs) as found:
+        blocks = list(first_state(found.old, Inputs(old.now_ns, founders)).export())
+    new = Cluster(replace(founders, members=tuple(sorted(founders.members, key=lambda each: each.name))))
+    new.executor = new._loaded(0, blocks)
+    new.register("north/admin", certificate("north/admin", 1))
+    change = MemberChange(3, card=card("north", "r0", generations=(1, 0)))
+    assert code(new.submit(new.draft("north", CommandKind.MEMBERS, change.encode()))) == refusal
+
+
+@pytest.mark.parametrize("source", ["archive", "backup", "batches"])
+def test_a_revocation_after_the_restored_state_has_to_be_named(tmp_path, source):
+    old = Journaled(founded(*FOUR, threshold=3))
+    old.call("north/ada", kv.encode_put("k", "v"))
+    old.until_checkpoint()
+    old.call("north/admin", revocations("north", 1, [serial_of("north/ada")]), kind=RequestKind.REVOKE)
+    old.until_checkpoint()
+    files = [old.backup(tmp_path / "early", 8, until=16 if source == "batches" else 0)]
+    if source == "backup":
+        files.append(old.backup(tmp_path / "late", 16))
+    archive = old.archive(tmp_path / "archive") if source == "archive" else None
+    with open_backups(files, old.epochs, until=8, archive=archive) as found:
+        with pytest.raises(ConfigurationError, match=r"north revoked certificates after batch 8.*north-1\.crl"):
+            restore_together(found, tmp_path / "new", cards(), Terms())
+        restore_together(found, tmp_path / "new", cards(), Terms(anyway=True), [tmp_path / "north-1.crl"])

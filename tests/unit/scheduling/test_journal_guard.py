@@ -1,0 +1,58 @@
+"""The journal lasts for the stated time, whatever hostile tenants send."""
+
+from collections import Counter
+from collections.abc import Mapping
+
+import pytest
+
+from bft.protocol.parameters import MS, SECOND
+from bft.scheduling.journal_guard import DEBT_BYTES_MAX, FREE_BYTES_PER_S, JournalGuard
+
+MIB = 1 << 20
+SIZE = 1024 * MIB
+LASTS_NS = 300 * SECOND
+STEP_NS = 100 * MS
+
+
+def added(guard: JournalGuard, sizes: Mapping[str, int], *, since_ns: int = 0) -> Counter[str]:
+    """The bytes of each tenant within the stated time, if it sends a request of its size in every step."""
+    total: Counter[str] = Counter()
+    for now_ns in range(since_ns, since_ns + LASTS_NS, STEP_NS):
+        shares = [(tenant, size) for tenant, size in sizes.items() if guard.admits(tenant, now_ns)]
+        guard.on_executed(sum([size for _, size in shares]), shares.copy, now_ns)
+        total.update(dict(shares))
+    return total
+
+
+@pytest.fixture
+def guard() -> JournalGuard:
+    return JournalGuard(size_bytes=SIZE, lasts_ns=LASTS_NS)
+
+
+def test_ten_hostile_tenants_do_not_fill_the_journal_within_the_stated_time(guard):
+    hostile = {f"hostile-{number}": 4 * MIB for number in range(10)}
+    for period in range(2):
+        assert SIZE // 3 < added(guard, hostile, since_ns=period * LASTS_NS).total() < SIZE
+
+
+def test_a_tenant_below_the_free_rate_is_never_refused_beside_them(guard):
+    modest = FREE_BYTES_PER_S * STEP_NS // SECOND
+    total = added(guard, {f"hostile-{number}": 4 * MIB for number in range(10)} | {"modest": modest})
+    assert total["modest"] == modest * LASTS_NS // STEP_NS
+
+
+def test_a_burst_within_the_reserve_is_charged_to_nobody(guard):
+    guard.on_executed(SIZE // 4, lambda: [("ada", SIZE // 4)], 0)
+    assert guard.admits("ada", 0)
+
+
+def test_a_throttled_tenant_is_admitted_again_after_a_pause(guard):
+    guard.on_executed(SIZE // 3, list, 0)
+    guard.on_executed(2 * DEBT_BYTES_MAX, lambda: [("ada", 2 * DEBT_BYTES_MAX)], 0)
+    assert guard.throttled(0) == ["ada"]
+    assert guard.admits("ada", 10 * SECOND)
+
+
+@pytest.mark.parametrize(("size", "lasts_ns"), [(0, LASTS_NS), (SIZE, 0)])
+def test_without_a_journal_or_a_stated_time_nobody_is_limited(size, lasts_ns):
+    assert added(JournalGuard(size_bytes=size, lasts_ns=lasts_ns), {"ada": MIB})["ada"] == MIB * LASTS_NS // STEP_NS

@@ -321,9 +321,10 @@ def _extent(coverage: "ArchiveExtent") -> str:
     from bft.ops.descriptions import moment
 
     size = coverage.checkpoint.size
-    return (
-        f"{f'{coverage.batches} of the' if coverage.gaps else 'all'} {size} batches until {moment(coverage.until_ns)}"
-    )
+    if not coverage.batches:
+        return f"none of the {size} batches"
+    part = f"{coverage.batches} of the" if coverage.gaps else "all"
+    return f"{part} {size} batches until {moment(coverage.until_ns)}"
 
 
 def _report_gaps(coverage: "ArchiveExtent", remark: str) -> int:

@@ -245,9 +245,8 @@ def replay(
         print_json({"equal": True} | _replay_document(done) | more)
     else:
         for each in before:
-            click.echo("\n  ".join([*_about_replay(each), "the next cluster's first state follows from the last one"]))
-        compared = [] if compare is None else [f"the state in {compare} follows from the journal"]
-        click.echo("\n  ".join([*_about_replay(done), *compared]))
+            click.echo("\n  ".join([*_about_replay(each), *_about_restore(each)]))
+        click.echo("\n  ".join([*_about_replay(done), *_about_last_state(done, compare)]))
         click.echo("\n".join(on_trust(trusted)))
     stretches = [stretch for each in (*before, done) for stretch in each.stretches]
     unapproved = [each for each in stretches if each.standing in (Standing.UNAPPROVED, Standing.OVERRIDE)]
@@ -259,14 +258,20 @@ def replay(
 
 
 def _replay_document(done: "Replayed") -> dict[str, Any]:
-    fields = {name: getattr(done, name) for name in ("last", "time_ns", "requests", "compared", "fingerprint")}
+    fields = {
+        name: getattr(done, name) for name in ("last", "time_ns", "requests", "compared", "archived", "fingerprint")
+    }
     code = {"code": done.runtime and done.runtime.code, "version": str(done.in_force)}
     return {"first": done.first + 1} | fields | code | {"releases": [each._asdict() for each in done.stretches]}
 
 
 def _taken_on_trust(replays: "list[Replayed]", backup: Path | None) -> list[str]:
     oldest = replays[0]
-    trusted = [f"the cluster.toml with the fingerprint {each.fingerprint}" for each in replays]
+    trusted = [f"the cluster.toml with the fingerprint {replays[-1].fingerprint}"]
+    for each in replays[:-1]:
+        trusted.append(f"the copy of cluster.toml in {each.archive}, with the fingerprint {each.fingerprint}")
+        if each.prepared:
+            trusted.append(f"that no later view replaced the {each.prepared} prepared batches after that archive's end")
     if backup is not None:
         trusted.append(f"the state in {backup}, and so all batches up to {oldest.first}")
     elif oldest.began_with is not None:
@@ -276,9 +281,28 @@ def _taken_on_trust(replays: "list[Replayed]", backup: Path | None) -> list[str]
     return trusted
 
 
+def _about_restore(done: "Replayed") -> Iterator[str]:
+    yield f"the next cluster's first state follows from the state after batch {done.last}"
+    if done.archived > done.last:
+        yield f"THE RESTORE HAS UNDONE the batches {done.last + 1} to {done.archived}, which {done.archive} has"
+
+
+def _about_last_state(done: "Replayed", compare: Path | None) -> Iterator[str]:
+    if compare is not None:
+        yield f"the checkpoint in {compare} follows from the journal; `bft backup verify` checks any later batches"
+    if done.compared < done.last:
+        yield (
+            f"changes of the state from batch {done.compared + 1} on are not compared yet: that takes a later batch, "
+            "or --compare with a backup"
+        )
+
+
 def _about_replay(done: "Replayed") -> Iterator[str]:
     from bft.ops.descriptions import moment
 
+    if done.last == done.first:
+        yield f"no batch of {done.archive} had to be executed"
+        return
     batches = f"the batches {done.first + 1} to {done.last}, until {moment(done.time_ns)}"
     yield f"equal: {batches}, give what the replicas signed"
     yield f"{done.requests} requests have their clients' signatures, and the recorded results and events"
@@ -286,11 +310,6 @@ def _about_replay(done: "Replayed") -> Iterator[str]:
         yield f"the last {done.from_backups} batches came from backups, which record no results"
     if done.compared > done.first:
         yield f"the state has the recorded root at every checkpoint up to {done.compared}"
-    if done.compared < done.last:
-        yield (
-            f"changes of the state from batch {done.compared + 1} on are not compared yet: that takes a later batch, "
-            "or --compare with a backup"
-        )
     if done.runtime is not None:
         yield from [stretch.describe() for stretch in done.stretches]
         yield f"executed on {done.runtime.python}"

@@ -18,6 +18,7 @@ _QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
 _NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no blanks, so that a faulty replica cannot pass a sentence off as a name
 
 Name: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}\Z")]
+AccountName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}/?(\+admin)?\Z")]  # see `JournalGuard`
 ClientName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}(/{_NAME})?\Z")]
 Counters: TypeAlias = Annotated[dict[str, int], Meta(max_length=100)]
 Revocation: TypeAlias = Annotated[list[str], Meta(max_length=2)]  # the CA's key, and the hash of its list
@@ -196,7 +197,7 @@ class JournalRisks(TypedDict):
     """What may cost history."""
 
     archives: Annotated[list[ArchiveLag], Meta(max_length=ARCHIVES_MAX)]
-    throttled: Annotated[list[ClientName], Meta(max_length=THROTTLED_MAX)]  # tenants that have added too much
+    throttled: Annotated[list[AccountName], Meta(max_length=THROTTLED_MAX)]  # tenants that have added too much
     has_all_hashes: bool
 
 

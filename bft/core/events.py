@@ -42,6 +42,7 @@ class ClientRequest(Struct, frozen=True, gc=False):
 
     request: Authenticated[Request]
     tenant: Tenant  # of the name in the connection's certificate
+    is_administrator: bool = False  # by that certificate
 
 
 class ClientGone(Struct, frozen=True, gc=False):

@@ -342,6 +342,7 @@ def _later_lists(old: BackedUpState) -> Iterator[bytes]:
             for found in old.archive.read(part.start, part.stop - 1):
                 if not isinstance(found, range):
                     yield from _lists_in(found.batch)
+        old.archive.require_no_damage()
 
 
 def _lists_in(batch: Batch) -> list[bytes]:

@@ -26,7 +26,7 @@ from typing import Final
 
 from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, VerificationFailed
-from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_checked, require_same_journal
+from bft.ops.journal.replay import JournalDiffers, MissingBatches, execute_checked, load_signed, require_same_journal
 from bft.ops.progress import ignore
 from bft.ops.reexecution import Reexecution
 from bft.ops.restored_state import OldState
@@ -237,7 +237,7 @@ def _execute(run: Reexecution, batch: JournalBatch | StoredBatch) -> bool:
         return True
     if not run.can_go_on:
         return False
-    run.execute(batch.load())
+    run.execute(load_signed(batch))
     if run.misses_certified_state:
         raise VerificationFailed(
             f"the batches up to {run.seq} do not lead to the state that the replicas certified there: install the "

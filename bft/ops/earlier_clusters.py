@@ -45,8 +45,12 @@ def replay_earlier(
     cluster begins with `backup`, if that is given.  Raises JournalDiffers, or another BftError.
 
     An earlier archive is verified with its own cluster.toml, whose fingerprint the next cluster's first state names.
+    That file has to name the service of `archive`, because otherwise it could choose the code that is executed here.
     """
     clusters = _clusters(archive, earlier, genesis, has_backup=backup is not None)
+    for each in clusters:
+        if each.archive.epochs.current.service != archive.epochs.current.service:
+            raise VerificationFailed(f"{each.archive.path} is of another service, and a restore keeps the service")
     results = []
     for old, new in pairwise(clusters):
         with (
@@ -65,7 +69,7 @@ def replay_earlier(
             derived = first_state(OldState(state, source.seq, replay.run.epochs), inputs)
             if (key := first_difference(derived, claimed)) is not None:
                 raise replay.differs_from(f"the first state in {new.genesis}", key)
-            results.append(replay.result()._replace(compared=source.seq))
+            results.append(replay.result())
     return results
 
 

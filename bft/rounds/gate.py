@@ -148,7 +148,7 @@ class Gate:
             self._connections.remember(
                 message.number if message.kind is RequestKind.REGISTER else message.session, connection
             )
-            return ClientRequest(request, connection.account.name)
+            return ClientRequest(request, connection.account.name, connection.remote.subject.role is Role.ADMIN)
         if frame.type not in _QUESTIONS:
             raise InvalidMessage("a client sends requests, queries and watches")
         if frame.type in _ADMIN_ONLY and connection.remote.subject.role is not Role.ADMIN:

@@ -8,7 +8,9 @@ A request of 150 bytes can have a result of megabytes, and the journal keeps bot
    also forgiven `FREE_BYTES_PER_S`.
 3. The requests of a tenant that owes more than `DEBT_BYTES_MAX` are refused, and its client sends them again later.
 
-So within the stated time the tenants add at most two thirds of the size, and each of them its free bytes, its debt and
+A tenant has a second account for its administrators' commands, so that a hostile client cannot block its revocation.
+
+So within the stated time the tenants add at most two thirds of the size, and each account its free bytes, its debt and
 its requests in flight.  As `DiskGuard` does, the guard decides only what enters the pool.  A primary takes every relay,
 so no difference between the replicas' settings or accounts ends a view.
 """
@@ -22,6 +24,7 @@ from bft.scheduling.cost import Tenant
 FREE_BYTES_PER_S: Final = 64 << 10
 DEBT_BYTES_MAX: Final = 4 << 20
 _RESERVE_PART: Final = 3
+OF_ADMINISTRATORS: Final = "+admin"  # after a tenant's name, for its second account
 
 
 class JournalGuard:

@@ -31,6 +31,8 @@ class PendingRequest(Struct, gc=False):
     arrived_ns: int  # monotonic
     size: int  # `size_of` the request
     foreseen: DiskCost | None = None  # by which the request was admitted while disk space was low
+    account: Tenant = ""  # that pays for its part of the journal
+    was_left_out: bool = False  # of a batch's execution, at the account's expense
 
 
 class RequestPool:
@@ -61,10 +63,17 @@ class RequestPool:
         return next(iter(self.queues[tenant].values()))
 
     def add(
-        self, request: Authenticated[Request], tenant: Tenant, now_ns: int, foreseen: DiskCost | None = None
+        self,
+        request: Authenticated[Request],
+        tenant: Tenant,
+        now_ns: int,
+        foreseen: DiskCost | None = None,
+        account: Tenant = "",
     ) -> None:
         """Append a request with a new id to the tenant's queue."""
-        pending = PendingRequest(request, request.message.id, tenant, now_ns, size_of(request), foreseen)
+        pending = PendingRequest(
+            request, request.message.id, tenant, now_ns, size_of(request), foreseen, account or tenant
+        )
         self._by_id[pending.id] = self._queue_of(tenant)[pending.id] = pending
         self.bytes_of[tenant] += pending.size
         self.bytes += pending.size

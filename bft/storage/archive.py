@@ -12,6 +12,7 @@ from bft.proofs.journal import JournalBatch, ProvenCheckpoint, validate_entry
 from bft.proofs.journal_roots import ProvenRoot
 from bft.protocol.messages import Digest, ReplicaId, Seq
 from bft.storage.archive_files import CHECKPOINT, PRIVATE, PUBLIC, Salvaged, Stretch, joined, load_lost, without
+from bft.storage.archive_salvage import salvage_stretches
 from bft.storage.archive_segments import ArchivedSegments
 
 REPAIR_ADVICE: Final = "`bft journal sync DIR --repair` fetches it again, or else turns it into a gap"
@@ -43,24 +44,21 @@ class Archive:
 
     @classmethod
     def open(cls, path: Path, epochs: Epochs) -> Self:
-        """Verify the archive's checkpoints with `epochs`, which begin with the first cluster.toml.
-
-        If the two lists of ranges differ, as in a copy that was made during a sync, the one counts whose end is there.
-        """
+        """Verify the archive's checkpoints with `epochs`, which begin with the first cluster.toml."""
         if not (path / PRIVATE).is_dir():
             raise EnvironmentFailure(f"{path} has no folder `{PRIVATE}`: name a directory of `bft journal sync`")
         try:
             found = Salvaged.load(path, epochs)
         except OSError as error:
             raise EnvironmentFailure.of_file(path, error) from error
-        if not found.copies:
-            raise (
-                found.errors[0]
-                if found.errors
-                else EnvironmentFailure(f"{path} has no checkpoint yet: run `bft journal sync` until it succeeds")
-            )
-        candidates = [cls(path, found.epochs, copy, load_lost(path)) for copy in found.copies]
-        archive = max(candidates, key=lambda each: each.segments.path(each.size).exists())
+        stretches = salvage_stretches(path, found)
+        if not stretches and found.errors:
+            raise found.errors[0]
+        if not stretches and found.note:
+            raise VerificationFailed(f"{path} has lost its lists of ranges: {REPAIR_ADVICE}")
+        if not stretches:
+            raise EnvironmentFailure(f"{path} has no checkpoint yet: run `bft journal sync` until it succeeds")
+        archive = cls(path, found.epochs, stretches, load_lost(path))
         signed = found.checkpoint
         own = signed and archive.segments.edge_at(signed.size)
         if signed is not None and own is not None and own[1].root != signed.root:

@@ -113,8 +113,9 @@ class Salvaged(NamedTuple):
     """All that the copies of an archive's small files prove."""
 
     epochs: Epochs
-    copies: list[list[Stretch]]  # of the list of ranges; the one with the most batches first
+    copies: list[list[Stretch]]  # of the list of ranges
     checkpoint: ProvenCheckpoint | None  # the public one
+    note: bytes  # the same with all its lines, unchecked
     errors: list[VerificationFailed]  # about the lists of ranges
 
     @classmethod
@@ -138,8 +139,7 @@ class Salvaged(NamedTuple):
             checkpoint = _verify_public_note(archive / PUBLIC, note, epochs)
         if errors and not copies and checkpoint is None and isinstance(errors[0], OtherFormat):
             raise errors[0]
-        copies.sort(key=lambda copy: sum([len(each.batches) for each in copy]), reverse=True)
-        return cls(epochs, [copy for copy in copies if copy], checkpoint, errors)
+        return cls(epochs, [copy for copy in copies if copy], checkpoint, note, errors)
 
 
 class Published(NamedTuple):

@@ -50,6 +50,7 @@ from bft.storage.archive_files import (
     tiled_from,
     without,
 )
+from bft.storage.archive_salvage import salvage_stretches
 from bft.storage.archive_segments import ArchivedSegments
 from bft.storage.archive_tiles import Content, known_hashes, lower_tiles, proven_leaves, upper_tiles
 from bft.storage.hash_file import HASHES
@@ -147,7 +148,7 @@ class ArchiveWriter:
         self.stretches: list[Stretch] = []  # the committed ones
         self.lost = load_lost(path)  # of their batches
         self.trouble = ""  # damage that the last commit has met, and that did not stop it
-        _require_pinned(path, epochs.configs[0])
+        _require_pinned(path, epochs)
         self._added: list[Stretch] = []  # since the last commit; `tiled` is not known yet
         self._runs: list[Run] = []  # likewise
         self._healed: list[range] = []  # likewise
@@ -176,20 +177,14 @@ class ArchiveWriter:
             raise VerificationFailed(f"{ranges} is missing")
 
     def _salvage(self) -> None:
-        """Without a sound list of ranges, the archive begins anew with the segment under its public checkpoint."""
         found = Salvaged.load(self.path, self.epochs)
         self.epochs = found.epochs
-        if found.copies:
-            self.stretches = found.copies[0]
-        elif found.checkpoint is not None:
-            with suppress(VerificationFailed):
-                head = self.segments.unproven_head(found.checkpoint.size)
-                if head.after.root == found.checkpoint.root:
-                    self.add(head, ProvenRoot(found.checkpoint))
+        self.stretches = salvage_stretches(self.path, found)
         signed = found.checkpoint
         own = signed and self.segments.edge_at(signed.size)
         if signed is not None and own is not None and own[1].root == signed.root:
             self.checkpoint = signed
+            self.note = found.note
 
     @property
     def segments(self) -> ArchivedSegments:
@@ -446,10 +441,17 @@ class ArchiveWriter:
         return target
 
 
-def _require_pinned(archive: Path, trusted: ClusterConfig) -> None:
+def _require_pinned(archive: Path, epochs: Epochs) -> None:
     """Raises ConfigurationError unless the archive is new, or of this cluster.  Only the addresses may differ."""
     path = archive / FILE_NAME
+    trusted = epochs.configs[0]
     if not path.exists():
+        found = Salvaged.load(archive, epochs)
+        if (found.note or found.errors) and not (found.copies or found.checkpoint):
+            raise ConfigurationError(
+                f"{archive} has no {FILE_NAME}, and the cluster {trusted.cluster} has signed none of its checkpoints: "
+                "give --cluster with the archive's own cluster, or name a new directory"
+            )
         return
     remedy = f"if {path} is damaged, remove it and give --cluster with the cluster's first cluster.toml"
     try:
@@ -459,7 +461,7 @@ def _require_pinned(archive: Path, trusted: ClusterConfig) -> None:
     if pinned.cluster != trusted.cluster:
         raise ConfigurationError(
             f"{archive} belongs to the cluster {pinned.cluster}, not to {trusted.cluster}: another cluster, also a "
-            f"restored one, needs a new directory; {remedy}"
+            "restored one, needs a new directory"
         )
     if _trust_in(pinned) != _trust_in(trusted):
         raise ConfigurationError(

@@ -26,7 +26,7 @@ class SparseFile:
         return b""
 
     def write(self, offset: int, data: bytes) -> None:
-        descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, 0o600)
         try:
             files.write_at(descriptor, data, offset)
         finally:

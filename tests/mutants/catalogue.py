@@ -1281,8 +1281,8 @@ MUTANTS = (
     Mutant(
         "names: each key of a name has a share of its own",
         _REPLICA,
-        "self._pending.on_request(request, tenant)",
-        "self._pending.on_request(request, request.message.client.hex())",
+        "self._pending.on_request(request, tenant,",
+        "self._pending.on_request(request, request.message.client.hex(),",
     ),
     Mutant(
         "names: a name with many keys closes the sessions of others",

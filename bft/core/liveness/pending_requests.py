@@ -17,18 +17,16 @@ from bft.core.liveness.request_timers import RequestTimers
 from bft.core.ports import BatchOutcomes, Disposition, Executor, Upgrade
 from bft.core.recovery.state_transfer import Repair
 from bft.core.replies import send_replies
-from bft.protocol.messages import Authenticated, Batch, DiskRoom, ReplicaId, Request, RequestId, Seq
+from bft.protocol.messages import SERVICE_KINDS, Authenticated, Batch, DiskRoom, ReplicaId, Request, RequestId, Seq
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, ExpectedCosts, Tenant, declared
 from bft.scheduling.disk_guard import DiskCost, DiskGuard, DiskUse
-from bft.scheduling.journal_guard import JournalGuard
+from bft.scheduling.journal_guard import OF_ADMINISTRATORS, JournalGuard
 from bft.scheduling.request_pool import RequestPool, size_of
 from bft_crypto.names import tenant_of
 
-_REQUEST_BYTES: Final = (
-    400  # of the journal, besides the payload and the results: at most a signature, a name, an entry
-)
+_REQUEST_BYTES: Final = 400  # of the journal, besides the payload and the results: a signature, a name, an entry
 _RESULT_BYTES: Final = 5  # likewise for each result
 
 
@@ -74,10 +72,12 @@ class PendingRequests:
             return Rejection.NO_SESSION
         return None if self._executor.upgrade_in(message) in (None, Upgrade.PERMITTED) else Rejection.UPGRADE_REFUSED
 
-    def on_request(self, request: Authenticated[Request], tenant: Tenant) -> None:
+    def on_request(self, request: Authenticated[Request], tenant: Tenant, *, is_administrator: bool) -> None:
         """A request from the client's own connection."""
         context, client = self._context, request.message.client
-        reason = self.refusal(request) or self._admit(request, tenant)
+        is_command = is_administrator and request.message.kind not in SERVICE_KINDS
+        account = tenant + OF_ADMINISTRATORS if is_command else tenant
+        reason = self.refusal(request) or self._admit(request, tenant, account)
         if reason is Rejection.ALREADY_EXECUTED:
             context.reject(client, request, reason)
             outcome = self._executor.last_reply(request)
@@ -90,30 +90,30 @@ class PendingRequests:
         for request in requests:
             tenant = self._executor.tenant_of(request.message)
             if tenant is not None and not self.refusal(request):
-                self._add(request, tenant)
+                self._add(request, tenant, tenant)
 
-    def _admit(self, request: Authenticated[Request], tenant: Tenant) -> Rejection | None:
+    def _admit(self, request: Authenticated[Request], tenant: Tenant, account: Tenant) -> Rejection | None:
         """The dry run is part of handling the client's frame, so the tenant pays for it."""
         if not self.disk.is_low or self.pool.get(request.message.id) is not None:
-            return self._add(request, tenant)
+            return self._add(request, tenant, account)
         if self._repair.under_way:
             return Rejection.OVERLOADED
         if (foreseen := self._executor.foresee(request)) is None:
             return Rejection.NO_SESSION
-        return self._add(request, tenant, foreseen) if self.disk.admits(foreseen) else Rejection.DISK_FULL
+        return self._add(request, tenant, account, foreseen) if self.disk.admits(foreseen) else Rejection.DISK_FULL
 
     def _add(
-        self, request: Authenticated[Request], tenant: Tenant, foreseen: DiskCost | None = None
+        self, request: Authenticated[Request], tenant: Tenant, account: Tenant, foreseen: DiskCost | None = None
     ) -> Rejection | None:
         """A second request with the same id is the client's fault: the first stays, and either settles both."""
         known = self.pool.get(request.message.id)
         if known is not None:
             return None if known.request.digest == request.digest else Rejection.CONFLICTING
-        if not self.journal.admits(tenant, self._context.now_ns):
+        if not self.journal.admits(account, self._context.now_ns):
             return Rejection.OVERLOADED
         if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters):
             return Rejection.OVERLOADED
-        self.pool.add(request, tenant, self._context.now_ns, foreseen)
+        self.pool.add(request, tenant, self._context.now_ns, foreseen, account)
         self.batcher.on_request(request)
         return None
 
@@ -184,28 +184,39 @@ class PendingRequests:
                 self.batcher.on_expensive(tenant, now_ns)
                 self.timers.on_expensive(tenant)
         self._drop_for_disk()
-        for tenant in self.journal.throttled(now_ns):  # their clients send again; a timer that runs goes on
-            for request_id in list(self.pool.queues.get(tenant, ())):
-                self.pool.remove(request_id)
+        self._drop_for_journal()
+
+    def _drop_for_journal(self) -> None:
+        """Forget the queued requests of throttled accounts; their clients send again.  A timer that runs goes on."""
+        for account in self.journal.throttled(self._context.now_ns):
+            queue = self.pool.queues.get(account.removesuffix(OF_ADMINISTRATORS))
+            for pending in [] if queue is None else list(queue.values()):
+                if pending.account == account:
+                    self.pool.remove(pending.id)
 
     def _journal_shares(self, batch: Batch, executed: BatchOutcomes) -> list[tuple[Tenant, int]]:
-        """A request counts against the tenant that brought it here, or else against the one that it was executed for.
+        """A request counts against the account that brought it here, or else against the tenant that it ran for.
 
-        So no tenant pays for a request that a faulty primary orders again.
+        A request that the execution leaves out is in the journal too.  It counts so only once, because a faulty primary
+        could propose it again and again, and so have an honest tenant throttled.
         """
         seq = self._executor.last_executed
         outcomes = {outcome.request_digest: outcome for outcome in executed.outcomes if outcome.seq == seq}
         shares: dict[bytes, tuple[Tenant, int]] = {}
         for place, request in enumerate(batch.requests):
             pending = self.pool.get(request.message.id)
-            outcome = outcomes.get(request.digest)
+            if pending is not None and pending.request.digest != request.digest:
+                pending = None
             size = _REQUEST_BYTES + len(request.payload) + executed.event_bytes.get(place, 0)
-            if outcome is not None:
+            if (outcome := outcomes.get(request.digest)) is not None:
                 size += outcome.result_bytes + _RESULT_BYTES * len(outcome.results)
-            if pending is not None and pending.request.digest == request.digest:
-                shares.setdefault(request.digest, (pending.tenant, size))
-            elif outcome is not None and outcome.name:
-                shares.setdefault(request.digest, (tenant_of(outcome.name), size))
+                if pending is not None:
+                    shares.setdefault(request.digest, (pending.account, size))
+                elif outcome.name:
+                    shares.setdefault(request.digest, (tenant_of(outcome.name), size))
+            elif pending is not None and not pending.was_left_out:
+                pending.was_left_out = True
+                shares[request.digest] = pending.account, size
         return list(shares.values())
 
     def on_disk_measured(self, use: DiskUse) -> None:

@@ -50,8 +50,12 @@ def examine(
         return {}
     if reads_all:
         return {"steps": [_whole(step, trace.batch) for step in trace.steps]}
-    salt = sha256(pack(("bft-examine-v1", secrets[trace.seq], trace.seq))).digest()
-    return {"is_keyed": True, "steps": [_restricted(step, salt, state, name) for step in trace.steps]}
+    steps = []
+    for place, step in enumerate(trace.steps):
+        # A salt for each step: otherwise the asker could compare another's writes with guesses that it wrote itself.
+        salt = sha256(pack(("bft-examine-v1", secrets[trace.seq], trace.seq, place))).digest()
+        steps.append(_restricted(step, salt, state, name))
+    return {"is_keyed": True, "steps": steps}
 
 
 def _batches(results: RecentResults, secrets: Mapping[Seq, bytes] | None) -> dict[str, Any]:

@@ -37,6 +37,8 @@ class Mender:
         for stretch in self._writer.stretches:
             gap = range(0 if before is None else before.end.size, stretch.start, segments.hashes.unit)
             top = stretch.start if thorough else _lowest_known(segments, gap)
+            if thorough or segments.edge_at(stretch.start) is None:  # the range's own segments may be lost
+                await self._fetch_hashes(segments, stretch.end, stretch.start)
             found = (segments.edge_at(top) or segments.edge_at(stretch.start)) if top > gap.start else None
             if found is not None:
                 await self._fetch_hashes(segments, found[0], gap.start)

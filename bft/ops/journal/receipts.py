@@ -9,7 +9,6 @@ from bft.errors import BftError, VerificationFailed
 from bft.journal.entries import JournalEntry
 from bft.journal.notes import NOTE_BYTES_MAX
 from bft.ops.journal.replay import MissingBatches
-from bft.proofs.cosignatures import split_note
 from bft.proofs.envelope import Provenance
 from bft.proofs.event_receipt import EventReceipt, receipt_of_event
 from bft.proofs.journal import JournalBatch
@@ -60,7 +59,7 @@ def tlog_proof(archive: Archive, path: JournalPath) -> bytes:
     Under the public checkpoint the proof has the archive's own line and the cosignatures.
     """
     public = read_bounded(archive.path / PUBLIC / CHECKPOINT, NOTE_BYTES_MAX)
-    note = public if split_note(public)[0] == split_note(path.note)[0] else path.note
+    note = public if public.startswith(path.note) else path.note
     index = JournalEntry.decode(path.entry).seq - 1
     hashes = [b64encode(each) for each in merkle.split(path.inclusion)]
     return b"\n".join([_HEADER, b"extra " + b64encode(path.entry), b"index %d" % index, *hashes, b"", note])

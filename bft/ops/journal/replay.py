@@ -80,6 +80,9 @@ class Replayed(NamedTuple):
     fingerprint: str = ""  #: of the cluster's first cluster.toml
     began_with: Path | None = None  #: the file with the first state; None: the empty state
     from_backups: int = 0  #: how many of the last batches came from backups, and so have no recorded results
+    prepared: int = 0  #: how many of those are not known to have committed
+    archive: Path | None = None
+    archived: Seq = 0  #: the archive's last batch
 
 
 class Code(NamedTuple):
@@ -153,6 +156,7 @@ class Replay:
         self._compared = run.first
         self._time_ns = 0
         self._from_backups = 0
+        self._prepared = 0
 
     def require_batches(self, last: Seq) -> None:
         """Raises MissingBatches if the archive has a gap on the way to `last`."""
@@ -179,14 +183,14 @@ class Replay:
 
     def execute_stored(self, stored: StoredBatch) -> None:
         """Execute the next batch from a backup, which has no results to compare."""
-        batch = stored.load()
-        if forged := list(_forgeries(batch, self.run.epochs.config_at(stored.seq))):
-            raise JournalDiffers(f"the replicas ordered a forgery in batch {stored.seq}", stored.seq, forged[:1])
+        batch = load_signed(stored)
         self._choice.prepare(self.run)
         self.run.execute(batch)
         self._requests += len(batch.requests)
         self._time_ns = batch.time_ns
         self._from_backups += 1
+        if not stored.is_committed:
+            self._prepared += 1
 
     def compare_with(self, backup: Path, last: Seq) -> None:
         """Advance to the checkpoint of a backup, where the states have to be equal."""
@@ -234,6 +238,9 @@ class Replay:
             self._archive.epochs.configs[0].fingerprint,
             self._began_with,
             self._from_backups,
+            self._prepared,
+            self._archive.path,
+            self._archive.size,
         )
 
 
@@ -316,6 +323,15 @@ def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseCho
     if run.misses_certified_state:
         certified = run.epochs.config_at(run.seq + 1).parameters.begins.root
         raise _state_differs(run, run.seq, (certified, run.state.checkpoints.root_at(run.seq) or b""), about_code())
+
+
+def load_signed(stored: StoredBatch) -> Batch:
+    """Read a backup's batch.  Raises JournalDiffers if it has a request that its client did not sign."""
+    batch = stored.load()
+    if forged := list(_forgeries(batch, stored.config)):
+        text = f"the replicas ordered a forgery in batch {stored.seq} of {stored.path}: {forged[0]}"
+        raise JournalDiffers(f"{text}; --until {stored.seq - 1} ends before that", stored.seq, [])
+    return batch
 
 
 def _forgeries(batch: Batch, config: ClusterConfig, recorded: JournalBatch | None = None) -> Iterator[str]:

@@ -91,17 +91,46 @@ def verify_archive(
         if is_whole and not (path / PRIVATE).is_dir():
             raise VerificationFailed(f"{path / PRIVATE}, with all records, is missing: name {public} to check the rest")
         _require_epochs(public, epochs)
+        readable = _readable(path, epochs) if is_whole else []  # first, because a sync only adds
         published = Published.load(public, epochs, proofs)
+        _require_covered(path, published, readable, needs_witness=bool(witnesses))
         _verify_keys(public, published.epochs, published.checkpoint.size)
         own_key = _verify_lines(public, published, witnesses)
         with tempfile.TemporaryDirectory(prefix="bft-verify-") as scratch:
             verifier = _Verifier(path if is_whole else None, public, published, Path(scratch), progress)
-            verdict = verifier.run(own_key)
+            try:
+                verdict = verifier.run(own_key)
+            except VerificationFailed as error:
+                if is_whole and type(error) is VerificationFailed:
+                    error.args = (f"{error}; `bft journal sync DIR --repair` heals damage",)
+                raise
             for each in checkpoints:
                 verifier.verify_continues(each)
             return verdict
     except OSError as error:
         raise EnvironmentFailure.of_file(path, error) from error
+
+
+def _readable(path: Path, epochs: Epochs) -> list[range]:
+    """The batches that a reader would take from the archive."""
+    try:
+        return Archive.open(path, epochs).ranges
+    except TwoHistories:
+        raise
+    except (VerificationFailed, EnvironmentFailure):  # the verification will say why
+        return []
+
+
+def _require_covered(path: Path, published: Published, readable: list[range], *, needs_witness: bool) -> None:
+    """The verdict has to hold for all that a reader would take."""
+    if extra := without(readable, [each.batches for each in published.stretches]):
+        raise VerificationFailed(f"{path} has the batches {extra[0][0]} to {extra[0][-1]}, which its public part omits")
+    size, end = published.checkpoint.size, published.stretches[-1].end.size
+    if needs_witness and end > size:
+        raise VerificationFailed(
+            f"{path} has the batches {size + 1} to {end} after its checkpoint, so no witness has cosigned them: let a "
+            "sync with --witness end, and verify again"
+        )
 
 
 def _two_histories(path: Path, epochs: Epochs) -> TwoHistories:
@@ -139,7 +168,7 @@ def _verify_lines(public: Path, published: Published, witnesses: Sequence[NoteKe
     text, lines = split_note(published.note)
     own = load_own_key(public)
     if own is not None and not own.signed_line(text, lines):
-        raise VerificationFailed(f"the key in {public / OWN_KEY} has not signed {public / CHECKPOINT}")
+        raise VerificationFailed(f"the key in {public / OWN_KEY} has not signed {public / CHECKPOINT}: sync again")
     for witness in witnesses:
         if not witness.signed_line(text, lines):
             raise VerificationFailed(

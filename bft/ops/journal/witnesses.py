@@ -118,8 +118,8 @@ async def _post(witness: Witness, body: bytes) -> tuple[int, bytes]:
 def _refusal(name: str, status: int, answer: bytes, own: NoteKey, old: int) -> BftError:
     if status in (HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY):
         return VerificationFailed(
-            f"{name} says that it has cosigned another history of the first {old} batches: get that checkpoint from "
-            "its operator, for `bft journal verify --checkpoint`"
+            f"{name} says that it has cosigned another history of the first {old} batches: ask its operator which "
+            "archive sent that, and give that archive's public/checkpoint to `bft journal verify --checkpoint`"
         )
     if status in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
         return NotCosigned(f"{name} does not know this archive ({status}): give its operator the key {own}")

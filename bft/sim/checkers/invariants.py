@@ -353,7 +353,7 @@ class Checker(HostObserver):
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
             self._fail(f"a correct client's {describe(request)} ended in {outcome.status.name}")
         if not is_query:
-            self.journal.on_accepted(outcome)
+            self.journal.on_accepted(outcome, is_write=request.kind not in (RequestKind.REGISTER, RequestKind.OFFSET))
         executed = self._outcomes.get(self._place_of(outcome))
         if not accepted.replies:
             self.coverage.note("accepted early")

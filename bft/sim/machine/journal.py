@@ -164,6 +164,7 @@ class JournalChecker:
         self._segments = Segments(self._journal, interval)
         self._roots: dict[int, Digest] = {}
         self._acknowledged: list[Outcome] = []
+        self.acknowledged_until: Seq = 0  # the batch of the latest write
         self.may_have_gaps = False  # a correct replica has lost a segment, and may have been the last to have it
 
     def on_sealed(self, replica: int, first: Seq, content: bytes, executed: Mapping[Seq, Digest]) -> None:
@@ -190,12 +191,11 @@ class JournalChecker:
         if self._roots.setdefault(size, root) != root:
             self.fail(f"replica {replica} has a second history of the first {size} batches")
 
-    def on_accepted(self, outcome: Outcome) -> None:
+    def on_accepted(self, outcome: Outcome, *, is_write: bool = True) -> None:
+        """An idle cluster fills the journal up to a checkpoint only after a write."""
         self._acknowledged.append(outcome)
-
-    @property
-    def acknowledged_until(self) -> Seq:
-        return max([outcome.seq for outcome in self._acknowledged], default=0)
+        if is_write:
+            self.acknowledged_until = max(self.acknowledged_until, outcome.seq)
 
     def lacking(self, journals: Sequence[MemoryJournal], size: int) -> str:
         """What the correct replicas still have to fetch of the first `size` batches; empty if nothing."""

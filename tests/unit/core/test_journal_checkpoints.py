@@ -4,9 +4,19 @@ import pytest
 
 from bft.core.effects import Rejection
 from bft.core.recovery.rejoin_help import AmnesiacHelper
+from bft.governance.versions import Versions
 from bft.protocol.messages import Batch, Proposal
 from bft.protocol.parameters import SECOND
 from tests.paper.stage import Stage, rejections, sent
+from tests.unit.core.requests import operation
+from tests.unit.core.tenants import ask, commit
+
+
+def of_version(version: int, *, me: int) -> Stage:
+    """Under version 1 of execution a registration counts as a write."""
+    stage = Stage(n=4, me=me)
+    stage.executor.state.set_initial_versions(Versions(version, 1))
+    return stage
 
 
 def filled(primary: Stage, seconds: int) -> list[int]:
@@ -21,15 +31,23 @@ def filled(primary: Stage, seconds: int) -> list[int]:
 
 
 def test_an_idle_primary_orders_empty_batches_up_to_the_checkpoint_after_a_minute_and_then_rests():
-    primary = Stage(n=4, me=0)
+    primary = of_version(1, me=0)
     primary.commit_batch(1)
     assert filled(primary, 58) == []
     assert filled(primary, 5) == [2, 3, 4]
     assert filled(primary, 200) == []
 
 
+def test_under_version_2_only_a_write_and_no_new_session_makes_the_primary_do_that():
+    primary = of_version(2, me=0)
+    primary.commit_batch(1)
+    assert filled(primary, 70) == []
+    commit(primary, ask(primary, operation(1, b"write")))
+    assert filled(primary, 5) == [3, 4]
+
+
 def test_the_next_write_waits_for_a_minute_since_that_checkpoint():
-    primary = Stage(n=4, me=0)
+    primary = of_version(1, me=0)
     primary.commit_batch(1)
     filled(primary, 63)
     primary.commit_batch(5)
@@ -40,7 +58,7 @@ def test_the_next_write_waits_for_a_minute_since_that_checkpoint():
 @pytest.mark.parametrize(("seconds", "seq", "is_wanted"), [(61, 4, True), (30, 4, False), (61, 5, False)])
 def test_a_backup_wants_only_the_empty_batches_that_are_due(monkeypatch, seconds, seq, is_wanted):
     monkeypatch.setattr(AmnesiacHelper, "tolerates_batch", lambda *_: False)
-    backup = Stage(n=4, me=1)
+    backup = of_version(1, me=1)
     backup.commit_batch(1)
     backup.wait(seconds * SECOND)
     happened = backup.receive(0, backup.proposal(seq=seq, batch=Batch(backup.now.wall_ns, ())))

@@ -480,12 +480,48 @@ def test_a_flipped_bit_costs_one_batch_and_a_repair_needs_no_source(history, tmp
     assert "lacks the batches 9 to 9" in bft(*export, code=13)
 
 
-def test_a_copy_that_was_made_during_a_sync_yields_the_segments_that_it_has(history, whole, tmp_path):
-    sync(tmp_path, history.replicas(last=128))
-    shutil.rmtree(tmp_path / "public")
-    shutil.copytree(whole / "public", tmp_path / "public")
-    opened = Archive.open(tmp_path, history.epochs)
-    assert [batch.entry.encode() for batch in opened.batches(1, opened.size)] == history.leaves[:128]
+PARTS = ["public/checkpoint", "public/ranges", "public/tile", "private/ranges", "private/hashes", "private/segments"]
+
+
+@pytest.fixture(scope="module")
+def ages(history, tmp_path_factory):
+    """One archive, when it had 64 batches and when it had 128."""
+    old, new = tmp_path_factory.mktemp("old"), tmp_path_factory.mktemp("new") / "archive"
+    sync(old, history.replicas(last=64))
+    sync(Path(shutil.copytree(old, new)), history.replicas(last=128))
+    return old, new
+
+
+@pytest.mark.parametrize("mask", range(1 << len(PARTS)))
+def test_a_copy_that_was_made_during_a_sync_keeps_its_segments_through_a_repair(history, ages, tmp_path, mask):
+    copy = Path(shutil.copytree(ages[0], tmp_path / "copy"))
+    newer = {part for place, part in enumerate(PARTS) if mask >> place & 1}
+    for part in newer:
+        if (copy / part).is_dir():
+            shutil.copytree(ages[1] / part, copy / part, dirs_exist_ok=True)
+        else:
+            shutil.copy(ages[1] / part, copy / part)
+    signing = {"public/checkpoint", "public/ranges", "private/ranges"}
+    expected = 128 if "private/segments" in newer and newer & signing else 64
+    if newer >= signing and not newer & {"private/segments", "private/hashes", "public/tile"}:
+        expected = 0  # nothing leads from a signature to the old segments
+    opened = Archive.open(copy, history.epochs)
+    assert (
+        sum([not isinstance(each, range) for part in opened.ranges for each in opened.read(part[0], part[-1])])
+        == expected
+    )
+    sync_archive(copy, Origin.offline(copy, None, None), repair=True)
+    assert verify_archive(copy, history.epochs).coverage.batches == expected
+    sync(copy, history.replicas(129, 160, signers=(2, 3)), repair=True)
+    assert verify_archive(copy, history.epochs).coverage.batches >= 64 + 32
+
+
+def test_a_repair_does_not_put_another_cluster_into_an_archive_that_has_lost_its_pin(archive, tmp_path):
+    (archive / "cluster.toml").unlink()
+    before = files_in(archive)
+    with pytest.raises(ConfigurationError, match="has signed none of its checkpoints"):
+        sync(archive, History(make_world(tmp_path / "cluster"), 32).replicas(), repair=True)
+    assert files_in(archive) == before
 
 
 def test_a_damaged_partial_tile_does_not_spread_to_the_next(history, first, tmp_path):

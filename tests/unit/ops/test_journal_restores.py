@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from msgspec import structs
 
 from bft import kv
 from bft.config import ClusterConfig, load_cluster
@@ -88,7 +89,7 @@ def test_an_honest_restore_follows_from_the_old_journal(tmp_path, retires_keys):
         *replay
     )
     said = bft(*replay, "--earlier", old.archive(tmp_path / "old"))
-    assert "the next cluster's first state follows from the last one" in said
+    assert "the next cluster's first state follows from the state after batch 16" in said
     assert "the first state in" not in said
 
 
@@ -119,6 +120,31 @@ def test_the_batches_after_the_old_archives_end_come_from_the_restored_backup(tm
     replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis, "--earlier", archive
     assert "name the backups that were restored" in bft(*replay, code=13)
     assert "the last 1 batches came from backups" in bft(*replay, "--earlier", backup)
+
+
+def test_the_verdict_names_the_batches_that_a_restore_has_undone(tmp_path):
+    old = ended(tmp_path)
+    new, genesis = restored(old, old.backup(tmp_path / "b", 8), "second")
+    through = "--genesis", genesis, "--earlier", old.archive(tmp_path / "old")
+    assert "UNDONE the batches 9 to 16" in bft("journal", "replay", new.archive(tmp_path / "new"), *through)
+
+
+def test_an_earlier_archive_does_not_choose_the_code_that_is_executed(tmp_path):
+    old = ended(tmp_path)
+    new, genesis = restored(old, old.backup(tmp_path / "b", 16), "second")
+    archive = old.archive(tmp_path / "old")
+    (archive / "cluster.toml").write_text(replace(old.config, service="handed:Over").dump())
+    replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis, "--earlier", archive
+    assert "is of another service" in bft(*replay, code=8)
+
+
+def test_a_forged_request_after_a_backups_checkpoint_is_not_restored(tmp_path):
+    old = ended(tmp_path)
+    genuine = old.request("north/ada", kv.encode_put("owner", "mallory"), kind=RequestKind.APPLICATION)
+    old.execute(structs.replace(genuine, signature=genuine.signature[::-1]))
+    verify = "backup", "verify", old.backup(tmp_path / "b", 16, until=17), "--cluster", tmp_path
+    assert "ordered a forgery in batch 17" in bft(*verify, code=CONVICTED)
+    bft(*verify, "--until", 16)
 
 
 def test_a_replay_goes_through_two_restores_in_the_right_order_only(tmp_path):

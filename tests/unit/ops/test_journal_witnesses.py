@@ -94,6 +94,23 @@ def test_all_replicas_together_cannot_show_two_histories_to_two_auditors(history
         verify_archive(tmp_path / "other", history.epochs, checkpoints=[tmp_path / "one/public/checkpoint"])
 
 
+def test_a_repair_keeps_the_cosignatures(history, witness, tmp_path):
+    sync(tmp_path, history.replicas(), witnesses=[witness])
+    sync(tmp_path, history.replicas(), repair=True)
+    verify_archive(tmp_path, history.epochs, witnesses=[KEY])
+
+
+@pytest.mark.parametrize("old", [["checkpoint"], ["checkpoint", "ranges"]])
+def test_an_old_cosignature_does_not_vouch_for_later_batches(history, witness, tmp_path, old):
+    sync(tmp_path, history.replicas(last=32), witnesses=[witness])
+    cosigned = {name: (tmp_path / "public" / name).read_bytes() for name in old}
+    sync(tmp_path, history.replicas())
+    for name, content in cosigned.items():
+        (tmp_path / "public" / name).write_bytes(content)
+    with pytest.raises(VerificationFailed, match="has the batches 33 to 192"):
+        verify_archive(tmp_path, history.epochs, witnesses=[KEY])
+
+
 def test_an_archive_that_began_late_continues_what_the_witness_has_cosigned_for_another(history, witness, tmp_path):
     sync(tmp_path / "early", history.replicas(last=32), witnesses=[witness])
     assert sync(tmp_path / "late", history.replicas(129), witnesses=[witness]).not_cosigned == ()

@@ -85,7 +85,7 @@ def test_unsaved_blocks_and_gaps_are_measured_and_the_reserve_counts_as_used(dis
         empty = store.disk_use()
         store.on_durable()
         assert (disk / RESERVE).exists()
-        assert store.disk_use() == empty
+        assert store.disk_use()._replace(free_files=None) == empty._replace(free_files=None)
         store.blocks.put(b"block", os.urandom(5 * MEGABYTE))
         assert store.disk_use().unsaved == pytest.approx(5 * MEGABYTE, rel=0.01)
         store.blocks.flush()

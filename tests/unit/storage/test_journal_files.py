@@ -27,14 +27,14 @@ def test_a_start_removes_the_open_segment_and_writes_the_same_bytes_again(tmp_pa
     (tmp_path / JOURNAL / "0000000000000005.open").write_bytes(b"torn")
     before = (tmp_path / JOURNAL / "0000000000000001").read_bytes()
     files = JournalWriter(tmp_path, sync=False)
-    assert [path.name for path in files.path.iterdir()] == ["0000000000000001"]
+    assert {path.name for path in files.path.iterdir()} == {"0000000000000001", "hashes"}
     assert Written(files=files).until(4).kept.bytes == 4096
     assert (tmp_path / JOURNAL / "0000000000000001").read_bytes() == before
 
 
 def test_only_the_owner_can_read_the_journal(tmp_path):
     files = Written(files=JournalWriter(tmp_path, sync=False)).until(4).files
-    assert [path.stat().st_mode & 0o077 for path in (files.path, *files.path.iterdir())] == [0, 0]
+    assert [path.stat().st_mode & 0o077 for path in (files.path, *files.path.iterdir())] == [0, 0, 0]
 
 
 async def test_a_data_directory_syncs_a_sealed_segment_and_its_name_once_with_the_states_commit(tmp_path, monkeypatch):
@@ -50,7 +50,7 @@ async def test_a_data_directory_syncs_a_sealed_segment_and_its_name_once_with_th
         await data.snapshots.commit()
         after_commits.append([each for each in synced if each.is_relative_to(path)])
     await data.close()
-    assert after_commits == [[], *[[path / "0000000000000001", path]] * 2]
+    assert after_commits == [[], *[[path / "hashes", path / "0000000000000001", path]] * 2]
 
 
 def test_an_executed_segment_is_synced_although_no_checkpoint_has_certified_it(tmp_path, monkeypatch):

@@ -23,6 +23,7 @@ from bft.gateways.http.run import listening
 from bft.gateways.limits import Limited
 from bft.gateways.listener import GatewayListener
 from bft.ops.free_addresses import free_base_port
+from bft.service.declarations import DECLARATIONS
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.fake_replicas import until
 from tests.unit.gateways.etcd.test_etcd_multiplexer import credentials_for, written
@@ -57,10 +58,12 @@ class FakeClient:
             raise self.error
         return bft.Result(operation, 5)
 
-    async def query(self, operation: bytes) -> bft.Read:
+    async def query(self, operation: bytes, *, timeout: float | None = None) -> bft.Read:
+        if self.error and operation == DECLARATIONS:
+            raise self.error
         return bft.Read(b"read " + operation, 4)
 
-    async def next_offset(self, *, timeout: float | None) -> int:
+    async def next_offset(self) -> int:
         if self.error:
             raise self.error
         return NEXT_OFFSET

@@ -1,0 +1,69 @@
+"""Finds the ranges of an archive whose small files may be damaged, or of different ages as in a copy of a live one.
+
+Each of the two lists of ranges and the public checkpoint may be the only proof of some segments.  So all of them count,
+and an earlier one gives way only to a later one that proves it.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+from bft.errors import VerificationFailed
+from bft.journal.segments import NotKept
+from bft.proofs.journal_roots import ProvenRoot, compare
+from bft.storage.archive_files import Salvaged, Stretch
+from bft.storage.archive_segments import ArchivedSegments
+from bft_crypto.merkle import Edge
+
+
+def salvage_stretches(archive: Path, found: Salvaged) -> list[Stretch]:
+    """In ascending order, and apart.  Raises TwoHistories, or EnvironmentFailure about a file."""
+    candidates = [stretch for copy in found.copies for stretch in copy]
+    if (signed := _under_checkpoint(archive, found, candidates)) is not None:
+        candidates.append(signed)
+    kept: list[Stretch] = []
+    for stretch in sorted(candidates, key=lambda each: (each.end.size, not each.proof.steps)):
+        _add(kept, stretch, ArchivedSegments(archive, found.epochs, [stretch]))
+    return kept
+
+
+def _add(kept: list[Stretch], stretch: Stretch, segments: ArchivedSegments) -> None:
+    while kept and kept[-1].end.size >= stretch.start:
+        earlier = kept[-1]
+        proven = segments.edge_at(earlier.end.size)
+        if proven is None:
+            if (rest := _from_first_proven(stretch, segments, earlier.end.size + segments.interval)) is not None:
+                kept.append(rest)
+            return
+        compare(proven[1], earlier.proof)
+        kept.pop()
+        if earlier.start <= stretch.start:
+            stretch = stretch._replace(start=earlier.start, tiled=earlier.tiled)
+    kept.append(stretch)
+
+
+def _under_checkpoint(archive: Path, found: Salvaged, listed: list[Stretch]) -> Stretch | None:
+    """The range that ends with the public checkpoint, if a segment or the hashes have the tree there."""
+    if (checkpoint := found.checkpoint) is None:
+        return None
+    unproven = ArchivedSegments(archive, found.epochs, [])
+    edges = []
+    with suppress(VerificationFailed):
+        edges.append(unproven.unproven_head(checkpoint.size).after)
+    with suppress(NotKept):
+        edges.append(unproven.hashes.edge_at(checkpoint.size))
+    end = next((each for each in edges if (each.size, each.root) == (checkpoint.size, checkpoint.root)), None)
+    if end is None:
+        return None
+    stretch = Stretch(0, Edge(), end, ProvenRoot(checkpoint))
+    if earlier := [each for each in listed if each.start < end.size]:
+        nearest = max(earlier, key=lambda each: each.start)
+        return stretch._replace(start=nearest.start, tiled=nearest.tiled)
+    return _from_first_proven(stretch, ArchivedSegments(archive, found.epochs, [stretch]), 0)
+
+
+def _from_first_proven(stretch: Stretch, segments: ArchivedSegments, since: int) -> Stretch | None:
+    for start in range(since, stretch.end.size, segments.interval):
+        with suppress(VerificationFailed):
+            segments.head(start + 1)
+            return stretch._replace(start=start)
+    return None

@@ -1,0 +1,55 @@
+"""A replica refuses a tenant that fills the journal too fast, and nobody else."""
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from bft.config.status import AccountName
+from bft.core.effects import Rejection
+from bft.core.events import ClientRequest
+from bft.protocol.parameters import SECOND
+from bft.scheduling.journal_guard import OF_ADMINISTRATORS
+from bft.sim.signatures.symbolic import symbolic_name
+from bft_crypto.names import tenant_of
+from tests.paper.stage import Stage
+from tests.unit.core.requests import register
+from tests.unit.core.tenants import ask, commit, key_of, proposed, request_of, with_tenants
+from tests.unit.core.test_low_disk import refusals
+
+SMALL_JOURNAL: dict[str, Any] = {"journal_bytes_max": 3 << 20, "journal_lasts_ns": 300 * SECOND}
+
+
+@pytest.fixture
+def primary() -> Stage:
+    """Tenant 1 is throttled."""
+    stage = with_tenants(0, **SMALL_JOURNAL)
+    for number in range(1, 8):
+        commit(stage, ask(stage, request_of(1, number, result=1_000_000)))
+    return stage
+
+
+def test_large_results_get_their_tenant_refused_and_no_other(primary: Stage):
+    assert refusals(ask(primary, request_of(1, 8))) == [Rejection.OVERLOADED]
+    assert proposed(ask(primary, request_of(2, 1))) == [request_of(2, 1)]
+
+
+@pytest.mark.parametrize("is_administrator", [True, False])
+def test_only_an_administrator_of_that_tenant_still_opens_a_session(primary: Stage, is_administrator: bool):
+    event = ClientRequest(register(client=key_of(99)), symbolic_name(key_of(1)), is_administrator)
+    assert bool(refusals(primary.replica.absorb(event, primary.now))) != is_administrator
+
+
+def test_a_faulty_primary_gets_no_tenant_throttled_by_having_its_request_left_out_again_and_again():
+    backup = with_tenants(1, **SMALL_JOURNAL, batch_cost_max=2 << 20)
+    ask(backup, victim := request_of(1, 1, size=800_000))
+    for seq in range(2, 12):
+        backup.order(seq, request_of(2, seq, result=1_500_000), request_of(3, seq, result=1_500_000), victim)
+    assert backup.replica._pending.pool.get(victim.message.id) is not None
+    assert symbolic_name(key_of(1)) not in backup.replica.journal_guard.throttled(backup.now.monotonic_ns)
+
+
+@pytest.mark.parametrize("client", ["ada", "north/ada"])
+def test_the_name_of_every_account_fits_into_a_status(client: str):
+    for account in (tenant_of(client), tenant_of(client) + OF_ADMINISTRATORS):
+        assert msgspec.convert(account, AccountName) == account

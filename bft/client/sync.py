@@ -8,8 +8,9 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, cont
 from datetime import timedelta
 from functools import partial, wraps
 from pathlib import Path
-from types import SimpleNamespace
+from types import AsyncGeneratorType, SimpleNamespace
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, overload
+from weakref import WeakSet
 
 from bft.client import (
     Change,
@@ -112,6 +113,7 @@ class SyncClient:
         self._client = client
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
+        self._iterators: WeakSet[AsyncGenerator[Any, None]] = WeakSet()
         # Held to submit and to begin to close, so that nothing is submitted to a loop that ends.  Reentrant because the
         # garbage collector may finish a forgotten `watch` at any moment, also while this thread holds the lock.
         self._submitting = threading.RLock()
@@ -264,6 +266,8 @@ class SyncClient:
         return self._iterate(self._client.journal(since=since, follow=follow))
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
+        with self._submitting:
+            self._iterators.add(items)
         try:
             while True:
                 try:
@@ -294,6 +298,11 @@ class SyncClient:
 
     async def _shut_down(self) -> None:
         await self._client.close()
+        with self._submitting:
+            unfinished = list(self._iterators)  # the loop does not know them, because another thread has begun them
+        for items in unfinished:
+            if isinstance(items, AsyncGeneratorType) and not items.ag_running:
+                await items.aclose()
         await asyncio.get_running_loop().shutdown_asyncgens()
         failing = asyncio.all_tasks() - {asyncio.current_task()}
         if failing:

@@ -75,7 +75,7 @@ ASK_NO_REPLICA: Final = (
     *("cluster init", "cluster found", "cluster kubernetes", "member init", "member join", "member passphrase"),
     *("ca issue", "ca renew", "ca gateway", "evidence audit", "evidence verify", "receipt page", "replica run"),
     *("member card", "bench", "sim", "journal show", "journal export", "journal replay"),
-    *("release", "replica override", "journal releases"),
+    *("release", "replica override", "journal releases", "receipt make"),
 )
 
 

@@ -47,7 +47,9 @@ def operation_with(declared: Any) -> Any:
 
 
 OPERATIONS = [(operation_with(declared), values) for declared, values in TYPES]
-CONTEXT = SimpleNamespace(version=1, store=SimpleNamespace(charge=lambda _: None, rules=RULES[NEWEST]))
+CONTEXT = SimpleNamespace(
+    version=1, store=SimpleNamespace(charge=lambda _: None, surcharge=lambda _: None, rules=RULES[NEWEST])
+)
 
 
 def verdict(decode: Callable[..., object], *arguments: object) -> str:

@@ -89,6 +89,7 @@ class Observation:
             "service_failures": self.get("service_failures"),
             "store": self.get("store"),
             "journal": self.get("journal"),
+            "journal_risks": self.get("journal_risks"),
             "recovery_state": self.get("recovery_state"),
             "disk_hangs": self.disk_hangs,
             "executed_operations": self.get("executed_operations"),

@@ -61,7 +61,8 @@ def test_a_range_cannot_end_with_a_tree_that_was_not_signed(history, archive):
     for folder in ("public", "private"):
         (archive / folder / "ranges").write_bytes(encode_stretches([forged]))
     with pytest.raises(VerificationFailed, match="does not end with the root"):
-        Archive.open(archive, history.epochs)
+        verify_archive(archive, history.epochs)
+    assert Archive.open(archive, history.epochs).root_at(320) == merkle.root(history.leaves)
 
 
 def test_a_reader_proves_both_sides_of_a_gap_and_nothing_in_it(history, tmp_path):

@@ -42,14 +42,15 @@ def limit(cluster: Cluster, replica: int, size: str) -> None:
     cluster.bft("cluster", "restart", cluster.directory, "--replica", str(replica), "--together")
 
 
-def test_an_operator_who_keeps_no_journal_is_left_with_no_file_and_gets_no_alarm(cluster):
+def test_an_operator_who_keeps_no_journal_is_left_with_no_segment_and_gets_no_alarm(cluster):
     limit(cluster, 3, "0 B")
-    wait_until(lambda: not any((cluster.replica(3) / "data" / "journal").iterdir()))
+    journal = cluster.replica(3) / "data" / "journal"
+    wait_until(lambda: {path.name for path in journal.iterdir()} <= {"hashes"})
     signed = journals(cluster)[0]["signed"]
     for _ in range(4):
         cluster.bft("kv", "put", "key", "later", "--cluster", cluster.directory)
     wait_until(lambda: journals(cluster)[3]["signed"] > signed)
-    assert not any((cluster.replica(3) / "data" / "journal").iterdir())
+    assert {path.name for path in journal.iterdir()} <= {"hashes"}
     assert " off " in cluster.bft("cluster", "status", cluster.directory)
     (note,) = notes(cluster)
     assert note.startswith("the journal reaches back to batch 1,")

@@ -46,7 +46,8 @@ def test_a_restore_ends_before_a_wrong_delete_and_its_journal_follows_the_old_on
     assert first.follows == (until, root := open_archive(archive, old).root_at(until))
     assert f"after batch {until} of its journal, with the root {root.hex()}" in bft("journal", "show", later)
     assert "give --genesis" in bft("journal", "replay", later, code=2)
-    assert "equal: the batches 1 to" in bft("journal", "replay", later, "--genesis", new / "replica-0" / "genesis")
+    through = "--genesis", new / "replica-0" / "genesis", "--earlier", archive
+    assert f"follows from the state after batch {until}" in bft("journal", "replay", later, *through)
 
 
 def test_four_replicas_that_all_steal_a_coin_are_convicted(old: Path, tmp_path, monkeypatch):
@@ -57,10 +58,12 @@ def test_four_replicas_that_all_steal_a_coin_are_convicted(old: Path, tmp_path, 
         (tmp_path / place / "agreed.py").write_text(source)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path / "replicas"))
     monkeypatch.syspath_prepend(tmp_path / "auditor")
-    bft("cluster", "init", old, "--base-port", free_base_port(7), "--service", "agreed:Ledger", *SMALL)
+    bft("member", "init", old, "--name", "north", "--replicas", 4, "--base-port", free_base_port(7))
+    # Under version 2 the thieves would also have to change bft, which refuses code that is not approved.
+    bft("cluster", "found", old, old / "north.card", "--service", "agreed:Ledger", "--execution", "1.1", *SMALL)
     bft("cluster", "up", old)
     bft("call", "open", "--cluster", old)
-    bft("call", "issue", "to=owner", "amount=100", "--cluster", old)
+    bft("call", "issue", "to=north", "amount=100", "--cluster", old)
     for _ in range(2):  # the batch after a checkpoint has its root
         bft("journal", "sync", tmp_path / "archive", "--fresh", "--cluster", old)
     bft("journal", "verify", tmp_path / "archive")

@@ -28,7 +28,7 @@ from bft.codec.sizes import PROVE_KEY
 from bft.config import ClusterConfig, load_replica
 from bft.core.quorum import Quorums
 from bft.errors import BftError, InvalidMessage
-from bft.execution.activity import and_others
+from bft.execution.activity import and_others, name_of
 from bft.execution.event_log import is_event, readable_event
 from bft.execution.trace import ALIAS, BatchTrace
 from bft.ops.directory import ClusterDirectory
@@ -203,8 +203,9 @@ def _with_names(rows: list[dict[int, _Step]], replica: int, trace: BatchTrace) -
     named = []
     for row, step in zip_longest(rows, trace.steps):
         request = {}
-        if step is not None and step.client_name:
-            request = {"client": step.client_name, "number": step.number, "operation": step.operation.hex()}
+        if step is not None and step.client_name and row[replica].is_foreign:
+            operation = name_of(step.operation).encode().hex()  # the arguments take the right to read all keys
+            request = {"client": step.client_name, "number": step.number, "operation": operation}
             request |= {"operations": step.operations, "is_foreign": False}
         named.append(
             {

@@ -31,7 +31,7 @@ _until = moment_option("--until", help="End with this batch, or before this time
 
 
 def open_for_reading(directory: Path, cluster: Path | None) -> "Archive":
-    """Open an archive, and tell the user whose keys it rests on."""
+    """Open an archive, and tell the user whose keys verify it."""
     from bft.ops.journal.archive import open_archive
 
     archive = open_archive(directory, cluster, partial(click.echo, err=True))

@@ -1,7 +1,7 @@
 """Finds the ranges of an archive whose small files may be damaged, or of different ages as in a copy of a live one.
 
 Each of the two lists of ranges and the public checkpoint may be the only proof of some segments.  So all of them count,
-and an earlier one gives way only to a later one that proves it.
+and an earlier one is replaced only by a later one that proves it.
 """
 
 from contextlib import suppress

@@ -188,7 +188,9 @@ class _Sync:
         await self._fill(gaps=gaps)
         # Again after a new gap, or short of the end: a replica may have lagged, or the members may have changed.
         while (self._starts() - ranges - {0} or self._end < until) and self._added > before:
-            ranges, before, gaps = self._starts(), self._added, True
+            ranges = self._starts()
+            before = self._added
+            gaps = True
             await self._survey()
             await self._fill(gaps=True)
         if gaps:
@@ -264,8 +266,9 @@ class _Sync:
                 compare(each, self._writer.root_at(each.size))
         self._compared = {(each.size, each.root) for each in checkpoints}
         end = self._end
+        wanted_gaps = self._writer.gaps if gaps else []
         try:
-            for gap in self._writer.gaps if gaps else ():
+            for gap in wanted_gaps:
                 if (known := self._writer.root_at(gap[-1])) is not None:  # otherwise nothing could join the range
                     await self._fetch(gap[0], gap[-1], checkpoints, known)
             await self._fetch(end + 1, self._signed, checkpoints)

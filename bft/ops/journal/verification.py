@@ -84,8 +84,9 @@ def verify_archive(
     public = path / PUBLIC if is_whole else path
     proofs = epoch_files(path) if is_whole else [public / EPOCHS]
     try:
-        for each in proofs if path.is_dir() else ():
-            epochs = load_proofs(each, epochs)
+        if path.is_dir():
+            for each in proofs:
+                epochs = load_proofs(each, epochs)
         if (proof := path if path.is_file() else public / TWO_HISTORIES).is_file():
             raise _two_histories(proof, epochs)
         if is_whole and not (path / PRIVATE).is_dir():

@@ -138,7 +138,9 @@ def test_a_hostile_witness_adds_nothing_and_does_not_stop_the_archive(history, h
 
 
 def test_a_receipt_and_a_tlog_proof_come_from_the_archive_alone(tmp_path: Path):
-    archive, receipt, proof = putting().archive(tmp_path / "archive"), tmp_path / "receipt", tmp_path / "proof"
+    archive = putting().archive(tmp_path / "archive")
+    receipt = tmp_path / "receipt"
+    proof = tmp_path / "proof"
     bft("receipt", "make", archive, "--seq", 11, "--out", receipt, "--tlog-proof", proof)
     assert "put 'k' '11'" in bft("receipt", "verify", receipt, "--cluster", archive)
     head, _, note = proof.read_bytes().partition(b"\n\n")

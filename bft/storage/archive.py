@@ -13,7 +13,7 @@ from bft.proofs.journal_roots import ProvenRoot
 from bft.protocol.messages import Digest, ReplicaId, Seq
 from bft.storage.archive_files import CHECKPOINT, PRIVATE, PUBLIC, Salvaged, Stretch, joined, load_lost, without
 from bft.storage.archive_salvage import salvage_stretches
-from bft.storage.archive_segments import ArchivedSegments
+from bft.storage.archive_segments import ArchivedSegments, FalselySigned
 
 REPAIR_ADVICE: Final = "`bft journal sync DIR --repair` fetches it again, or else turns it into a gap"
 
@@ -155,7 +155,7 @@ class Archive:
                 yield entry
 
     def _note_damage(self, batches: range, error: VerificationFailed) -> range:
-        if isinstance(error, OtherFormat):
+        if isinstance(error, OtherFormat | FalselySigned):
             raise error
         if self.damage and self.damage[-1] == (range(self.damage[-1].batches.start, batches.start), str(error)):
             self.damage[-1] = Damage(range(self.damage[-1].batches.start, batches.stop), str(error))

@@ -12,7 +12,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from bft.errors import EnvironmentFailure, VerificationFailed
+from bft.errors import EnvironmentFailure, OtherFormat, VerificationFailed
 from bft.journal.entries import JournalEntry
 from bft.journal.hashes import HashTree
 from bft.journal.segments import Head, NotKept, Segments
@@ -24,9 +24,14 @@ from bft.protocol.messages import Digest, Seq
 from bft.storage.archive_files import PRIVATE, PUBLIC, Stretch, naming, read_bounded
 from bft.storage.hash_file import HASHES, SparseFile
 from bft_crypto import merkle
+from bft_crypto.digests import sha256
 from bft_crypto.merkle import Edge
 
 _TILES_CACHED: Final = 32
+
+
+class FalselySigned(VerificationFailed):
+    """A record has the hash that the replicas signed, and is invalid.  That is evidence against them, not damage."""
 
 
 def read_tile(public: Path, tile: Tile) -> bytes:
@@ -234,13 +239,16 @@ class ArchivedSegments:
 
     def _batch(self, file: BinaryIO, offset: int, entry: JournalEntry, seq: Seq) -> JournalBatch | VerificationFailed:
         try:
-            with naming(self.path(seq)):
-                validate_entry(entry, seq, self._epochs)
-                file.seek(offset)
-                return verify_batch(entry, file.read(entry.record_bytes), self._epochs)
-        except VerificationFailed as error:
-            return error
+            file.seek(offset)
+            record = file.read(entry.record_bytes)
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
             return VerificationFailed(f"{self.path(seq)}: the record of batch {seq}: {error.strerror}")
+        try:
+            with naming(self.path(seq)):
+                validate_entry(entry, seq, self._epochs)
+                return verify_batch(entry, record, self._epochs)
+        except VerificationFailed as error:
+            is_intact = sha256(record) == entry.record and not isinstance(error, OtherFormat)
+            return FalselySigned(str(error)) if is_intact else error

@@ -152,7 +152,8 @@ def _own_run(segments: ArchivedSegments, end: Edge, since: int) -> Run | None:
 
 def _unusable(segments: ArchivedSegments, head: Head) -> list[range]:
     found = segments.batches(head, head.first, head.after.size)
-    return joined([range(seq, seq + 1) for seq, batch in found if isinstance(batch, VerificationFailed)])
+    damaged = [seq for seq, batch in found if type(batch) is VerificationFailed]  # not falsely signed, or merely newer
+    return joined([range(seq, seq + 1) for seq in damaged])
 
 
 def _has_head(segments: ArchivedSegments, head: Head) -> bool:

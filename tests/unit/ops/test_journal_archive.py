@@ -449,6 +449,14 @@ def test_a_signed_entry_that_contradicts_its_record_is_found(history, first, tmp
         verify_archive(tmp_path, first)
 
 
+def test_such_evidence_is_not_called_damage_and_no_repair_turns_it_into_a_gap(history, first, tmp_path):
+    lie = History(history.world, 32, alter=lambda entry: entry._replace(outcomes=bytes(32)))
+    sync(tmp_path, lie.replicas())
+    sync_archive(tmp_path, Origin.offline(tmp_path, None, None), repair=True)
+    with pytest.raises(VerificationFailed, match=r"contradicts its record's outcomes$"):
+        verify_archive(tmp_path, first)
+
+
 def test_a_lost_public_part_is_made_again_although_the_replicas_have_dropped_everything(history, first, archive):
     shutil.rmtree(archive / "public")
     replicas = history.replicas(SIZE + 1, signers=(2, 3))

@@ -14,6 +14,7 @@ WITNESS_VERSION := 0.1.0
 WITNESS := $(dir $(OTHER))witness-$(WITNESS_VERSION)/bin/aics-witness
 KUBERNETES_VERSION := 1.34
 KUBERNETES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/kubernetes-$(KUBERNETES_VERSION)/bin
+KUBELET := $(dir $(OTHER))kubelet-$(KUBERNETES_VERSION)/bin
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -34,7 +35,7 @@ PYTEST := $(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loads
 # A path in ARGS asks for all its tests but the slow ones.  An -m in ARGS comes later, and wins.
 SELECTED := not slow$(if $(filter tests% docs% ./%,$(ARGS)),, and not e2e and not campaign)
 
-.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes attacks prices mutants mutants-sim track-record twins spec witness sumdb bench lock clean
+.PHONY: help setup demo docs quick test test-install test-pythons test-other-python test-lowest old-release test-upgrade release-check check check-macos format golden sim coverage-sim crash soak kubernetes kubelet attacks prices mutants mutants-sim track-record twins spec witness sumdb bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -115,6 +116,9 @@ soak: $(READY) ## Let one cluster work for MINUTES=30, through faults, frozen co
 kubernetes: $(READY) $(KUBERNETES)/kube-apiserver ## Run a Kubernetes control plane on the etcd gateway, through a killed primary, a lying replica and a killed gateway
 	@KUBERNETES_BIN=$(KUBERNETES) $(PY) -m pytest -q -s tests/e2e/test_control_plane.py -m slow
 
+kubelet: $(READY) $(KUBELET)/kubelet ## Follow docs/operating/kubernetes.md under a real kubelet while a client writes (20 minutes; needs root, cgroups v1 and micromamba)
+	@KUBELET_BIN=$(KUBELET) $(PY) -m pytest -q -s tests/e2e/test_kubelet.py -m slow
+
 attacks: $(READY) ## Measure a client beside hostile tenants and a faulty replica: all, or ARGS='--short delay ten-large'
 	@$(PY) -m tests.attacks.run $(ARGS)
 
@@ -146,7 +150,8 @@ sumdb: ## Verify the archive in ARCHIVE=DIR with Go's x/mod/sumdb (needs Go and 
 	@GO111MODULE=off GOPATH=$(or $(GOPATH),/usr/share/gocode) go run tests/sumdb/main.go $(or $(ARCHIVE),$(error name an archive: ARCHIVE=DIR))
 
 lock: $(READY) ## Pin the newest allowed dependencies again, with hashes (needs pip-tools)
-	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=http --extra=tracing" " --constraint=$(LOCK)" "-docs --extra=docs --constraint=$(LOCK)"; do \
+	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=http --extra=tracing" " --constraint=$(LOCK)" \
+	  "-image --extra=etcd --extra=http --extra=witness --constraint=$(LOCK)" "-docs --extra=docs --constraint=$(LOCK)"; do \
 	  CUSTOM_COMPILE_COMMAND='make lock' pip-compile --quiet --upgrade --strip-extras --generate-hashes --allow-unsafe \
 	    --build-deps-for=editable --no-emit-index-url --no-emit-trusted-host --no-emit-find-links \
 	    $${extra#* } --output-file=deploy/requirements$${extra%% *}.lock pyproject.toml; done
@@ -160,6 +165,11 @@ clean: ## Remove .venv, caches and build products
 	  { echo 'install micromamba, or name a folder with the programs of Kubernetes: make KUBERNETES=/path/to/bin' >&2; exit 1; }
 	@micromamba create --yes --quiet --prefix $* --override-channels --channel conda-forge \
 	  kubernetes-server=$(KUBERNETES_VERSION) kubernetes-client=$(KUBERNETES_VERSION)
+
+$(KUBELET)/kubelet:
+	@command -v micromamba > /dev/null || { echo 'install micromamba, which fetches Kubernetes and CoreDNS' >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix $(KUBELET:/bin=) --override-channels --channel conda-forge coredns \
+	  $(foreach part,server node client,kubernetes-$(part)=$(KUBERNETES_VERSION))
 
 $(OTHER)/bin/python:
 	@command -v micromamba > /dev/null || { echo 'install micromamba, which fetches the other Python' >&2; exit 1; }

@@ -1,12 +1,12 @@
-# The `bft` command and all that a replica needs:  docker build --file deploy/Dockerfile --tag bft .
+# The `bft` command, for replicas, gateways, archives and backups:  docker build --file deploy/Dockerfile --tag bft .
 # By default a container runs the replica whose directory is mounted at /replica.  docs/operating/deploy.md, Containers
 
 ARG PYTHON=python:3.11-slim-bookworm
 
 FROM ${PYTHON} AS build
 WORKDIR /opt/bft
-COPY deploy/requirements.lock deploy/
-RUN python3 -m venv .venv && .venv/bin/pip install --no-cache-dir --require-hashes --requirement deploy/requirements.lock
+COPY deploy/requirements-image.lock deploy/
+RUN python3 -m venv .venv && .venv/bin/pip install --no-cache-dir --require-hashes --requirement deploy/requirements-image.lock
 COPY . .
 RUN .venv/bin/pip install --no-cache-dir --no-deps --no-build-isolation .
 

@@ -137,8 +137,9 @@ def verify(
 ) -> None:
     """Check backups offline, with only the public keys in cluster.toml, and say what they would restore.
 
-    The batches after the latest checkpoint are executed on a copy of the state in TMPDIR, so a service of your own has
-    to be installed for them. Exits with 8 when a FILE holds anything that no quorum signed.
+    The batches after the latest checkpoint are executed on a copy of the state, so a service of your own has to be
+    installed for them. The copy is in TMPDIR, or beside the first FILE if no temporary directory is writable. Exits
+    with 8 when a FILE holds anything that no quorum signed.
     """
     with _opened(files, cluster, archive, until, trust_prepared=trust_prepared) as found:
         warn_of_retired(found.retired)
@@ -300,6 +301,7 @@ def restore(
     from bft.journal.tree import edge_in
     from bft.ops.backup import restore_alone, restore_together
     from bft.ops.founding import Terms, next_step
+    from bft.ops.kubernetes.namespaces import note_restore
     from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
     from bft_crypto.names import OWNER
 
@@ -337,6 +339,7 @@ def restore(
             plan["replicas"] = plan["replicas"] or len(old.replicas)
             member = old.members[0].name if len(old.members) == 1 else OWNER
             made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
+    note_restore(directory, cluster if cluster.is_dir() else cluster.parent, old)
     click.echo(f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with")
     click.echo("\n".join(description))
     click.echo(f"a new journal begins, whose first entry names the old one: {end.size} batches, root {end.root.hex()}")

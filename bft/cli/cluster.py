@@ -10,6 +10,7 @@ import click
 
 from bft.cli.calls import as_administrator, as_member, as_observer, reason_option
 from bft.cli.hints import current_hints
+from bft.cli.kubernetes import kubernetes
 from bft.cli.options import (
     PATH,
     REPLICAS,
@@ -208,6 +209,28 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
         click.echo(f"cluster {short_id(cluster.config.cluster)} makes progress")
 
 
+@cluster.command(epilog=examples("bft cluster begin prod"))
+@cluster_directory
+@as_administrator
+@click.option("--timeout", type=Real(0.1), default=300.0, show_default=True, help="Seconds to wait for the replicas.")
+def begin(directory: Path, *, identity: str, timeout: float) -> None:
+    """Order the first start of your new replicas that run without their directories, as on Kubernetes.
+
+    A replica on an empty volume assumes that it has lost its data, and does not vote. This command spends the marker in
+    DIR/replica-N on that volume, signs the order with the administrator's key, and sends a restored cluster's state.
+    Then it waits until your replicas are ready.
+
+    Each replica gets one first start, so the command is safe to repeat, also after a volume was lost. Do not run it in
+    an old copy of DIR, which still has the markers.
+    """
+    require_linux()
+    import asyncio
+
+    from bft.ops.governance import first_start
+
+    asyncio.run(first_start.begin(directory, identity=identity, timeout_s=timeout, report=click.echo))
+
+
 @cluster.command(
     epilog=examples(
         "bft cluster restart mycluster",
@@ -233,13 +256,16 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
 def restart(
     directory: Path, replica: int | None, *, rolling: bool, grace: float, timeout: float, override: bool
 ) -> None:
-    """Restart the replicas that `up` started in DIR, one at a time and the primary last.
+    """Restart the replicas in DIR, one at a time and the primary last.
 
     Each restart waits until the previous replica votes again. The command stops when a replica does not come back or
     gives results that differ from the others', or when the cluster could not do without the next replica; the remaining
     replicas keep running. After an interrupt, `bft cluster up` starts any replica that is down.
 
     If the installed release of your service is not approved, nothing is restarted: see `bft cluster upgrade`.
+
+    The command restarts the processes that `up` started. After `bft cluster kubernetes` it uses kubectl to evict the
+    pods instead, which rolls out the image that was last applied.
     """
     if override and rolling:
         raise click.UsageError("--override requires --together, because all replicas have to change their code at once")
@@ -249,6 +275,11 @@ def restart(
     from bft.ops.rolling_restart import restart_rolling, restart_together
 
     cluster = ClusterDirectory.open(directory)
+    if cluster.is_in_pods:
+        if override:
+            raise click.UsageError("--override is not available for pods: see docs/operating/kubernetes.md, Repair")
+        _restart_pods(directory, replica, rolling=rolling, timeout_s=timeout)
+        return
     try:
         if rolling:
             restart_rolling(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
@@ -257,6 +288,17 @@ def restart(
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise
+
+
+def _restart_pods(directory: Path, replica: int | None, *, rolling: bool, timeout_s: float) -> None:
+    from bft.ops.kubernetes.rollout import Rollout
+    from bft.ops.status.observation import open_present
+
+    rollout = Rollout(open_present(directory), timeout_s=timeout_s, report=click.echo)
+    if rolling:
+        rollout.one_at_a_time(replica)
+    else:
+        rollout.together(replica)
 
 
 @cluster.command(epilog=examples("bft cluster resume mycluster --accept-results", "bft cluster resume mycluster"))
@@ -352,31 +394,7 @@ def status(directory: Path, identity: str | None, as_json: bool) -> int:
     return ExitCode.OK if condition["progress"] else ExitCode.UNAVAILABLE
 
 
-@cluster.command(epilog=examples("bft cluster kubernetes prod --image registry/bft:1 | kubectl apply --filename -"))
-@cluster_directory
-@click.option("--image", required=True, help="The container image, built from deploy/Dockerfile.")
-@click.option("--storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of each replica's volume.")
-@click.option("--public", is_flag=True, help="Give each replica a load balancer, for peers and clients elsewhere.")
-def kubernetes(directory: Path, **options: Any) -> None:
-    """Print the Kubernetes objects that run the replicas in DIR as JSON, private keys included.
-
-    Create the cluster with `--host bft-0 --host bft-1 ...`: the hosts become the names of the Services. In a
-    consortium, give --public and point your public host at the load balancer. Applying the objects again does not
-    restart any replica. The output includes a new replica that waits to be added.
-
-    A pod with an empty volume waits ten minutes, and then assumes that its data was lost. If the replica has never run,
-    say so meanwhile: `kubectl exec POD --container prepare -- touch /replica/first-start`. Before that, the pod of a
-    restored cluster waits for its first state: `kubectl cp replica-N/genesis POD:/volume/genesis.new --container
-    prepare`.
-    """
-    from bft.cli.output import print_json
-    from bft.ops.directory import local_epochs
-    from bft.ops.governance.reconfiguration import replica_directories
-    from bft.ops.kubernetes import manifests
-    from bft.ops.status.observation import open_present
-
-    open_present(directory)  # brings the files up to date, so that no removed replica is printed
-    print_json(manifests(local_epochs(directory), replica_directories(directory), **options))
+cluster.add_command(kubernetes)
 
 
 def _show_log(error: "ReplicaStopped | NotReady") -> None:
@@ -396,7 +414,7 @@ def _cells(row: dict[str, Any], primary: int | None, convicted: set[int]) -> lis
     elif row["disk_hangs"]:
         note = "disk hangs"
     elif row["recovery_state"]:
-        note = "rejoining"
+        note = "empty volume" if row["blank_volume"] and not row["last_executed"] else "rejoining"
     elif not row["active"]:
         note = "view change"
     else:

@@ -34,8 +34,20 @@ class _Listen(click.ParamType[str]):
             self.fail(f"{error}, or as unix:PATH", param, ctx)
 
 
+class _HostAndPort(click.ParamType[Address]):
+    """host:port."""
+
+    name = "ADDRESS"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Address:
+        try:
+            return Address.parse(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
 def listener_options(default: str) -> Callable[[F], F]:
-    """Add --listen with this default, --certificate, --key and --admit."""
+    """Add --listen with this default, --listen-admin, --certificate, --key and --admit."""
     options = (
         click.option(
             "--listen",
@@ -43,6 +55,11 @@ def listener_options(default: str) -> Callable[[F], F]:
             default=default,
             show_default=True,
             help="Address for the gateway's clients: host:port, or unix:PATH.",
+        ),
+        click.option(
+            "--listen-admin",
+            type=_HostAndPort(),
+            help="Also serve /livez and /readyz at this host:port, without TLS, for probes such as the kubelet's.",
         ),
         click.option("--certificate", metavar="FILE", type=PATH, help="Serve with TLS: a file of `bft ca gateway`."),
         click.option("--key", metavar="FILE", type=PATH, help="The certificate's key."),

@@ -10,6 +10,7 @@ from bft.cli.calls import as_client
 from bft.cli.gateways import credentials_for, listener_options, needing_extra
 from bft.cli.options import Real, cluster_directory
 from bft.cli.output import examples
+from bft.config import Address
 
 _ORIGIN: Final = re.compile(r"https?://(?:[a-z0-9.-]+|\[[0-9a-f:]+\])(?::[0-9]+)?")
 
@@ -42,6 +43,7 @@ def http(
     directory: Path,
     *,
     listen: str,
+    listen_admin: Address | None,
     certificate: Path | None,
     key: Path | None,
     admitted: tuple[Path, ...],
@@ -91,6 +93,7 @@ def http(
             identity=identity,
             timeout=timeout,
             credentials=credentials,
+            admin_address=listen_admin,
             provider=Provider(oidc_issuer, oidc_audience, oidc_claim) if oidc_issuer and oidc_audience else None,
             origins=origins,
             ready=lambda: click.echo(f"serving HTTP at {listen}"),

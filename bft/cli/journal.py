@@ -206,6 +206,9 @@ class _Follower:
     """Prints a line for each change, and each gap and each problem once."""
 
     def __init__(self, archive: Path, metrics: Path | None) -> None:
+        from bft.net.log_output import protect_output
+
+        protect_output()  # a follower that waited for the reader of its log would let the archive fall behind
         self._archive = archive
         self._metrics = metrics
         self._line = ""

@@ -8,13 +8,14 @@ import click
 from bft.cli.hints import current_hints
 from bft.cli.options import PATH, require_linux
 from bft.cli.output import Group, examples, print_json
+from bft.errors import ExitCode
 
 
 @click.group(
     cls=Group, epilog=examples("bft replica run mycluster/replica-0", "bft replica repair mycluster/replica-0")
 )
 def replica() -> None:
-    """Run a replica in the foreground, or repair its data."""
+    """Run a replica in the foreground, check its readiness, or repair its data."""
 
 
 @replica.command(epilog=examples("bft replica run mycluster/replica-0"))
@@ -27,11 +28,31 @@ def run(directory: Path) -> int:
     """
     require_linux()
     from bft.node import run as run_replica
+    from bft.ops.placement import refuse_if_in_pods
+    from bft.storage.first_start import Marker
 
+    if not Marker.of(directory).is_unused:  # so the replica has had its first start, perhaps in a pod
+        refuse_if_in_pods(directory.absolute().parent)
     # For client commands BFT_CLUSTER names a cluster's directory; a replica must not mistake the variable for the
     # setting "cluster".
     os.environ.pop("BFT_CLUSTER", None)
     return run_replica(directory)
+
+
+@replica.command(epilog=examples("bft replica ready mycluster/replica-0"))
+@click.argument("directory", metavar="DIR", type=PATH)
+def ready(directory: Path) -> int:
+    """Check whether the replica in DIR votes, has caught up, and hears a quorum.
+
+    Prints the reason and exits with 7 if it does not. The command asks /readyz at the replica's admin port, and is
+    meant for the health check of a container.
+    """
+    from bft.config import load_replica
+    from bft.ops.status.observation import why_not_ready
+
+    reason = why_not_ready(load_replica(directory).listen_admin)
+    click.echo(f"not ready: {reason}" if reason else "ready")
+    return ExitCode.UNAVAILABLE if reason else ExitCode.OK
 
 
 @replica.command(epilog=examples("bft replica repair mycluster/replica-0"))

@@ -19,6 +19,7 @@ PROVE_KEY: Final = 4096  # the longest key of a store
 EPOCH_PROOFS: Final = 1 << 20
 QUERY_OPERATIONS: Final = 256
 PROPOSAL_RECORD: Final = 64 << 10  # as in an epoch-change proof
+STATE_PIECE: Final = 256 << 10  # of a BEGIN
 VERSIONS: Final = 24  # as text
 QUERY_BYTES: Final = 64 << 10  # of a QUERY's operations together, which a replica keeps while the QUERY waits
 WATCH_OPERATION: Final = 8192  # a replica keeps the operation while the watch waits

@@ -15,6 +15,7 @@ from bft.codec.sizes import (
     QUERY_BYTES,
     QUERY_OPERATIONS,
     REPLY,
+    STATE_PIECE,
     VERSIONS,
     WATCH_OPERATION,
     WATCHES,
@@ -37,6 +38,7 @@ from bft.protocol.parameters import Parameters
 from bft.rules.limits import TOPIC_BYTES_MAX
 from bft_crypto.certificates import Role
 from bft_crypto.digests import DIGEST_SIZE
+from bft_crypto.keys import SIGNATURE_SIZE
 from bft_crypto.names import is_name
 
 _Word: TypeAlias = Annotated[str, at_most(FIRST_VALUE_CHARACTERS_MAX)]
@@ -200,6 +202,21 @@ class Resume(Flat, frozen=True):
 
     nonce: int
     root: Annotated[bytes, at_most(DIGEST_SIZE)]
+
+
+@flat(MessageType.BEGIN, Channel.CLIENT)
+class Begin(Flat, frozen=True):
+    """BEGIN: an administrator orders the first start of its own member's replica; answered by an INSPECTION.
+
+    The message is repeated for each piece of the replica's first state, and takes effect with the last piece.
+    """
+
+    nonce: int
+    state_bytes: int
+    state_digest: Annotated[bytes, exactly(DIGEST_SIZE)]
+    signature: Annotated[bytes, exactly(SIGNATURE_SIZE)]  # of the `FirstStartOrder`
+    offset: int
+    piece: Annotated[bytes, at_most(STATE_PIECE)]
 
 
 @flat(MessageType.INSPECTION, Channel.SDK, frame_bytes_max=_any_reply)

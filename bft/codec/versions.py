@@ -23,6 +23,7 @@ _LATER_TYPES: Final[dict[int, int]] = {
     MessageType.FETCH_HASHES: 11,
     MessageType.HASHES: 11,
     MessageType.ARCHIVED: 11,
+    MessageType.BEGIN: 11,
 }
 INTRODUCED_IN: Final[dict[int, int]] = dict.fromkeys(MessageType, FIRST_WIRE_VERSION) | _LATER_TYPES
 

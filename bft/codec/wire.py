@@ -69,6 +69,7 @@ class MessageType(IntEnum):
     FETCH_HASHES = 74
     HASHES = 75
     ARCHIVED = 76
+    BEGIN = 77
 
 
 def natural(value: Any, name: str) -> int:

@@ -3,10 +3,12 @@
 import re
 from dataclasses import dataclass
 from ipaddress import IPv6Address
-from typing import Self
+from typing import Final, Self
 
 from bft.rules.limits import HOST_LENGTH_MAX, SCOPE_LENGTH_MAX
 
+ALL_ADDRESSES: Final = "::"  # to listen on: of IPv6 and IPv4
+ALL_IPV4_ADDRESSES: Final = "0.0.0.0"  # noqa: S104
 _ADDRESS = re.compile(r"(?:\[(?P<six>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:\[\]/@]+)):(?P<port>[0-9]{1,5})")
 # Only ASCII, because some other characters look alike.  A resolver does not even try a name with another label.
 _NAME = re.compile(r"(?:[A-Za-z0-9_][A-Za-z0-9_-]{0,62}(?:\.|$))+")

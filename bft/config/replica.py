@@ -38,6 +38,9 @@ from bft.protocol.parameters import MS, SECOND, Parameters
 
 FILE_NAME: Final = "replica.toml"
 FIRST_START: Final = "first-start"
+MEMBER_CARD: Final = "member.card"
+WANTED_IMAGE: Final = "image"
+IMAGE_VARIABLE: Final = "BFT_IMAGE"
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _TIMEOUT_MAX_MS: Final = 3_600_000
 _JOURNAL_BYTES: Final = 4 << 30  # about twice a segment of batches at the default `batch_cost_max`
@@ -92,6 +95,17 @@ class ReplicaConfig:
     log_level: str = "info"
     timeout_min_ms: int = 0
     joins: bool = False
+    image: str = ""  # of the container, if the objects of `bft cluster kubernetes` have started it
+
+    @property
+    def member_card(self) -> Path:
+        """The card of the replica's member, which the replica needs only until that member is admitted."""
+        return self.cluster_file.with_name(MEMBER_CARD)
+
+    @property
+    def wanted_image(self) -> Path:
+        """The file in which Kubernetes names the image that was last applied."""
+        return self.cluster_file.with_name(WANTED_IMAGE)
 
     @property
     def own_parameters(self) -> Parameters:
@@ -146,6 +160,7 @@ class ReplicaConfig:
             log_level=table.choice("log_level", LOG_LEVELS, "info"),
             timeout_min_ms=timeout_min_ms,
             joins=joins,
+            image=variables.get(IMAGE_VARIABLE, ""),
         )
 
 

@@ -13,6 +13,7 @@ from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_
 
 CERTIFICATES_MAX: Final = 16  # of a member
 DECLARED_MAX: Final = 200  # operations, and likewise tables
+DISK_HANGS_MS: Final = 2000  # the default request timeout
 THROTTLED_MAX: Final = 16
 _QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
 _NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no blanks, so that a faulty replica cannot pass a sentence off as a name
@@ -83,6 +84,13 @@ class Failures(TypedDict):
     count: int
     latest: str
     age_s: int
+
+
+class ImageStatus(TypedDict):
+    """The container image of a replica on Kubernetes, and the image that was last applied."""
+
+    running: str
+    wanted: str
 
 
 class StableRoot(TypedDict):
@@ -227,7 +235,10 @@ class EssentialStatus(TypedDict):
     active: bool
     last_executed: int
     stable_checkpoint: StableRoot
-    state_root: str
+    state_root: NotRequired[str]  # not among the figures for metrics
+    not_ready: str  # the reason; empty if the replica is ready
+    blank_volume: str  # the id of a volume that may still get a first start
+    image: ImageStatus | None
     store: StoreSize
     quotas: Annotated[list[QuotaUse], Meta(max_length=_QUOTAS_MAX)]
     proposals: Annotated[list[OpenProposal], Meta(max_length=MEMBERS_MAX * PROPOSALS_PER_MEMBER_MAX)]
@@ -262,6 +273,7 @@ class StatusDocument(ProcessIdentity, EssentialStatus):
     """The whole document, with the parts that are only for metrics and for people."""
 
     version: str
+    replicas: dict[str, int]  # n, quorum, voting
     uptime_s: float
     durability: str
     scrubs: int

@@ -232,6 +232,7 @@ class Rejection(StrEnum):
     WRONG_DIGEST = "digest does not match"
     BAD_BATCH = "batch not acceptable"
     CLOCK = "proposal time outside the bound of the local clock"
+    AHEAD = "proposal ahead of the agreed clock, as far as this replica has counted it"
     BAD_CERTIFICATE = "certificate does not prove its claim"
     BAD_NEW_VIEW = "new-view differs from the recomputed one"
     WRONG_SIGNER = "signer is not the sender of the statement"

@@ -351,8 +351,10 @@ class Ordering:
         if batch.evidence and not self._is_new_evidence(batch, proposal.header.message.seq, convictions):
             return Rejection.BAD_BATCH
         is_near = abs(batch.time_ns - self._context.wall_ns) <= self._context.parameters.clock_bound_ns
-        if is_ahead or not is_near:
+        if not is_near:
             return Rejection.CLOCK
+        if is_ahead:
+            return Rejection.AHEAD
         return None
 
     def _is_new_evidence(self, batch: Batch, seq: Seq, convictions: Mapping[ReplicaId, Seq]) -> bool:

@@ -55,6 +55,7 @@ from bft.core.recovery.retransmission import Retransmission
 from bft.core.recovery.state_transfer import CatchUp, Repair, StateServer
 from bft.core.timers import Deadlines, TimerKind
 from bft.core.view_change import ViewChanges
+from bft.core.voters import Voters
 from bft.invariants import invariant
 from bft.protocol import footprint
 from bft.protocol.messages import (
@@ -163,6 +164,7 @@ class Replica:
             checkpoints=self._checkpoints,
             view_changes=self._view_changes,
         )
+        self._voters = Voters(context, current)
         self._deadlines = Deadlines()
         self._is_settled = True  # everything that has become possible is done
         # When a gap closes, a window of batches is due, and the effects would hold all of them with their outcomes.
@@ -751,6 +753,8 @@ class Replica:
             snapshot = self.stable
         if not (is_earlier or is_lost):
             self._execution.adopt(snapshot.seq)
+        if is_lost and snapshot.seq == 0:
+            self._repair.await_checkpoint()
         self._ordering.advance(snapshot.seq)
         replay = Replay(
             self._context,
@@ -761,6 +765,7 @@ class Replica:
             checkpoints=self._checkpoints,
             view_changes=self._view_changes,
             amnesia=self._amnesia,
+            has_state=not is_lost,
         )
         for record in records:
             self._equivocation.recall(record)
@@ -821,9 +826,13 @@ class Replica:
 
     def _catch_up_now(self) -> None:
         """Ask for certified batches if a peer has the batches, otherwise for the state at the stable checkpoint."""
-        asked = self._executor.may_execute and self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
+        can_execute = self._executor.may_execute and not self._repair.under_way
+        asked = can_execute and self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
         if not asked and self.stable.seq > self.last_executed:
-            self._catch_up.begin(self.stable)
+            if self._repair.under_way:
+                self._catch_up.begin_repair(self.stable)
+            else:
+                self._catch_up.begin(self.stable)
             self._finish_transfer()
 
     def _on_batches(self, sender: ReplicaId, message: Batches) -> None:
@@ -1038,6 +1047,7 @@ class Replica:
         self._straggler_helper.on_status(sender, status)
         self._leadership_transfer.on_status(sender, status)
         self._retransmission.on_status(sender, status)
+        self._voters.on_status(sender, status)
 
     # --- properties for the shell and observers
 
@@ -1152,6 +1162,30 @@ class Replica:
     def recovery_state(self) -> str:
         """Why the replica signs nothing, for operators; empty while the replica may sign."""
         return self._amnesia.state
+
+    def count_voters(self, now_ns: int) -> int:
+        """The most replicas that vote in one view, by their recent reports; this replica counts if it votes there."""
+        return max(self._voters.by_view(now_ns).values(), default=0)
+
+    def why_not_ready(self, now_ns: int) -> str:
+        """Empty if the replica votes, has caught up, and hears a quorum that votes; otherwise the reason.
+
+        Only then may an operator rely on the replica, and stop another one.
+        """
+        if self._context.recovering:
+            return self.recovery_state
+        if not self._executor.may_execute:
+            return "its release of the service is not approved"
+        if self._lacks_state or self.transferring:
+            return "it is fetching the state"
+        if self._catch_up.far_behind(self.last_executed, margin=self._context.parameters.pipeline_depth):
+            return "it is catching up with its peers"
+        if not self.active:
+            return f"it is changing to view {self.view}"
+        voters = self._voters.by_view(now_ns)[self.view]
+        if voters < self.quorums.quorum:
+            return f"it hears {voters} voting replicas including itself, and a quorum is {self.quorums.quorum}"
+        return ""
 
     @property
     def is_amnesiac(self) -> bool:

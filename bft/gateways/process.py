@@ -8,6 +8,7 @@ from typing import Final
 
 from bft.client import Client
 from bft.gateways.credentials import GatewayCredentials
+from bft.net.log_output import protect_output
 from bft.net.tcp import allow_open_files
 
 GRACE_S: Final = 10.0  # for calls in flight at shutdown
@@ -38,6 +39,7 @@ def begin(cluster: Client, credentials: GatewayCredentials | None) -> asyncio.Ev
 
     Before this call a signal ends the process at once.
     """
+    protect_output()
     log = logging.StreamHandler()
     log.addFilter(_Rationed())
     logging.basicConfig(format="%(message)s", handlers=[log])

@@ -25,6 +25,7 @@ from bft.codec.sizes import EPOCH_PROOFS
 from bft.codec.versions import UPGRADE_ADVICE, WIRE_VERSIONS, agreed_version
 from bft.config import Address, ClusterConfig
 from bft.net.lazy_socket import LazySocket
+from bft.net.resolver import try_last
 from bft.net.tcp import acknowledged_bytes, connect, explain, local_port
 from bft.protocol.messages import FirstValues, ReplicaId
 from bft.rounds.greeting import ConnectionRefused, Greeting, Stage
@@ -155,10 +156,18 @@ class TlsConnection:
         """A connection that is not open yet, and that the caller has to close.  Pass any exception to `explain`."""
         sock = await connect(address)
         try:
-            return cls(sock, address.host, tls, settings, handler, replica)
+            host = sock.getpeername()[0]
+            connection = cls(sock, address.host, tls, settings, handler, replica)
         except BaseException:
             sock.close()
             raise
+
+        def on_begun(_: object) -> None:
+            if not connection.was_open:
+                try_last(address, host)
+
+        connection.begun.add_done_callback(on_begun)
+        return connection
 
     @property
     def wire_version(self) -> int:

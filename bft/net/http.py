@@ -25,19 +25,28 @@ from bft.rounds.strangers import Strangers
 HEAD_BYTES_MAX: Final = 32 << 10
 DEADLINE_S: Final = 10.0  # of a connection
 PATIENCE_S: Final = 1.0  # with the event loop, before a thread answers in its place
+_TEXT: Final = "text/plain; charset=utf-8"
 _log = logging.getLogger(__name__)
 
 
 class Document(NamedTuple):
-    """The body of an answer."""
+    """An answer."""
 
     content_type: str
     body: bytes
+    status: HTTPStatus = HTTPStatus.OK
 
     @classmethod
     def of(cls, value: Any) -> "Document":
         """A JSON document."""
         return cls("application/json; charset=utf-8", json.dumps(value).encode())
+
+    @classmethod
+    def of_probe(cls, trouble: str) -> "Document":
+        """The answer to a probe: 200 if `trouble` is empty, otherwise 503 with that text."""
+        if trouble:
+            return cls(_TEXT, f"{trouble}\n".encode(), HTTPStatus.SERVICE_UNAVAILABLE)
+        return cls(_TEXT, b"ok\n")
 
 
 Page: TypeAlias = Callable[[], Document | Awaitable[Document]]
@@ -97,7 +106,8 @@ class HttpServer:
             if made.cancelled() or made.exception():
                 respond(_response(HTTPStatus.INTERNAL_SERVER_ERROR))
             else:
-                respond(_response(HTTPStatus.OK, made.result(), self._headers, with_body=words[0] == "GET"))
+                document = made.result()
+                respond(_response(document.status, document, self._headers, with_body=words[0] == "GET"))
 
         made = self._latest[path][1]
         on_made(made) if made.done() else made.add_done_callback(on_made)
@@ -192,7 +202,7 @@ class _Exchange:
 
 
 def _text(text: str) -> Document:
-    return Document("text/plain; charset=utf-8", text.encode())
+    return Document(_TEXT, text.encode())
 
 
 def _response(
@@ -202,7 +212,7 @@ def _response(
     *,
     with_body: bool = True,
 ) -> bytes:
-    content_type, body = document or _text(status.phrase)
+    content_type, body, _ = document or _text(status.phrase)
     fields = {"Content-Type": content_type, "Content-Length": len(body), **(headers or {})}
     lines = [
         f"HTTP/1.0 {status.value} {status.phrase}",

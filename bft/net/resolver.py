@@ -18,6 +18,8 @@ from bft.config import Address
 
 TIMEOUT_S: Final = 8.0  # the system's resolver tries the second name server after 5 s
 _lookups: Final[dict[Address, Future[list[str]]]] = {}  # under way, or ended after all callers gave up
+_unhelpful: Final[dict[Address, list[str]]] = {}  # the IP addresses that `try_last` was told of, the latest last
+_UNHELPFUL_MAX: Final = 8  # of one name
 os.register_at_fork(after_in_child=_lookups.clear)  # the threads stay with the parent
 
 
@@ -42,6 +44,13 @@ async def resolve(address: Address) -> list[str]:
 def resolve_blocking(address: Address, timeout_s: float = TIMEOUT_S) -> list[str]:
     """As `resolve`, without an event loop."""
     return [address.host] if _is_numeric(address) else _result(address, _lookup_of(address), timeout_s)
+
+
+def try_last(address: Address, host: str) -> None:
+    """The IP address `host` accepted a connection and was of no use: from now on, list it after the name's others."""
+    if not _is_numeric(address):
+        earlier = [each for each in _unhelpful.get(address, ()) if each != host]
+        _unhelpful[address] = [*earlier, host][-_UNHELPFUL_MAX:]
 
 
 def unanswered(address: Address) -> str:
@@ -91,4 +100,5 @@ def _result(address: Address, lookup: Future[list[str]], timeout_s: float) -> li
         raise socket.gaierror(socket.EAI_AGAIN, _no_answer(address)) from None
     if _lookups.get(address) is lookup:
         _lookups.pop(address, None)
-    return lookup.result()
+    ranks = {host: rank for rank, host in enumerate(_unhelpful.get(address, ()), 1)}
+    return sorted(lookup.result(), key=lambda host: ranks.get(host, 0))

@@ -8,17 +8,21 @@ import socket
 import ssl
 import struct
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Final
 
 from bft.config import Address
+from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
 from bft.errors import EnvironmentFailure, rejection_reason
 from bft.net.resolver import resolve, resolve_blocking
 
 BACKLOG: Final = 4096  # of a listening socket; `socket.SOMAXCONN` is only 128 in a Python built with old headers
 _CONNECT_TIMEOUT_S: Final = 10.0
+_ATTEMPT_DELAY_S: Final = 0.25
+_LOOKUP_AGAIN_S: Final = 0.5
 _UNSENT_BYTES: Final = 128 << 10
 # A Python that was built with old headers, as conda-forge's is, lacks the name.  25 is Linux's number.
 _TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
@@ -28,13 +32,57 @@ _LISTENS: Final = "0A"  # of a socket's states in /proc/net/tcp
 
 
 async def connect(address: Address) -> socket.socket:
-    """A socket, not blocking, that is connected to `address`.  The caller passes any exception to `explain`."""
-    *others, last = await resolve(address)
-    async with asyncio.timeout(_CONNECT_TIMEOUT_S):
-        for host in others:
-            with suppress(OSError):
-                return await _connect(host, address.port)
-        return await _connect(last, address.port)
+    """A socket, not blocking, that is connected to `address`.  The caller passes any exception to `explain`.
+
+    If the name has several IP addresses, the next one is tried as soon as an attempt fails or takes a moment, and the
+    first connection wins (RFC 8305 §5).  While attempts hang, the name is looked up again: a pod that was replaced has
+    a new address, and nothing answers at the old one.
+    """
+    untried = await resolve(address)
+    attempts: dict[str, asyncio.Task[socket.socket]] = {}
+    winner = None
+    try:
+        async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+            while True:
+                if untried:
+                    host, *untried = dict.fromkeys(untried)
+                    attempts[host] = asyncio.ensure_future(_connect(host, address.port))
+                winner = await _first_success(attempts.values(), _ATTEMPT_DELAY_S if untried else _LOOKUP_AGAIN_S)
+                if winner is not None:
+                    return winner.result()
+                if untried:
+                    continue
+                if all(attempt.done() for attempt in attempts.values()):
+                    *_, winner = attempts.values()
+                    return winner.result()  # raises, unless it has connected just now
+                with suppress(OSError):  # a timeout is an OSError
+                    async with asyncio.timeout(_ATTEMPT_DELAY_S):
+                        untried = [host for host in await resolve(address) if host not in attempts]
+    finally:
+        for attempt in attempts.values():
+            if attempt is not winner:
+                attempt.cancel()
+                attempt.add_done_callback(_discard)
+
+
+async def _first_success(
+    attempts: Iterable[asyncio.Task[socket.socket]], timeout_s: float
+) -> asyncio.Task[socket.socket] | None:
+    """The first attempt that has connected; None if all have failed, or after `timeout_s`."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            pending = set(attempts)
+            while pending:
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                for attempt in done:
+                    if attempt.exception() is None:
+                        return attempt
+    return None
+
+
+def _discard(attempt: asyncio.Task[socket.socket]) -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result().close()
 
 
 async def _connect(host: str, port: int) -> socket.socket:
@@ -53,12 +101,28 @@ async def _connect(host: str, port: int) -> socket.socket:
 
 
 def listen(address: Address) -> socket.socket:
-    """A socket, not blocking, that listens at `address`.  Raises OSError."""
-    host = _own_host(address)
-    family, kind, protocol, _, place = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM)[0]
+    """A socket, not blocking, that listens at `address`.  Raises OSError.
+
+    A name stands for the first of its IP addresses that this machine has.  `::` stands for all addresses of IPv6 and
+    IPv4, or of IPv4 alone if the system has no IPv6.
+    """
+    *others, last = _own_hosts(address)
+    for host in others:
+        try:
+            return _listen(host, address.port)
+        except OSError as error:
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                raise
+    return _listen(last, address.port)
+
+
+def _listen(host: str, port: int) -> socket.socket:
+    family, kind, protocol, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     listening = socket.socket(family, kind, protocol)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         listening.bind(place)
         listening.listen(BACKLOG)
     except OSError:
@@ -69,9 +133,11 @@ def listen(address: Address) -> socket.socket:
 
 
 @cache
-def _own_host(address: Address) -> str:
+def _own_hosts(address: Address) -> tuple[str, ...]:
     """Looked up once, so that a replica can listen again in the next epoch while the name server is down."""
-    return resolve_blocking(address)[0]
+    if address.host == ALL_ADDRESSES:
+        return ALL_ADDRESSES, ALL_IPV4_ADDRESSES
+    return tuple(resolve_blocking(address))
 
 
 def no_delay(sock: socket.socket) -> None:

@@ -1,10 +1,7 @@
 """Structured logs: readable lines on a terminal, JSON lines anywhere else."""
 
-import contextlib
-import io
 import logging
 import sys
-from typing import Any
 
 # structlog loads rich, if installed, for unwanted tracebacks: 4 MiB in each replica.
 if "rich" not in sys.modules:
@@ -13,24 +10,6 @@ if "rich" not in sys.modules:
 
     del sys.modules["rich"]
 import structlog
-
-
-class _LossyFile(io.FileIO):
-    """Drops data that cannot be written, instead of raising."""
-
-    def write(self, data: Any, /) -> int:
-        with contextlib.suppress(OSError):
-            super().write(data)
-        return len(memoryview(data))
-
-
-def protect_standard_error() -> None:
-    """Make sure that a full disk under the log, or a closed pipe, costs log lines and not the process."""
-    try:
-        file = _LossyFile(sys.stderr.fileno(), "w", closefd=False)
-    except io.UnsupportedOperation:
-        return  # standard error is not a file but a buffer in memory
-    sys.stderr = io.TextIOWrapper(file, errors="backslashreplace", line_buffering=True)
 
 
 def configure(level: str) -> None:

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 import structlog
 
-from bft.codec import EpochProofs, Examine, Limits, encode_frame
+from bft.codec import Begin, EpochProofs, Examine, Limits, encode_frame
 from bft.codec.auth import Authenticator, KeySigner, VerifiedStatements
 from bft.config import ClusterConfig, ReplicaConfig
 from bft.config.release_import import LoadedService
@@ -31,6 +31,7 @@ from bft.net.schedule import Schedule
 from bft.node.allocator import FreeMemory
 from bft.node.disk import DataDisk
 from bft.node.disk_keeper import DiskKeeper
+from bft.node.first_start import FirstStart
 from bft.node.identity import OwnIdentity
 from bft.node.member_keys import CertifiedMemberKeys
 from bft.node.monitoring.examination import examine
@@ -90,6 +91,10 @@ class NextEpoch(Exception):
         self.amnesiac: Final = amnesiac  # the replica may have lost votes of the next epoch, too
 
 
+class FirstStartOrdered(Exception):
+    """The administrator has ordered the first start: a new node for the same epoch replaces the running node."""
+
+
 ReplicaFactory: TypeAlias = Callable[..., Replica]  # called as Replica is
 StateFactory: TypeAlias = Callable[[StateMachine], ReplicatedState]
 
@@ -147,8 +152,7 @@ class Node:
             state=self._state,
             wal=self.data.batches,
         )
-        saved = 0 if recovered is None or recovered.saved is None else recovered.saved.certificate.seq
-        self._releases = ReleaseKeeper(code, self._state, config.data, saved=saved)
+        self._releases = ReleaseKeeper(code, self._state, config.data, saved=_saved_seq(recovered))
         if handoff is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
             self._state.set_initial_versions(cluster.versions, cluster.release)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
@@ -185,6 +189,7 @@ class Node:
         self._roll_caller = RollCaller(config, identity, partial(self.rounds.readiness.submit, config.id))
         self._scrubber = Scrubber(self._state, self.data.snapshots)
         self.key: Final = identity.key.public.raw
+        self._first_start = FirstStart(config, self.key, self._on_first_start)
         runtime = runtime_of(code.release)
         self.watch: Final = ServiceWatch(self._state, None if runtime is None else config.data)
         place = None if self.data.snapshots is None else config.data
@@ -205,6 +210,7 @@ class Node:
             authenticator=authenticator,
             observations=self._observations,
             watch=self.watch,
+            first_start=self._first_start,
         )
         try:
             with self.watch.blaming():
@@ -212,7 +218,7 @@ class Node:
         except BaseException:
             self.watch.close()
             raise
-        self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
+        self._over: asyncio.Future[NextEpoch | FirstStartOrdered] = asyncio.get_running_loop().create_future()
         self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
 
     def _recover(self, recovered: Recovered | None) -> None:
@@ -239,10 +245,12 @@ class Node:
         """Serve until cancelled.
 
         Raises StorageFailure or DataDirectoryError when the replica must stop, StateDamage when the replica must start
-        anew, and NextEpoch when a new epoch begins.
+        anew, NextEpoch when a new epoch begins, and FirstStartOrdered.
         """
         with self.watch.blaming():
             self.rounds.start(self._start())
+        if not self.core.is_amnesiac:
+            self._first_start.mark_used()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._schedule.serve())
             tasks.create_task(self._disk.run_commits(self.rounds.saves))
@@ -277,7 +285,8 @@ class Node:
             await self._disk.drain()
         self.network.close()
         self.rounds.connections.close_all()
-        handoff = self._over.result().handoff if self._over.done() and not self._over.cancelled() else None
+        ending = self._over.result() if self._over.done() and not self._over.cancelled() else None
+        handoff = ending.handoff if isinstance(ending, NextEpoch) else None
         if handoff is None:
             await self.data.close()
         elif not self._is_handed_off:  # the node was told to stop at the same moment
@@ -305,6 +314,8 @@ class Node:
             if type(effect) not in _UNOBSERVED:
                 if type(effect) in (fx.Diverged, fx.CannotRepair):
                     self._results.disown()
+                elif type(effect) is fx.Rejoined:  # the step's messages have not left yet
+                    self._first_start.mark_used()
                 self._observations.note(effect, in_view=self.core.view)
 
     def on_replied(self, seq: Seq) -> None:
@@ -312,13 +323,30 @@ class Node:
 
     def status(self) -> dict[str, Any]:
         """The replica's status document, for administrators."""
+        return self.figures() | {"state_root": self.core.state_root.hex()}
+
+    def figures(self) -> dict[str, Any]:
+        """The status without the state's root, for which all changes since the last root would have to be hashed."""
         return dict(self._status.document())
+
+    def why_not_ready(self) -> str:
+        return self._status.why_not_ready()
 
     def examine(self, question: Examine, name: str, member: str) -> dict[str, Any]:
         has_replica = any(replica.member == member for replica in self.config.cluster.replicas)
         return examine(
             question, self._results, self._state, self.executor.journal.recent_secrets, name, has_replica=has_replica
         )
+
+    def begin(self, order: Begin) -> dict[str, Any]:
+        cluster = self.config.cluster
+        (member,) = [each for each in cluster.members if each.name == self.member]
+        may_have_voted = self._epochs.had_earlier(self.key) or self.core.stable.seq > cluster.parameters.begins.seq
+        return self._first_start.on_begin(order, member, may_have_voted=may_have_voted)
+
+    def _on_first_start(self) -> None:
+        if not self._over.done():
+            self._over.set_result(FirstStartOrdered())
 
     def defragment(self) -> None:
         self._disk_keeper.ask_to_defragment()
@@ -386,6 +414,7 @@ class Node:
                 "data directory lost: the replica may not sign until its earlier votes no longer matter; if the disk "
                 "is merely not mounted, stop the replica and mount the disk",
                 directory=lost,
+                volume=self._first_start.blank_id,
             )
         return Start(1 + secrets.randbits(63), self._is_amnesiac)
 
@@ -398,6 +427,10 @@ def _open_data(
         return handoff.data, None
     identity = Identity(config.cluster.cluster, config.first_id)
     return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits)
+
+
+def _saved_seq(recovered: Recovered | None) -> Seq:
+    return 0 if recovered is None or recovered.saved is None else recovered.saved.certificate.seq
 
 
 def load_code(config: ReplicaConfig) -> LoadedService:

@@ -2,7 +2,8 @@
 
 A non-member never votes, and dials the members until epoch-change proofs show an epoch that includes it.  A former
 member serves epoch-change proofs for a while, because some clients may know no other replica.  A joining replica
-answers the members' roll call, and tells an administrator which versions of execution it knows.
+answers the members' roll call, tells an administrator which versions of execution it knows, and accepts the order of
+its first start.
 """
 
 import asyncio
@@ -10,14 +11,16 @@ import json
 import os
 import time
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from typing import Any, Final
 
 import structlog
 
 from bft import __version__
-from bft.codec import AskReady, Inspection, Limits, decode_body, encode_frame
+from bft.codec import AskReady, Begin, Inspection, Limits, MessageType, decode_body, encode_frame
 from bft.codec.auth import KeySigner
-from bft.config import ReplicaConfig
+from bft.config import Member, ReplicaConfig
+from bft.config.cards import Card
 from bft.config.release_import import LoadedService
 from bft.errors import InvalidMessage, Removed
 from bft.governance.pending_commands import PendingCommand
@@ -27,6 +30,7 @@ from bft.governance.versions import Versions
 from bft.net.connection import TlsConnection
 from bft.net.network import Network
 from bft.net.warning_log import WarningLog
+from bft.node.first_start import FirstStart
 from bft.node.identity import OwnIdentity
 from bft.node.monitoring.server import MonitoringServer
 from bft.proofs.changes import approved_change
@@ -38,8 +42,19 @@ from bft_crypto.certificates import Role
 
 REMOVED_GRACE_S: Final = 600.0
 WAITING_TO_JOIN: Final = "waiting to be added to the cluster"  # the `recovery_state` in the status of a joining replica
+_ADMINISTRATORS_MAX: Final = 8  # connections
 _NO_PART: Final = "this replica is no part of the current epoch"
 _log = structlog.get_logger()
+
+
+def _own_member(config: ReplicaConfig, identity: OwnIdentity) -> Member | None:
+    """The member that runs the replica.  Until that member is admitted, only its card tells.  Raises BftError."""
+    member = config.cluster.member(identity.subject.member)
+    if member is None and config.member_card.exists():
+        card = Card.load(config.member_card)
+        if any(replica.public_key == identity.key.public.raw for replica in card.replicas):
+            return card.member
+    return member
 
 
 class NonMember:
@@ -53,6 +68,11 @@ class NonMember:
         self._limits = Limits.of(config.cluster.parameters)
         self._warnings = WarningLog()
         self._asking: dict[bytes, TlsConnection] = {}  # each replica's latest connection, by its key
+        self._member = _own_member(config, identity)
+        self._first_start = FirstStart(config, identity.key.public.raw)
+        self._administrators: list[TlsConnection] = []  # that may order the first start, the oldest first
+        if self._member is not None and self._member not in config.cluster.members:
+            config = replace(config, cluster=replace(config.cluster, members=(*config.cluster.members, self._member)))
         identity.enter_epoch(config)
         self._epochs = epochs
         self._was_member = any(identity.key.public.raw in earlier.replica_keys for earlier in epochs.configs)
@@ -77,8 +97,9 @@ class NonMember:
             _log.info(WAITING_TO_JOIN, epoch=self._epochs.current.epoch)
         async with AsyncExitStack() as stack:
             stack.callback(self._network.close)
+            stack.callback(self._close_administrators)
             self._network.bind()
-            admin = MonitoringServer(self._config.listen_admin, self._status, self._network.strangers)
+            admin = MonitoringServer(self._config.listen_admin, self, self._network.strangers)
             await admin.start()
             stack.push_async_callback(admin.stop)
             serving = asyncio.ensure_future(self._network.serve())
@@ -101,13 +122,17 @@ class NonMember:
         return _NO_PART if self._was_member or remote.replica is None else ""
 
     def on_open(self, connection: TlsConnection) -> None:
-        """An administrator's only question is the status.  So the answer comes unasked, and nothing more is read.
+        """Unless it may order the first start, an administrator gets the status unasked, and nothing is read.
 
         A replica has one connection at a time.  Otherwise a faulty one could use up the sockets, and keep the others
         from asking.
         """
-        if connection.remote.subject.role is Role.ADMIN:
-            connection.send(encode_frame(Inspection(0, json.dumps(self._status()).encode())))
+        if self._may_order_first_start(connection.remote):
+            self._administrators.append(connection)
+            if len(self._administrators) > _ADMINISTRATORS_MAX:
+                self._administrators.pop(0).close()
+        elif connection.remote.subject.role is Role.ADMIN:
+            connection.send(encode_frame(Inspection(0, json.dumps(self.status()).encode())))
             connection.close()
         elif connection.dialled is None:
             if earlier := self._asking.get(connection.remote.key):
@@ -116,9 +141,37 @@ class NonMember:
         else:
             connection.close()  # the member is in this epoch too, and so has no proofs
 
+    def _may_order_first_start(self, remote: Remote) -> bool:
+        is_own = self._member is not None and remote.subject.member == self._member.name
+        return is_own and remote.subject.role is Role.ADMIN and bool(self._first_start.blank_id)
+
+    def _close_administrators(self) -> None:
+        for connection in self._administrators:
+            connection.close()
+
+    def _serve_administrator(self, connection: TlsConnection) -> None:
+        """Answer BEGIN and INSPECT, one at a time."""
+        try:
+            for kind, body in connection.read():
+                if connection.unsent_bytes or kind not in (MessageType.BEGIN, MessageType.INSPECT):
+                    raise InvalidMessage("a question that a joining replica does not answer")
+                question = decode_body(kind, body, self._limits).unverified
+                if isinstance(question, Begin) and self._member is not None:
+                    answer = self._first_start.on_begin(question, self._member, may_have_voted=self._was_member)
+                else:
+                    answer = self.status()
+                connection.send(encode_frame(Inspection(question.nonce, json.dumps(answer).encode())))
+                connection.flush()
+        except InvalidMessage as error:
+            connection.close(str(error))
+        if connection.is_readable:
+            asyncio.get_running_loop().call_soon(self.on_readable, connection)
+
     def on_readable(self, connection: TlsConnection) -> None:
         """A replica of the present epoch asks one question."""
-        if frames := connection.read():
+        if connection.remote.subject.role is Role.ADMIN:
+            self._serve_administrator(connection)
+        elif frames := connection.read():
             try:
                 for statement in self._answer(decode_body(*frames[0], self._limits).unverified):
                     connection.send(encode_frame(statement))
@@ -147,7 +200,8 @@ class NonMember:
         pass
 
     def on_closed(self, connection: TlsConnection) -> None:
-        pass
+        if connection in self._administrators:
+            self._administrators.remove(connection)
 
     def _follow(self, proofs: bytes) -> None:
         """Raises InvalidMessage."""
@@ -155,7 +209,13 @@ class NonMember:
         if not self._found.done():
             self._found.set_result(epochs)
 
-    def _status(self) -> dict[str, Any]:
+    def why_not_ready(self) -> str:
+        return "was replaced or removed" if self._was_member else WAITING_TO_JOIN
+
+    def figures(self) -> dict[str, Any]:
+        return self.status()
+
+    def status(self) -> dict[str, Any]:
         return {
             "id": self._config.id,
             "cluster": self._config.cluster.cluster,
@@ -164,5 +224,7 @@ class NonMember:
             "known_execution": str(self._known),
             "pid": os.getpid(),
             "uptime_s": round(time.monotonic() - self._began, 3),
-            "recovery_state": "was replaced or removed" if self._was_member else WAITING_TO_JOIN,
+            "recovery_state": self.why_not_ready(),
+            "blank_volume": self._first_start.blank_id,
+            "not_ready": self.why_not_ready(),
         }

@@ -1,5 +1,7 @@
 """Starts a replica with the state in the data directory, or with the genesis state of a restored cluster."""
 
+import structlog
+
 from bft.config import ReplicaConfig
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.execution.replicated_state import ReplicatedState
@@ -8,6 +10,8 @@ from bft.rounds.rounds import Rounds
 from bft.storage.backup import read_genesis
 from bft.storage.directory import DataDirectory, Recovered
 from bft.storage.snapshot import Saved, SnapshotStore
+
+_log = structlog.get_logger()
 
 
 def recover(
@@ -23,6 +27,11 @@ def recover(
     if store is not None and saved is not None:
         is_lost = not _open(store, saved, state)
         rounds.recover(recovered.records, saved.certificate, is_salvaged=saved.is_salvaged, is_lost=is_lost)
+        return True
+    is_first_start = not (recovered.amnesiac or recovered.record_count)
+    if genesis_root is not None and not is_first_start and not config.genesis.exists():
+        _log.warning("the first state is missing, so the replica fetches a later one", file=str(config.genesis))
+        rounds.recover(recovered.records, GENESIS, is_lost=True)
         return True
     if genesis_root is not None:
         _begin_restored(config, state, genesis_root)

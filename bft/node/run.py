@@ -22,12 +22,14 @@ from bft.core.replica import Replica
 from bft.errors import BftError, ExitCode, Outdated, StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import UnknownVersion
+from bft.net.log_output import drain_output, protect_output
 from bft.net.tcp import allow_open_files
 from bft.node import logs
 from bft.node.allocator import keep_large_blocks, return_free_pages
+from bft.node.first_start import prepare_volume
 from bft.node.identity import OwnIdentity
 from bft.node.monitoring.server import MonitoringServer
-from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory, load_code
+from bft.node.node import EpochHandoff, FirstStartOrdered, NextEpoch, Node, ReplicaFactory, StateFactory, load_code
 from bft.node.non_member import NonMember
 from bft.node.service_watch import STACK_SIGNAL
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
@@ -53,7 +55,7 @@ def run(
     directory: Path, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
 ) -> ExitCode:
     """Run the replica configured in `directory` until SIGTERM or SIGINT; returns the exit code."""
-    logs.protect_standard_error()
+    protect_output()
     # SIGHUP comes when a terminal closes or logs are rotated, and by default ends a process silently.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
@@ -100,6 +102,7 @@ def _start_anew(data: Path, damage: StateDamage) -> BftError:
     _log.error("the state on disk is damaged", damage=str(damage))
     try:
         if report_damage(data, damage):
+            drain_output()
             os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 (this very program)
     except OSError as error:
         return StorageFailure.of_file(data, error)
@@ -127,8 +130,9 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    epochs = known_epochs(config)
     identity = OwnIdentity(config)
+    prepare_volume(config)
+    epochs = known_epochs(config)
     key = identity.key.public.raw
     make_node = partial(new_node, identity=identity)
     handoff: EpochHandoff | None = None
@@ -145,6 +149,8 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
             except NextEpoch as following:
                 epochs, handoff = following.epochs, following.handoff
                 note_lost(config.data, lost=following.amnesiac)
+            except FirstStartOrdered:
+                continue
         else:
             if inherited is not None:
                 await inherited.close()
@@ -167,11 +173,11 @@ async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> 
 
 
 async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
-    """Serve until told to stop.  Raises also NextEpoch."""
+    """Serve until told to stop.  Raises also NextEpoch and FirstStartOrdered."""
     config = node.config
     admin = MonitoringServer(
         config.listen_admin,
-        node.status,
+        node,
         node.network.strangers,
         lambda: node.data.wal.waiting_ns,
         lambda: node.watch.hang,

@@ -220,12 +220,20 @@ def open_backups(
         epochs = backups[-1].epochs
     opened = None if archive is None else Archive.open(archive, epochs)
     last = _last_before(until, opened) if isinstance(until, datetime) else until
-    places = (Path(tempfile.gettempdir()),) if near is None else near.absolute().parents
+    places = [_temporary_directory([*paths, archive])] if near is None else near.absolute().parents
     with scratch_blocks(next(filter(Path.is_dir, places))) as blocks:
         known = opened.epochs if opened else epochs
         yield replay(
             backups, known, blocks, until=last, archive=opened, trust_prepared=trust_prepared, progress=progress
         )
+
+
+def _temporary_directory(inputs: Sequence[Path | None]) -> Path:
+    """TMPDIR, or the directory of the first input on a machine that has none, such as a read-only container."""
+    try:
+        return Path(tempfile.gettempdir())
+    except FileNotFoundError:
+        return next(path for path in inputs if path is not None).absolute().parent
 
 
 def _last_before(time: datetime, archive: Archive | None) -> Seq:

@@ -6,6 +6,7 @@ The files are::
     DIR/cluster.epochs            public; the epoch-change proofs that this machine has seen
     DIR/NAME.card, ca.crt         public; the card that the member began with, and the member's CA for etcd's clients
     DIR/administrator.key         signs the member's cards, proposals and approvals; stays on this machine
+    DIR/kubernetes.toml           exists if the replicas run in pods, or the cluster was restored
     DIR/ca/                       the member's CA with its key; stays on this machine
     DIR/clients/NAME/             client.crt, client.key of one client
     DIR/replica-N/                everything that one replica needs, and nothing more
@@ -18,6 +19,7 @@ from typing import Final
 
 from bft.config import Address, ClusterConfig, load_replica
 from bft.errors import BftError, EnvironmentFailure
+from bft.ops.placement import Placement, refuse_if_in_pods
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_beside
 from bft_crypto.certificates import Certificate, InvalidCertificate
 
@@ -76,8 +78,15 @@ class ClusterDirectory:
         return cls(directory, local_epochs(directory).current)
 
     @property
+    def is_in_pods(self) -> bool:
+        """Whether the replicas that have a directory here run on Kubernetes."""
+        return Placement.load(self.directory).in_pods
+
+    @property
     def local(self) -> list[int]:
-        """The replicas that have a directory here."""
+        """The replicas that run on this machine, if at all."""
+        if self.is_in_pods:
+            return []
         return [number for number, path in enumerate(self._paths()) if path.is_dir()]
 
     @property
@@ -101,6 +110,7 @@ class ClusterDirectory:
 
     def select(self, replica: int | None) -> list[int]:
         """The local replicas that a command is about: `replica`, or all. Raises EnvironmentFailure."""
+        refuse_if_in_pods(self.directory)
         local = self.local
         if replica is None:
             if not local:
@@ -114,7 +124,7 @@ class ClusterDirectory:
 
     def admin_address(self, replica: int) -> Address:
         """The address of a replica's admin port: the listen address of a local replica, otherwise as advertised."""
-        if self.replica(replica).is_dir():
+        if replica in self.local:
             try:
                 return load_replica(self.replica(replica), {}).listen_admin
             except BftError:  # the replica cannot start with such a file, and reports the reason at startup

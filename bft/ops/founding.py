@@ -324,6 +324,8 @@ def newest_versions(service: str) -> Versions:
 def next_step(directory: Path) -> str:
     """The next thing to do with the files that were made."""
     hosts = {entry.peer.host for entry in load_cluster(directory).replicas}
+    if all(host.split(".")[2:3] == ["svc"] for host in hosts):
+        return f"apply what `bft cluster kubernetes` prints, and then run: bft cluster begin {quote(str(directory))}"
     if len(hosts) > 1:
         return "move each replica-N to its machine, and start it there: bft replica run replica-N"
     return f"start it with: bft cluster up {quote(str(directory))}"

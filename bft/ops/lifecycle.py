@@ -14,6 +14,7 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed, ServiceError
 from bft.ops import launcher
 from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replicas_by_key
+from bft.ops.placement import refuse_if_in_pods
 from bft.ops.progress import Report, ignore
 from bft.ops.status.health import Verdict, judge
 from bft.ops.status.observation import Observation, fetch_json, observe
@@ -63,6 +64,7 @@ def bring_up(
     If all replicas of the cluster are started, the cluster must also make progress. `environment` is added to
     the replicas'. Raises ConfigurationError, EnvironmentFailure, Removed, ReplicaStopped, NotReady or ServiceError.
     """
+    refuse_if_in_pods(cluster.directory)
     if replica is None and not cluster.local and _start_joining(cluster, report):
         return None
     replicas = cluster.select(replica)

@@ -158,6 +158,10 @@ class Epochs:
             raise VerificationFailed(f"{store}: {error}") from error
         return first.extended(proofs)
 
+    def had_earlier(self, replica_key: bytes) -> bool:
+        """Whether the replica was part of an epoch before the current one."""
+        return any(replica_key in config.replica_keys for config in self.configs[:-1])
+
     def save(self, store: Path) -> None:
         """Write the proofs to a file, whole and durable or not at all.  Raises OSError."""
         save_whole(store, self.encode())

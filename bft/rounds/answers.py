@@ -14,6 +14,7 @@ from bft.codec import (
     AskEventReceipt,
     AskJournal,
     AskReceipt,
+    Begin,
     Defragment,
     Examine,
     FetchEntries,
@@ -101,7 +102,7 @@ class Answers:
                 subject = connection.remote.subject
                 found = self._process.examine(question, subject.name, subject.member)
                 self._outgoing.answer_at_once(connection, Inspection(nonce, json.dumps(found).encode()))
-            case Defragment() | Resume():
+            case Begin() | Defragment() | Resume():
                 self._operate(connection, question)
             case FetchState() if self._state.reads.may_read_all_state(connection.remote.subject.name):
                 self._outgoing.answer_at_once(connection, self._core.read_state(question, now))
@@ -127,10 +128,14 @@ class Answers:
         else:
             self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_JOURNAL_RIGHT))
 
-    def _operate(self, connection: AccountedConnection, order: Defragment | Resume) -> None:
-        """No member decides for another: a copy takes the disk's space and time, and a released vote is spent."""
+    def _operate(self, connection: AccountedConnection, order: Begin | Defragment | Resume) -> None:
+        """No member decides for another: each order spends the replica's disk, its vote or its first start."""
         if connection.remote.subject.member != self._process.member:
             self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.OTHER_MEMBER))
+            return
+        if isinstance(order, Begin):
+            answer = json.dumps(self._process.begin(order)).encode()
+            self._outgoing.answer_at_once(connection, Inspection(order.nonce, answer))
             return
         if isinstance(order, Resume):
             self._post(ReleaseCheckpoint(order.root))

@@ -37,8 +37,8 @@ class _Client:
 class Connections:
     """The handler of every transport whose greeting succeeded.
 
-    While the replica does not know who is admitted, it serves only the status, and only to administrators that its last
-    state admits.
+    While the replica does not know who is admitted, it serves only the status and BEGIN, and only to administrators
+    that its last state admits.
     """
 
     def __init__(self, own: ReplicaId, limits: Limits, ports: Ports, post: Callable[[Event], None]) -> None:

@@ -8,6 +8,7 @@ from bft.codec import (
     AskEventReceipt,
     AskJournal,
     AskReceipt,
+    Begin,
     Defragment,
     Examine,
     FetchEntries,
@@ -54,6 +55,7 @@ _ADMIN_ONLY: Final[dict[int, str]] = {
     MessageType.DEFRAGMENT: "defragments",
     MessageType.EXAMINE: "examines the execution",
     MessageType.RESUME: "ends a halt",
+    MessageType.BEGIN: "orders a first start",
 }
 _JOURNAL_READS: Final = (MessageType.FETCH_ENTRIES, MessageType.FETCH_RECORDS, MessageType.FETCH_HASHES)
 _JOURNAL: Final = frozenset(
@@ -79,6 +81,7 @@ Question: TypeAlias = (
     | Watch
     | Prove
     | Inspect
+    | Begin
     | Defragment
     | Examine
     | Resume

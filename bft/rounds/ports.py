@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from bft.codec import Examine, FrameMessage
+from bft.codec import Begin, Examine, FrameMessage
 from bft.core.effects import Effect, Record
 from bft.core.events import Event
 from bft.governance.pending_commands import PendingCommand
@@ -187,6 +187,10 @@ class Process(Protocol):
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
         """Ask the new replicas that the roll call lacks, and pass their statements to `Readiness.submit`."""
+        ...
+
+    def begin(self, order: Begin) -> Any:
+        """Handle the order of a first start, and return the answer, fit for JSON."""
         ...
 
     def defragment(self) -> None:

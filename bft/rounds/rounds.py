@@ -35,6 +35,7 @@ from bft.rounds.turns import Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
 SWEEP_NS: Final = 250 * MS  # between two looks at the watches' progress, and at the connections that wait for room
+_NEED_NO_STATE: Final = frozenset({MessageType.INSPECT, MessageType.BEGIN})  # served while admission is unknown
 _PROGRESS: Final = frozenset({fx.Useful, fx.Executed, fx.CatchingUp})  # a peer's frame with such an effect was useful
 
 
@@ -193,7 +194,7 @@ class Rounds:
     def on_frame(self, connection: AccountedConnection, frame: Frame) -> Work:
         """Handle a frame.  The effects are encoded at once, so that the time for an answer counts for the question."""
         is_unknown = not self.connections.knows_admitted and connection.account.replica is None
-        if is_unknown and frame.type != MessageType.INSPECT:
+        if is_unknown and frame.type not in _NEED_NO_STATE:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
             return Work.ASKED
         opened = self.gate.open(connection, frame)

@@ -1,12 +1,9 @@
 """A replica's data directory: locked by one process, recovered at each start.
 
-A replica without a WAL either never ran or has lost its signed statements.  Only a replica that never ran may vote at
-once.  The marker `first-start` tells the cases apart.  The marker stands beside `replica.toml`, so that a disk may be
-mounted over the data directory: `bft cluster init` makes the marker, and the first start renames the marker before the
-replica signs anything.  The new name stays, so that a second copy of init's files is no first start.
+A replica without a WAL either never ran or has lost its signed statements; `first_start` tells the cases apart.
 
-A replica that has neither marker nor WAL starts as an amnesiac (docs/consensus.md, Restart).  The file LOST in the data
-directory says so, durably and before any other write, until a record in the WAL does.
+A replica that has neither a WAL nor a first start is an amnesiac (docs/consensus.md, Restart).  The file LOST in the
+data directory says so, durably and before any other write, until a record in the WAL does.
 """
 
 import asyncio
@@ -28,7 +25,8 @@ from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
 from bft.journal.kept import HEADROOM_FILES
 from bft.protocol.messages import Seq
 from bft.storage.disk_space import DiskSpace
-from bft.storage.files import remove, rename, sync_directory, touch
+from bft.storage.files import remove, touch
+from bft.storage.first_start import Marker, Volume
 from bft.storage.journal import JournalWriter, give_way
 from bft.storage.records import (
     WalEntry,
@@ -63,19 +61,11 @@ def _ignore(written: "asyncio.Future[None]") -> None:
     written.exception()
 
 
-def _is_first_start(marker: Path) -> bool:
-    return marker.exists() and not _consumed(marker).exists()
-
-
-def _consume(marker: Path) -> None:
-    """Durable on return."""
-    if marker.exists():
-        rename(marker, _consumed(marker))
-        sync_directory(marker.parent)
-
-
-def _consumed(marker: Path) -> Path:
-    return marker.with_name(f"{marker.name}.done")
+def _end_first_start(marker: Marker, volume: Volume) -> None:
+    """From now on a missing WAL is a lost WAL."""
+    if volume.is_begun:
+        volume.mark_used()
+    marker.spend()
 
 
 def note_lost(path: Path, *, lost: bool) -> None:
@@ -193,7 +183,7 @@ class DataDirectory:
         """
         lock = DirectoryLock.acquire(path)
         try:
-            return cls._open(lock, path, marker, identity, durability, limits)
+            return cls._open(lock, path, Marker(marker), identity, durability, limits)
         except OSError as error:
             lock.release()
             raise StorageFailure.of_file(path, error) from error
@@ -206,12 +196,16 @@ class DataDirectory:
         cls,
         lock: DirectoryLock,
         path: Path,
-        marker: Path,
+        marker: Marker,
         identity: Identity,
         durability: Durability,
         limits: Limits,
     ) -> "tuple[DataDirectory, Recovered]":
-        lost = not (FileWal.exists(path) or _is_first_start(marker))
+        volume = Volume(path)
+        if volume.is_begun:
+            volume.discard_wal()
+            remove(path / LOST)
+        lost = not (FileWal.exists(path) or marker.is_unused or volume.is_begun)
         if lost:
             touch(path / LOST)
         if durability is Durability.MEMORY:
@@ -220,7 +214,7 @@ class DataDirectory:
                     f'{path}: holds a WAL, which durability = "memory" would ignore, and with it the votes that were '
                     'cast; set durability to "fsync" or "os"'
                 )
-            _consume(marker)
+            _end_first_start(marker, volume)
             return cls(path, lock, MemoryWal(), None), Recovered((), 0, None, lost)
         disk_space = DiskSpace(path)
         give_way(path, lambda: _has_room_to_start(disk_space))
@@ -235,7 +229,7 @@ class DataDirectory:
         if entries is None:
             wal.append((epoch_begins(begins_after),)).add_done_callback(_ignore)  # precedes all statements
             entries = ()
-        _consume(marker)
+        _end_first_start(marker, volume)
         if (damage := salvage_if_reported(path)) is not None:
             _log.warning("the state's sound blocks were copied to a new file", damage=damage)
         snapshots = SnapshotStore(path, identity, limits, sync=sync)

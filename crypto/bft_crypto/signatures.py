@@ -21,6 +21,7 @@ _EPOCH_MAX = 2**64 - 1
 class MemberStatement(IntEnum):
     """The kinds under which a member signs outside the protocol; no message has the same kind."""
 
+    FIRST_START = 251  # by the administrator's key: a replica on this volume has never signed anything
     POSSESSION = 252  # by a replica's key: the member holds the key
     CARD = 253  # by the administrator's key
     APPROVAL = 254  # by the administrator's key: of the digest of a proposal, or of a withdrawal

@@ -1,93 +1,141 @@
-# Alerts for problems that need an operator.  `bft doctor DIR` then says more.
+# Alerts for problems that need an operator.  `bft doctor DIR` then says more.  docs/reference/metrics.md, Alerts
 #
-# Up to f replicas may report anything, so an alert about the cluster needs f+1 replicas that report the same;
-# floor((count(up{job="bft"}) - 1) / 3) is f.
+# Scrape each cluster as one job, named `bft` or `bft/NAME`.  The job may cover all replicas, or only your own.
+#
+# Up to f replicas may report anything, including extra series and labels.  So an alert about the cluster counts each
+# instance once, with `group by (job, instance)`, and requires `job:bft_reports_needed` instances that agree.  The
+# matcher instance="" keeps out a series of that name that a replica has exported itself.
 #
 # `increase` needs two samples, and Prometheus takes one a minute unless told otherwise: so no range is shorter than [2m].
 groups:
   - name: bft
     rules:
-      - alert: BftNoProgress
+      # f + 1, from the number of replicas that the replicas export; if fewer report, all of them.
+      - record: job:bft_reports_needed
         expr: >
-          sum(bft_queue{queue="pending"} > bool 0) > floor((count(up{job="bft"}) - 1) / 3)
-          and sum(increase(bft_executed_batches_total[2m]) > bool 0) <= floor((count(up{job="bft"}) - 1) / 3)
+          floor((quantile by (job) (0.5, max by (job, instance) (bft_replicas)) - 1) / 3) + 1
+          <= count by (job) (group by (job, instance) (bft_replicas))
+          or count by (job) (group by (job, instance) (bft_replicas))
+
+      # --- the cluster
+      - alert: BftNoQuorum
+        expr: >
+          count by (job) (group by (job, instance) (bft_voting_replicas < bft_quorum))
+          >= on (job) job:bft_reports_needed{instance=""}
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Requests wait and nothing is executed.
+          summary: "The replicas that report for {{ $labels.job }} hear no quorum: the cluster has stopped, or they are cut off from it."
+      - alert: BftNoReplicaAnswers
+        expr: max by (job) (up{job=~"bft|bft/.+"}) == 0 or absent(up{job=~"bft|bft/.+"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: None of the replicas that Prometheus scrapes answers, so the cluster may have stopped.
+      - alert: BftNoProgress
+        expr: >
+          count by (job) (group by (job, instance) (
+            bft_queue{queue="pending"} > 0
+            and on (job, instance) changes(bft_last_executed[2m]) == 0
+            and on (job, instance) bft_transferring == 0
+          )) >= on (job) job:bft_reports_needed{instance=""}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Requests wait in {{ $labels.job }}, and nothing is executed."
       - alert: BftNoFaultTolerance
-        expr: (sum(bft_active) or vector(0)) <= count(up{job="bft"}) - floor((count(up{job="bft"}) - 1) / 3)
+        expr: >
+          count by (job) (group by (job, instance) (bft_voting_replicas == bft_quorum < bft_replicas))
+          >= on (job) job:bft_reports_needed{instance=""}
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Too few replicas vote to tolerate a further fault. The cluster works, but the next fault stops it.
+          summary: "Only a quorum of {{ $labels.job }} votes, so the next fault stops the cluster."
       - alert: BftReplicaProvenFaulty
-        expr: sum(bft_evidence > bool 0) > floor((count(up{job="bft"}) - 1) / 3)
+        expr: >
+          count by (job) (group by (job, instance) (bft_evidence > 0))
+          >= on (job) job:bft_reports_needed{instance=""}
         labels: {severity: critical}
         annotations:
-          summary: A replica signed two statements that contradict each other; `bft evidence list` names it.
-      # The inner `max` counts a replica once, however many series the replica sends.  The second half holds when the
-      # replicas name different tenants.  `for` exceeds the range, so that a single view change raises no alert.
+          summary: "A replica of {{ $labels.job }} signed two statements that contradict each other; `bft evidence list` names it."
+      # The second half holds when the replicas name different tenants.  `for` exceeds the range, so that a single view
+      # change raises no alert.
       - alert: BftRequestsWaitTooLong
         expr: >
-          count by (tenant) (max by (tenant, instance) (max_over_time(bft_overdue_wait_seconds[2m])))
-          > scalar(floor((count(up{job="bft"}) - 1) / 3))
-          or on () count(max by (instance) (max_over_time(bft_overdue_wait_seconds[2m])))
-          > floor((count(up{job="bft"}) - 1) / 3)
+          count by (job, tenant) (group by (job, instance, tenant) (max_over_time(bft_overdue_wait_seconds[2m])))
+          >= on (job) group_left job:bft_reports_needed{instance=""}
+          or on (job) count by (job) (group by (job, instance) (max_over_time(bft_overdue_wait_seconds[2m])))
+          >= on (job) job:bft_reports_needed{instance=""}
         for: 3m
         labels: {severity: warning}
         annotations:
           summary: >-
             Requests of {{ or $labels.tenant "several tenants" }} wait longer than the request timeout. If the cluster makes progress,
             either the tenant queues much expensive work, or the primary is slow or faulty.
+      - alert: BftFrequentViewChanges
+        expr: >
+          count by (job) (group by (job, instance) (increase(bft_view_changes_total[15m]) > 5))
+          >= on (job) job:bft_reports_needed{instance=""}
+        labels: {severity: warning}
+        annotations:
+          summary: "View changes are frequent in {{ $labels.job }}; replicas are slow, cut off or faulty."
       - alert: BftStoreNearlyFull
-        expr: sum(bft_store_bytes / bft_store_bytes_max > bool 0.9) > floor((count(up{job="bft"}) - 1) / 3)
+        expr: >
+          count by (job) (group by (job, instance) (bft_store_bytes / bft_store_bytes_max > 0.9))
+          >= on (job) job:bft_reports_needed{instance=""}
         labels: {severity: warning}
         annotations:
           summary: The store is nearly full, and a full store takes no new data. Delete something, or raise its limit with `bft policy apply`.
       - alert: BftQuotaNearlyExhausted
-        expr: sum by (scope, unit) (bft_quota_used / bft_quota_max > bool 0.9) > scalar(floor((count(up{job="bft"}) - 1) / 3))
+        expr: >
+          count by (job, scope, unit) (group by (job, instance, scope, unit) (bft_quota_used / bft_quota_max > 0.9))
+          >= on (job) group_left job:bft_reports_needed{instance=""}
         labels: {severity: warning}
         annotations:
           summary: "The quota of {{ $labels.unit }} of {{ $labels.scope }} is nearly used up. Delete something there, or raise the quota with `bft policy apply`."
+      # By the word of the replicas, or of `bft ca show --metrics` under any other job.
       - alert: BftCertificateExpiresSoon
-        # By the word of f + 1 replicas, or of `bft ca show --metrics` under any other job.
         expr: >
-          count by (holder) (bft_certificate_expiry_timestamp_seconds{job="bft"} - time() < 30 * 86400)
-          > scalar(floor((count(up{job="bft"}) - 1) / 3))
-          or count by (holder) (bft_certificate_expiry_timestamp_seconds{job!="bft"} - time() < 30 * 86400)
+          count by (job, holder) (group by (job, instance, holder) (bft_certificate_expiry_timestamp_seconds - time() < 30 * 86400))
+          >= on (job) group_left job:bft_reports_needed{instance=""}
+          or count by (job, holder) (bft_certificate_expiry_timestamp_seconds{job!~"bft|bft/.+"} - time() < 30 * 86400)
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.holder }} expires within 30 days; `bft doctor` says how to renew it."
       - alert: BftServiceFails
         expr: >
-          sum by (occasion) (increase(bft_service_failures_total[30m]) > bool 0)
-          > scalar(floor((count(up{job="bft"}) - 1) / 3))
+          count by (job, occasion) (group by (job, instance, occasion) (increase(bft_service_failures_total[30m]) > 0))
+          >= on (job) group_left job:bft_reports_needed{instance=""}
         labels: {severity: warning}
         annotations:
           summary: "The service's code raises an exception in a {{ $labels.occasion }}; `bft doctor` names the line."
+
+      # --- a single replica, by its own word
       - alert: BftReplicaDown
-        expr: up{job="bft"} == 0
+        expr: up{job=~"bft|bft/.+"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer: one of the f replicas that may fail."
-      - alert: BftReplicaNotVoting
-        expr: bft_active == 0
+          summary: "{{ $labels.instance }} does not answer."
+      - alert: BftReplicaNotReady
+        expr: bft_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs, but does not vote: the replica is recovering, or a view change does not end."
+          summary: "{{ $labels.instance }} runs, but does not vote, lags behind, or hears no quorum; its /readyz says which."
+      - alert: BftImageNotRolledOut
+        expr: bft_image_outdated == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not run the image that was applied; `bft cluster restart` rolls it out."
+      # A scrape may take 10 s, and replicas refuse a proposal whose time is 30 s away.
       - alert: BftClockSkew
-        expr: increase(bft_rejections_total{reason="proposal time outside the bound of the local clock"}[5m]) > 0
+        expr: abs(bft_time_seconds - timestamp(bft_time_seconds)) > 12
+        for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} or of the primary is wrong."
-      - alert: BftFrequentViewChanges
-        expr: sum(increase(bft_view_changes_total[15m]) > bool 5) > floor((count(up{job="bft"}) - 1) / 3)
-        labels: {severity: warning}
-        annotations:
-          summary: View changes are frequent; replicas are slow, cut off or faulty.
+          summary: "The clocks of {{ $labels.instance }} and of Prometheus differ by more than 12 s."
       - alert: BftDiskSpaceLow
         expr: bft_disk_space_low == 1
         labels: {severity: critical}
@@ -99,8 +147,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day."
+      - alert: BftJournalCutShort
+        expr: bft_journal_cut_short == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps less of the journal than journal_size allows ({{ $labels.cause }}); `bft doctor` says more."
+
+      # --- archives
       - alert: BftArchiveFallsBehind
-        expr: bft_journal_archive_lag_bytes > ignoring(archive) group_left bft_journal_bytes_allowed / 2
+        expr: >
+          bft_journal_archive_lag_bytes
+          > on (job, instance) group_left max by (job, instance) (bft_journal_bytes_allowed) / 2
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -110,9 +168,3 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archive at {{ $labels.instance }} has not been synced for two hours; the log of `bft journal sync` says why."
-      - alert: BftJournalCutShort
-        expr: bft_journal_cut_short == 1
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} keeps less of the journal than journal_size allows ({{ $labels.cause }}); `bft doctor` says more."

@@ -70,7 +70,14 @@ ELSEWHERE: Final = (
     *("kv", "query", "subscribe", "etcd", "http", "bench run", "member rotate"),
     *("cluster dashboard", "cluster up", "cluster restart"),
 )
-WITH_A_REPLICA: Final = ("cluster down", "cluster logs", "replica repair", "replica accept-results")
+WITH_A_REPLICA: Final = (
+    "cluster down",
+    "cluster logs",
+    "cluster begin",
+    "replica ready",
+    "replica repair",
+    "replica accept-results",
+)
 ASK_NO_REPLICA: Final = (
     *("cluster init", "cluster found", "cluster kubernetes", "member init", "member join", "member passphrase"),
     *("ca issue", "ca renew", "ca gateway", "evidence audit", "evidence verify", "receipt page", "replica run"),
@@ -157,6 +164,7 @@ def test_the_machine_that_missed_the_changes_restarts_stops_and_examines_its_rep
     machine.bft("replica", "accept-results", machine.replica(1))
     machine.up()
     wait_until(lambda: scene.present.status()["tolerates"] == 1)
+    assert machine.bft("cluster", "begin", machine.directory).endswith("your replicas are ready\n")
 
 
 @pytest.mark.parametrize("change", range(3), ids=["add", "replace", "remove"])

@@ -207,6 +207,7 @@ def _wire(h: History) -> Named:
         codec.AskReceipt(9, 70, bytes(range(32))),
         codec.AskEventReceipt(9, 70, b"topic"),
         codec.ReceiptAnswer(9, 0, b"receipt"),
+        codec.Begin(9, 5, bytes(range(32)), bytes(range(64)), 0, b"state"),
         codec.Inspect(9),
         codec.Defragment(9),
         codec.AskReady(b"record", "1.2"),

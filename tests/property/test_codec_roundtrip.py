@@ -14,6 +14,7 @@ from bft.codec import (
     AskJournal,
     AskReady,
     AskReceipt,
+    Begin,
     Defragment,
     Entries,
     EpochProofs,
@@ -225,6 +226,9 @@ FRAMES = {
     "receipt": st.builds(ReceiptAnswer, numbers, numbers, st.binary(max_size=300)),
     "proof": st.builds(ProofAnswer, numbers, st.binary(max_size=300)),
     "inspect": st.builds(Inspect, numbers),
+    "begin": st.builds(
+        Begin, numbers, numbers, digests, st.binary(min_size=64, max_size=64), numbers, st.binary(max_size=99)
+    ),
     "defragment": st.builds(Defragment, numbers),
     "journal-signature": st.builds(JournalSignature, numbers, digests, st.binary(min_size=64, max_size=64)),
     "ask-journal": st.builds(AskJournal, numbers),

@@ -28,7 +28,7 @@ _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m", "slow")
 # Other steps do what the slow tests of these files do, and CI runs test_install.py.
 ELSEWHERE: Final = [
     f"tests/e2e/test_{name}.py"
-    for name in ("attacks", "control_plane", "crash", "install", "old_release", "soak", "witness")
+    for name in ("attacks", "control_plane", "crash", "install", "kubelet", "old_release", "soak", "witness")
 ]
 
 
@@ -78,6 +78,11 @@ def _worst_ratio(logs: list[str]) -> str:
     return "".join(re.findall(r"^the worst request .*", "".join(logs), re.MULTILINE))
 
 
+def _longest_wait(logs: list[str]) -> str:
+    waits_s = [float(wait) for wait in re.findall(r" \d+ +([\d.]+) s$", "".join(logs), re.MULTILINE)]
+    return f"{len(waits_s)} steps; the longest write took {max(waits_s, default=0):.1f} s"
+
+
 def _runs(logs: list[str]) -> str:
     counts = [int(count) for log in logs for count in re.findall(r"^(\d+) runs in ", log, re.MULTILINE)]
     return f"{sum(counts):,} runs"
@@ -105,6 +110,7 @@ def steps(jobs: int, seeds: int, slow: list[str]) -> list[Step]:
         Step("coverage", "branch coverage of that run", 15 * _MINUTE, other, _coverage),
         Step("lowest", "`make test` with the lowest versions", 15 * _MINUTE, [_make("test-lowest")], tally),
         Step("kubernetes", "Kubernetes", 15 * _MINUTE, [_make("kubernetes")], tally),
+        Step("kubelet", "the manual under a kubelet", 40 * _MINUTE, [_make("kubelet")], _longest_wait),
         Step("witness", "a real witness", 15 * _MINUTE, [_make("witness")], tally),
         Step("prices", "the search for underpriced requests", 15 * _MINUTE, [_make("prices")], _worst_ratio),
         Step("crash", "kills at random moments", 15 * _MINUTE, [_make("crash")], tally),

@@ -75,7 +75,7 @@ def invocations(program: str, line: str) -> Iterator[list[str]]:
     """The arguments of the program, wherever the line has the program in the place of a command."""
     before = r"(?:^|[$#;|&(`]|: |  |\b(?:do|then|exec|sudo)\b|\b[A-Z_]+=(?:'[^']*'|\S+) |bin/)\s*"
     for arguments in re.findall(rf"{before}{program} (?=((?:'[^']*'|\"[^\"]*\"|(?!  )[^#;|&>)`'\"])*))", line):
-        yield [word for word in shlex.split(arguments) if word != "..."]
+        yield [word for word in shlex.split(arguments) if word not in ("...", "${options[@]}")]
 
 
 @pytest.fixture

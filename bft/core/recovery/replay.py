@@ -32,7 +32,9 @@ class Replay:
         checkpoints: Checkpoints,
         view_changes: ViewChanges,
         amnesia: AmnesiaGuard,
+        has_state: bool = True,
     ) -> None:
+        self._has_state = has_state
         self._context = context
         self._held = held
         self._ordering = ordering
@@ -124,7 +126,10 @@ class Replay:
 
     def _execute(self) -> None:
         execution = self._execution
-        while execution.can_continue and (following := self._committed.pop(execution.last_executed + 1, None)):
+        while self._has_state and execution.can_continue:
+            following = self._committed.pop(execution.last_executed + 1, None)
+            if following is None:
+                break
             execution.execute(following)
             seq = execution.last_executed
             if seq % self._context.parameters.checkpoint_interval == 0:

@@ -532,6 +532,10 @@ class Repair:
         self.must_stop = stable == 0 or (self.last is not None and stable - self.last <= self._soon)
         return not self.must_stop
 
+    def await_checkpoint(self) -> None:
+        """The replica lacks the state that a restored cluster began with.  Its peers can serve only a later one."""
+        self.under_way = True
+
     def done(self, seq: Seq) -> None:
         """The replica has adopted the state of certified checkpoint ``seq``."""
         self.under_way = False

@@ -4,12 +4,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from bft.client import connect
-from bft.config import load_cluster
+from bft.config import Address, load_cluster
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.etcd.gateway import Gateway
 from bft.gateways.etcd.maintenance import MaintenanceService
 from bft.gateways.etcd.multiplexer import listening
 from bft.gateways.etcd.routes import routes_of
+from bft.gateways.probes import serving_probes
 from bft.gateways.process import begin
 
 
@@ -22,6 +23,7 @@ async def run(
     url: str,
     members: Sequence[str],
     ready: Callable[[], object],
+    admin_address: Address | None = None,
 ) -> None:
     """Serve etcd's clients at `address` until SIGINT or SIGTERM; `ready` is called when clients may connect.
 
@@ -33,6 +35,9 @@ async def run(
         stop = begin(cluster, credentials)
         gateway = Gateway(cluster, name=name, address=url)
         maintenance = MaintenanceService(gateway, members)
-        async with listening(routes_of(gateway, maintenance), maintenance, address, credentials):
+        async with (
+            listening(routes_of(gateway, maintenance), maintenance, address, credentials),
+            serving_probes(admin_address, cluster),
+        ):
             ready()
             await stop.wait()

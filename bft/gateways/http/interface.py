@@ -31,13 +31,13 @@ from bft.gateways.http.users import Login, TokenVerifier, unauthenticated
 from bft.gateways.http1 import write_in_slices
 from bft.gateways.limits import Exhausted, Limited, current
 from bft.gateways.listener import GatewayListener
+from bft.gateways.probes import why_not_ready
 from bft.gateways.process import GRACE_S, POSITIONS_S
 from bft.ops.escaping import field
 from bft.ops.interface import Interface, interface_of, parse_json
 from bft.rules.limits import TOPIC_BYTES_MAX
 from bft.rules.refusals import DENIED
 from bft.service.canonical import loads
-from bft.service.declarations import DECLARATIONS
 from bft.service.events import ServiceEvent
 from bft.service.keys import unescaped
 from bft.service.loader import KEY_VALUE
@@ -50,7 +50,6 @@ BODY_S: Final = 30.0  # for a caller to send the operation
 OPENING_S: Final = 1.0  # a subscription without events waits so long for a refusal, which then has a status
 HEARTBEAT_S: Final = 15.0
 LAST_EVENT_S: Final = 1.0  # for a subscriber to take the error that ends the subscription
-_READY_S: Final = 3.0
 _TOLD_S: Final = 0.05  # until a gateway that stops looks again whether the subscribers know their positions
 _OFFSET_MAX: Final = (1 << 64) - 1
 _STOPS: Final = "the gateway stops"
@@ -175,12 +174,8 @@ class HttpInterface:
         return web.Response(text="ok\n")
 
     async def _readyz(self, _: web.Request) -> web.Response:
-        """A fast read, which adds nothing to the journal.  A refusal is an answer too."""
-        try:
-            with suppress(ApplicationError):
-                await self._client.query(DECLARATIONS, timeout=_READY_S)
-        except BftError as error:
-            raise unavailable(f"the cluster does not answer: {error}") from error
+        if reason := await why_not_ready(self._client):
+            raise unavailable(reason)
         return web.Response(text="ok\n")
 
     async def _next_offset(self) -> int:

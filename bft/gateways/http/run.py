@@ -12,6 +12,7 @@ from aiohttp.http import HttpProcessingError
 
 from bft.client import Client, ClientSettings, connect
 from bft.client.identity import identity_directory, load_identity
+from bft.config import Address
 from bft.gateways.credentials import GatewayCredentials
 from bft.gateways.http.browsers import Browsers
 from bft.gateways.http.interface import LIMITS, HttpInterface
@@ -19,6 +20,7 @@ from bft.gateways.http.tickets import Tickets
 from bft.gateways.http.users import Provider, TokenVerifier
 from bft.gateways.http1 import SERVER_OPTIONS
 from bft.gateways.listener import GatewayListener
+from bft.gateways.probes import serving_probes
 from bft.gateways.process import GRACE_S, begin
 
 SERVING: Final = ClientSettings(watches_max=128)  # so that subscriptions leave room for other requests
@@ -36,6 +38,7 @@ async def run(
     timeout: float,
     credentials: GatewayCredentials | None,
     ready: Callable[[], object],
+    admin_address: Address | None = None,
     provider: Provider | None = None,
     origins: Sequence[str] = (),
 ) -> None:
@@ -46,8 +49,10 @@ async def run(
     async with connect(directory, identity=identity, timeout=timeout, settings=SERVING) as client:
         stop = begin(client, credentials)
         key = load_identity(identity_directory(directory, identity)).key
-        async with listening(
-            client, GatewayListener(address, credentials), secret=key.to_pem(), provider=provider, origins=origins
+        listener = GatewayListener(address, credentials)
+        async with (
+            listening(client, listener, secret=key.to_pem(), provider=provider, origins=origins),
+            serving_probes(admin_address, client),
         ):
             ready()
             await stop.wait()

@@ -12,8 +12,14 @@ from bft.core.effects import Rejection
 _GAUGES: Final = {
     "view": "Current view",
     "primary": "Primary of the current view",
+    "transferring": "1 while the replica fetches the state",
     "last_executed": "Last executed sequence number",
     "clients": "Open client connections",
+}
+_OF_REPLICAS: Final = {
+    "replicas": ("n", "Number of replicas in the cluster"),
+    "quorum": ("quorum", "Number of replicas that have to vote"),
+    "voting_replicas": ("voting", "Replicas that this one hears voting in one view, including itself"),
 }
 _COUNTERS: Final = {
     "executed_operations": "Operations executed for the first time",
@@ -85,10 +91,24 @@ class StatusCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """One metric for each number of the status."""
+        status = self._status
+        yield GaugeMetricFamily("bft_uptime_seconds", "Time since the start", value=status["uptime_s"])
+        yield GaugeMetricFamily(
+            "bft_ready", "1 if the replica votes, has caught up and hears a quorum", value=int(not status["not_ready"])
+        )
+        if "view" in status:  # otherwise the replica waits to be added, or was removed
+            yield from self._of_member()
+
+    def _of_member(self) -> Iterator[Metric]:
         status = self._status | {"rejections": _NO_REJECTIONS | self._status["rejections"]}
         for name, text in _GAUGES.items():
             yield GaugeMetricFamily(f"bft_{name}", text, value=status[name])
-        yield GaugeMetricFamily("bft_uptime_seconds", "Time since the start", value=status["uptime_s"])
+        for name, (part, text) in _OF_REPLICAS.items():
+            yield GaugeMetricFamily(f"bft_{name}", text, value=status["replicas"][part])
+        yield GaugeMetricFamily("bft_time_seconds", "The replica's wall clock, since 1970", value=status["time"])
+        image = status["image"]
+        is_outdated = image is not None and image["running"] != image["wanted"]
+        yield GaugeMetricFamily("bft_image_outdated", "1 if another image was applied", value=int(is_outdated))
         active = status["active"] and not status["recovery_state"]
         yield GaugeMetricFamily(
             "bft_active", "1 if the replica votes, 0 in a view change and while it is recovering", value=int(active)

@@ -17,8 +17,10 @@ from bft.config.runtime import Runtime
 from bft.config.status import (
     CERTIFICATES_MAX,
     DECLARED_MAX,
+    DISK_HANGS_MS,
     THROTTLED_MAX,
     CertificateEnd,
+    ImageStatus,
     JournalExtent,
     JournalRisks,
     OpenProposal,
@@ -33,6 +35,7 @@ from bft.execution.executor import BatchExecutor
 from bft.journal.segments import NotKept
 from bft.net.network import Network
 from bft.node.disk_keeper import DiskKeeper
+from bft.node.first_start import FirstStart
 from bft.node.monitoring.observations import Observations
 from bft.node.release_keeper import ReleaseKeeper
 from bft.node.scrub import Scrubber
@@ -47,6 +50,7 @@ from bft.service import Service
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
+_RECONNECT_GRACE_NS: Final = 40 * SECOND  # the name server of Kubernetes usually caches an address for 30 s
 _WAITS_MAX: Final = 16  # tenants; so many that ten tenants with long queues do not hide another tenant
 
 
@@ -63,6 +67,17 @@ def first_to_expire(clients: Iterable[Remote]) -> list[CertificateEnd]:
         if len(ends := of_members[client.subject.member]) < CERTIFICATES_MAX:
             ends.setdefault(client.subject.name, max(0, client.not_after // SECOND))
     return [{"name": name, "not_after": end} for ends in of_members.values() for name, end in ends.items()]
+
+
+def image_status(config: ReplicaConfig) -> ImageStatus | None:
+    """The container image that the replica runs and the one that it should run; None if either is unknown."""
+    if not config.image:
+        return None
+    try:
+        wanted = config.wanted_image.read_text(errors="replace").strip()
+    except OSError:
+        return None
+    return {"running": config.image, "wanted": wanted}
 
 
 def _account(account: Account) -> dict[str, int]:
@@ -89,6 +104,7 @@ class StatusReport:
     authenticator: Authenticator
     observations: Observations
     watch: ServiceWatch
+    first_start: FirstStart
     started_ns: int = field(default_factory=time.monotonic_ns)
 
     def _software(self) -> Software | None:
@@ -126,7 +142,7 @@ class StatusReport:
         }
 
     def document(self) -> StatusDocument:
-        """The status as JSON: numbers, texts, lists and objects."""
+        """The status as JSON: numbers, texts, lists and objects.  The caller adds `state_root`, which is costly."""
         core, counters, config = self.core, self.observations.counters, self.config
         state, log, rounds, network = self.executor.state, self.data.wal, self.rounds, self.network
         gate, connections = rounds.gate, rounds.connections
@@ -151,11 +167,14 @@ class StatusReport:
             "view": core.view,
             "primary": core.primary,
             "active": core.active,
+            "not_ready": self.why_not_ready(),
+            "replicas": {"n": core.n, "quorum": core.quorums.quorum, "voting": core.count_voters(time.monotonic_ns())},
+            "blank_volume": self.first_start.blank_id,
+            "image": image_status(config),
             "last_executed": core.last_executed,
             "stable_checkpoint": {"seq": core.stable.seq, "root": core.stable.root.hex()},
             "snapshot_seq": rounds.saves.durable,
             "scrubs": self.scrubber.passes,
-            "state_root": core.state_root.hex(),
             "store": {"bytes": state.reads.store_bytes, "bytes_max": state.in_force.policy.store_bytes_max},
             "quotas": self._quotas(),
             "proposals": self._proposals(),
@@ -222,6 +241,24 @@ class StatusReport:
             "journal_risks": self._journal_risks(),
             "history": list(self.observations.history.samples),
         }
+
+    def why_not_ready(self) -> str:
+        """Empty if the replica votes, has caught up and hears a quorum; otherwise the reason."""
+        if self.data.wal.waiting_ns >= DISK_HANGS_MS * MS:
+            return "it is waiting for its disk"
+        now_ns = time.monotonic_ns()
+        return self.core.why_not_ready(now_ns) or self._awaited_peer(now_ns)
+
+    def _awaited_peer(self, now_ns: int) -> str:
+        """A peer that is up may need a while to find a restarted replica, until its cached address has expired.
+
+        Meanwhile the cluster could not do without a third replica.  A faulty peer gains no more than the grace period.
+        """
+        connections = self.rounds.connections
+        one_way = sorted(connections.outbound.keys() - connections.inbound.keys())
+        if one_way and now_ns < self.started_ns + _RECONNECT_GRACE_NS:
+            return f"replica {one_way[0]} is running, and has not connected back yet"
+        return ""
 
     def standing(self) -> Standing:
         """The epoch, the view, the disconnected peers and the accused replicas, for a sample of the history."""

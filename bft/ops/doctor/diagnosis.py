@@ -20,7 +20,7 @@ from bft.ops.doctor.expiry import expiring
 from bft.ops.doctor.stopped_replicas import HANGS, explain_silence
 from bft.ops.governance.upgrade import NotYet, next_versions, older_bft_advice
 from bft.ops.journal.reach import journal_notes, lagging_archives
-from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge, stuck
+from bft.ops.status.health import ASK_DOCTOR, STATES_DIFFER, Verdict, is_stalled, judge_with_markers, stuck
 from bft.ops.status.observation import Observation, administrator_of, check_certificate, observe
 from bft.ops.status.releases import approved_releases
 from bft_crypto.ca import REVOCATIONS_FILE, read_public
@@ -35,7 +35,7 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     time.sleep(1.0)
     observations = observe(cluster)
     quorums = Quorums.of(len(cluster.config.replicas))
-    verdict = judge(observations, cluster.config.parameters)
+    verdict = judge_with_markers(cluster, observations)
     if verdict.progress and is_stalled(earlier, observations, quorums):
         summary = "makes no progress now: requests wait, and none was executed within a second"
         verdict = replace(verdict, progress=False, tolerates=0, summary=summary)

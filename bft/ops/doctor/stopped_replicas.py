@@ -20,13 +20,23 @@ from bft.storage.snapshot import DAMAGE_REPORT
 HANGS: Final = "hangs in the service"
 _FRAME: Final = re.compile(r'^  File "(.*)", line (\d+) in ')  # as faulthandler writes it, the innermost first
 _RESTART_SUFFICES: Final = "no start repeats a query, so `bft cluster restart --together` helps until it is asked again"
+_POD_SILENT: Final = (
+    "your replicas run on Kubernetes: `kubectl get pods` shows whether they are ready; if they are, they cannot be "
+    "reached from here, for example because a `kubectl port-forward` has ended"
+)
+_NEVER_RAN_HERE: Final = (
+    "has never run from this directory: check its machine or its pod, and the connection to it; a second process with "
+    "its key would be a faulty replica"
+)
 _STACK_LINES: Final = 110
 _LOOK_S: Final = 0.3
 
 
 def explain_silence(cluster: ClusterDirectory, replicas: list[int]) -> list[str]:
     """A finding for each of these replicas that has its directory here, with a remedy that can help."""
-    local = {replica: _data_of(cluster.replica(replica)) for replica in replicas if cluster.replica(replica).is_dir()}
+    if cluster.is_in_pods:
+        return [_POD_SILENT] if any(cluster.replica(replica).is_dir() for replica in replicas) else []
+    local = {replica: _data_of(cluster.replica(replica)) for replica in replicas if replica in cluster.local}
     activities = {replica: last_activity(data) for replica, data in local.items()}
     return [
         f"replica {replica} {_explained(cluster, replica, data, activities[replica], list(activities.values()))}"
@@ -58,6 +68,9 @@ def _explained(
         return f"runs{logged}"
     if any(line.startswith("error: ") for line in lines):
         return f"does not run{logged}"
+    has_run_here = (directory / launcher.LOG_FILE).exists() or any(data.glob("base-*"))
+    if not has_run_here and len({entry.peer.host for entry in cluster.config.replicas}) > 1:
+        return _NEVER_RAN_HERE
     if last is None:  # killed, or the machine was off
         return f"does not run: {start}{logged}"
     where = _place_in(launcher.tail(data / DAMAGE_REPORT, 20 * _STACK_LINES), after="Current thread")

@@ -28,6 +28,18 @@ _ROLL_CALL_S: Final = 10.0  # then a command says for which replicas the change 
 _SHARED_NS_MIN: Final = 86_400 * 10**9
 
 
+def administrator_key(directory: Path, member: Member) -> SigningKey:
+    """The key in the member's directory that the cluster knows as the administrator's.  Raises BftError."""
+    paths = [directory / name for name in (ADMINISTRATOR_KEY, NEXT_ADMINISTRATOR_KEY)]
+    keys = [open_key(path) for path in paths if path.exists()]
+    if not keys:
+        raise EnvironmentFailure(f"{paths[0]}: no such file; do this where the administrator's key is kept")
+    for key in keys:
+        if key.public.raw == member.administrator:
+            return key
+    raise ConfigurationError(f"{paths[0]} is not the key that {member.name} has in this cluster now")
+
+
 class Administrator:
     """Acts for a member: a session with an admin certificate, and the key that signs.  Raises BftError."""
 
@@ -68,14 +80,7 @@ class Administrator:
     @property
     def key(self) -> SigningKey:
         """The administrator's key that the member has in the present epoch."""
-        paths = [self.directory / name for name in (ADMINISTRATOR_KEY, NEXT_ADMINISTRATOR_KEY)]
-        keys = [open_key(path) for path in paths if path.exists()]
-        if not keys:
-            raise EnvironmentFailure(f"{paths[0]}: no such file; do this where the administrator's key is kept")
-        for key in keys:
-            if key.public.raw == self.member.administrator:
-                return key
-        raise ConfigurationError(f"{paths[0]} is not the key that {self.member.name} has in this cluster now")
+        return administrator_key(self.directory, self.member)
 
     async def propose(
         self, kind: CommandKind, command: bytes, *, valid_ns: int = VALID_NS, policy: bytes = b""

@@ -29,6 +29,7 @@ from bft.ops.founding import SHARE_BYTES, default_rights, require_distinct_addre
 from bft.ops.governance.approvals import Administrator
 from bft.ops.governance.policy_file import change_from_file
 from bft.ops.journal.reach import endangered
+from bft.ops.placement import Placement
 from bft.ops.status.observation import observe
 from bft.proofs.changes import MemberChange
 from bft.rules.limits import BESIDE_BYTES_MAX
@@ -206,6 +207,8 @@ def _certify_again(own: Administrator) -> list[str]:
         files.replace(path, registry.issue_again(certificate, days=days), mode=0o644)
         elsewhere += [] if holder in here else [f"copy {path} to its holder, as replica.crt or client.crt"]
     elsewhere += gateway_certificates.certify_again(directory, registry.authority, directory / RENEWED)
+    if Placement.load(directory).in_pods:
+        elsewhere.append("apply the output of `bft cluster kubernetes` again: the pods get their certificates from it")
     _write_ca_file(directory, own.member)
     return elsewhere
 

@@ -18,7 +18,7 @@ import tomli_w
 from bft.client import NotAuthorised
 from bft.client.admin import BadResponse, StateReader, inspect
 from bft.client.identity import identity_directory, load_identity
-from bft.config import Address, ReplicaEntry, dump_replica, read_file
+from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
 from bft.config.cards import CardReplica
 from bft.config.table import Table, read_toml
 from bft.core.quorum import Quorums
@@ -33,6 +33,7 @@ from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, local_epochs, repl
 from bft.ops.escaping import plain
 from bft.ops.founding import own_card, settle
 from bft.ops.governance.approvals import Administrator
+from bft.ops.governance.first_start import FirstStarts
 from bft.ops.governance.membership import enact_card, next_card, own_replicas, planned
 from bft.ops.governance.upgrade import versions_in_force
 from bft.ops.journal.reach import endangered, fetching
@@ -229,8 +230,7 @@ class OwnReplicas:
         if path is not None and launch is None:
             self._report(
                 f"move {quote(str(path))} to {offer.peer.host}, and start it there: bft replica run {path.name}\n"
-                f"on Kubernetes, apply what `bft cluster kubernetes {quote(str(self._directory))}` prints instead, "
-                "and mark the first start\n"
+                f"on Kubernetes, apply what `bft cluster kubernetes {quote(str(self._directory))}` prints instead\n"
                 "this command waits until it runs; after an interrupt give it again, or another --host, or --cancel"
             )
         waiting = _Waiting(self._report)
@@ -244,8 +244,26 @@ class OwnReplicas:
                 f"nothing was changed: the cluster executes by version {in_force}, and the new replica at {offer.peer} "
                 f"knows {answer}: install the newer version there and give the command again, or with --cancel"
             )
+        if path is not None and launch is None:
+            await self._order_first_start(change, offer, path)
         await enact_card(self._own, card, anyway=self._anyway, check=check_newcomer)
         await self._finish_interrupted()
+
+    async def _order_first_start(self, change: MemberChange, offer: CardReplica, path: Path) -> None:
+        """If the newcomer runs without its marker, as in a pod, do what `bft cluster begin` does for a founder."""
+        first_starts = FirstStarts(self._identity, lambda: self._own.key, self._report)
+        waiting = _Waiting(self._report)
+        while True:
+            expected = self._with_newcomer(change)
+            number = expected.replica_keys.index(offer.public_key)
+            positions = await first_starts.attempt(self._own.admin.epochs, expected, {number: path})
+            if not positions[number].trouble:
+                return
+            await waiting.say(f"waiting for the new replica at {offer.client}: {positions[number].trouble}")
+
+    def _with_newcomer(self, change: MemberChange) -> ClusterConfig:
+        """The replicas after the change, in the present epoch: a newcomer does not know the next one yet."""
+        return replace(change.apply(self._own.cluster), epoch=self._own.cluster.epoch)
 
     async def _finish_interrupted(self) -> int | None:
         """If the replica that was being added is in the cluster, complete the files, and return its number."""
@@ -300,8 +318,7 @@ class OwnReplicas:
 
     async def _ask_newcomer(self, change: MemberChange, offer: CardReplica) -> Versions | str:
         """The versions that the replica with the offered key knows, or why none answers at the offered address."""
-        cluster = self._own.cluster
-        expected = replace(change.apply(cluster), epoch=cluster.epoch)  # the newcomer is still in this epoch
+        expected = self._with_newcomer(change)
         try:
             status = await inspect(expected, expected.replica_keys.index(offer.public_key), self._identity)
             return read_known_versions(status)

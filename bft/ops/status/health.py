@@ -6,12 +6,13 @@ when its signatures verify, and everything else is shown as a quotation of the r
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
 from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
+from bft.ops.status.first_start import awaiting_first_start
 from bft.ops.status.observation import Observation, check_certificate, denial, observe
 from bft.ops.status.releases import approved_releases, is_idle_for_release, release_findings
 from bft.ops.status.service import migration_findings, service_report
@@ -52,7 +53,7 @@ def cluster_status(cluster: ClusterDirectory) -> dict[str, Any]:
 
 def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> dict[str, Any]:
     """The verdict and every replica's own report, for programs."""
-    verdict = judge(observations, cluster.config.parameters)
+    verdict = judge_with_markers(cluster, observations)
     quorums = Quorums.of(cluster.config.parameters.n)
     rows = [o.row(quorums) | {"member": cluster.config.replicas[o.id].member} for o in observations]
     view = _working_view([o for o in observations if o.reachable])
@@ -74,6 +75,22 @@ def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> 
     }
 
 
+def judge_with_markers(cluster: ClusterDirectory, observations: Sequence[Observation]) -> Verdict:
+    """As `judge`, but a replica whose marker is still in the directory is new, and has not lost its disk."""
+    verdict = judge(observations, cluster.config.parameters)
+    awaiting = awaiting_first_start(cluster, observations)
+    if not awaiting:
+        return verdict
+    misleading = _recovering([observations[replica] for replica in awaiting])
+    findings = [finding for finding in verdict.findings if finding not in misleading]
+    for replica in awaiting:
+        volume = _quoted(observations[replica].get("blank_volume"))
+        findings.append(f"replica {replica} waits for its first start, on volume {volume}")
+    findings.append("`bft cluster begin` orders the first start")
+    summary = verdict.summary if verdict.progress else "has not begun yet"
+    return replace(verdict, summary=summary, findings=tuple(findings))
+
+
 def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdict:
     """Judge the replicas' statuses together; a pure function."""
     quorums = Quorums.of(parameters.n)
@@ -93,6 +110,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         *_clocks(reachable),
         *_recovering(reachable),
         *_behind(reachable, quorums),
+        *_old_images(reachable),
         *_runtimes(reachable),
         *_unapproved(reachable, quorums),
         *release_findings(reachable, quorums),
@@ -293,6 +311,15 @@ def _with_amnesia(reachable: Sequence[Observation]) -> list[int]:
     from bft.core.recovery.amnesia import LOST  # loads half the core; a healthy cluster's status avoids the cost
 
     return [replica for replica, why in recovering.items() if why.startswith(LOST)]
+
+
+def _old_images(reachable: Sequence[Observation]) -> list[str]:
+    return [
+        f"replica {o.id} runs the image {_quoted(image['running'])}, but {_quoted(image['wanted'])} was applied: its "
+        "administrator rolls that out with `bft cluster restart`"
+        for o in reachable
+        if (image := o.get("image")) and image["running"] != image["wanted"]
+    ]
 
 
 def _runtimes(reachable: Sequence[Observation]) -> list[str]:

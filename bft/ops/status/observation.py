@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from bft.config import Address, ClusterConfig
+from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
+from bft.config.status import DISK_HANGS_MS
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
 from bft.net.resolver import resolve_blocking, unanswered
@@ -38,7 +40,6 @@ TIMEOUT_S: Final = 2.0
 _CONNECTION_TIMEOUT_S: Final = 4.0  # includes the TLS handshake, and queueing behind other clients
 _ANSWER_BYTES_MAX: Final = 8 << 20
 _REASON_BYTES_MAX: Final = 400
-_DISK_HANGS_MS: Final = 2000  # the default request timeout
 _REFUSED: Final = "connection refused"
 
 
@@ -62,7 +63,7 @@ class Observation:
     @property
     def disk_hangs(self) -> bool:
         """Whether the replica says that it has long waited for a write, and so sends no vote."""
-        return bool((self.get("disk") or {}).get("waiting_ms", 0) >= _DISK_HANGS_MS)
+        return bool((self.get("disk") or {}).get("waiting_ms", 0) >= DISK_HANGS_MS)
 
     def get(self, key: str) -> Any:
         """A part of the status; None if there is none."""
@@ -91,6 +92,9 @@ class Observation:
             "journal": self.get("journal"),
             "journal_risks": self.get("journal_risks"),
             "recovery_state": self.get("recovery_state"),
+            "not_ready": self.get("not_ready"),
+            "blank_volume": self.get("blank_volume"),
+            "image": self.get("image"),
             "disk_hangs": self.disk_hangs,
             "executed_operations": self.get("executed_operations"),
             "pending": (self.get("queues") or {}).get("pending"),
@@ -276,7 +280,7 @@ def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Admini
             lambda: administrator.ask(cluster.config, replica),
         )
 
-    is_remote = not cluster.replica(replica).is_dir()
+    is_remote = replica not in cluster.local
     if is_remote and administrator.directory is not None:
         return as_administrator()
     found = over_http()
@@ -316,18 +320,35 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
     return Observation(replica, config.replicas[replica].peer, asked, status, "", proofs, invalid_evidence)
 
 
+def why_not_ready(listen_admin: Address) -> str:
+    """Empty if the replica of this machine that listens there is ready; otherwise the reason."""
+    if listen_admin.host in (ALL_ADDRESSES, ALL_IPV4_ADDRESSES):
+        listen_admin = Address("127.0.0.1", listen_admin.port)
+    try:
+        _fetch_body(listen_admin, "/readyz", TIMEOUT_S)
+    except OSError as error:
+        return f"{listen_admin}: {error.strerror.lower()}" if error.strerror else str(error)
+    except ValueError as error:
+        return f"{listen_admin}: {error}"
+    return ""
+
+
 def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> Any:
     """The JSON document at an admin port. Raises OSError or ValueError."""
-    head, _, body = _fetch(address, path, time.monotonic() + timeout_s).partition(b"\r\n\r\n")
-    version, _, status = head.partition(b"\r\n")[0].partition(b" ")
-    if version.startswith(b"HTTP/") and status.startswith(b"503"):  # the event loop is blocked, and a thread says why
-        raise OSError(plain(body[:_REASON_BYTES_MAX].decode(errors="replace")))
-    if not version.startswith(b"HTTP/") or not status.startswith(b"200"):
-        raise ValueError("no HTTP, or no document there")
     try:
-        return json.loads(body)
+        return json.loads(_fetch_body(address, path, timeout_s))
     except RecursionError:
         raise ValueError("JSON nested too deeply") from None
+
+
+def _fetch_body(address: Address, path: str, timeout_s: float) -> bytes:
+    head, _, body = _fetch(address, path, time.monotonic() + timeout_s).partition(b"\r\n\r\n")
+    version, _, status = head.partition(b"\r\n")[0].partition(b" ")
+    if version.startswith(b"HTTP/") and status.startswith(b"503"):  # the body says why
+        raise OSError(plain(body[:_REASON_BYTES_MAX].decode(errors="replace").strip()))
+    if not version.startswith(b"HTTP/") or not status.startswith(b"200"):
+        raise ValueError("no HTTP, or no document there")
+    return body
 
 
 def _fetch(address: Address, path: str, until: float) -> bytes:
@@ -348,7 +369,7 @@ def _connect(address: Address, until: float) -> socket.socket:
     *others, last = resolve_blocking(address, _left_s(until))
     for host in others:
         with suppress(OSError):
-            return socket.create_connection((host, address.port), timeout=_left_s(until))
+            return socket.create_connection((host, address.port), timeout=_left_s(until) / (len(others) + 1))
     return socket.create_connection((last, address.port), timeout=_left_s(until))
 
 

@@ -34,11 +34,17 @@ def read_known_versions(document: Any) -> Versions:
     return known
 
 
+def read_start(document: Any) -> dict[str, Any]:
+    """What any replica says about its start, also one that waits to be added.  Raises ValueError."""
+    names = ("blank_volume", "not_ready", "recovery_state", "stable_checkpoint")
+    return _read(document, {name: EssentialStatus.__annotations__[name] for name in names})
+
+
 def read_status(document: Any, *, n: int) -> dict[str, Any]:
     """The `EssentialStatus` of a replica of a cluster of n.  Missing parts are None.  Raises ValueError."""
     at_most_n = Meta(max_length=n)
     by_replica = {"peers": Annotated[list[PeerLink], at_most_n], "evidence": Annotated[list[Accusation], at_most_n]}
-    status = _read(document, EssentialStatus.__annotations__ | by_replica)
+    status = _read(document, EssentialStatus.__annotations__ | by_replica | {"state_root": str})
     missing = [name for name in _NEEDED if status[name] is None]
     if missing:
         raise ValueError(f"it does not tell its {missing[0]}; {_ADVICE}")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from bft.codec import Examine, Limits
+from bft.codec import Begin, Examine, Limits
 from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record
 from bft.core.events import Event, Start, StateDamaged, TransferLeadership
 from bft.core.replica import Replica
@@ -440,9 +440,12 @@ class Host:
         pass
 
     def status(self) -> None:
-        """The status and the defragmentation belong to the node."""
+        """The status, the first start and the defragmentation belong to the node."""
 
     defragment = status
+
+    def begin(self, order: Begin) -> None:
+        """As `status`."""
 
     def examine(self, question: Examine, name: str, member: str) -> None:
         """The traces of recent results belong to the node."""

@@ -71,7 +71,7 @@ def test_every_command_that_asks_a_cluster_takes_an_identity():
 
 WITHOUT_A_CLUSTER = {
     *("replica run", "replica repair", "replica accept-results", "evidence audit"),  # take replicas' directories
-    "replica override",  # likewise
+    *("replica override", "replica ready"),  # likewise
     *("release", "member card", "receipt page"),
     *("sim", "bench compare", "bench gateway", "bench scale", "bench suite"),  # make their own clusters
 }

@@ -77,6 +77,7 @@ def test_clients_get_through_only_what_clients_and_administrators_send():
         MessageType.FETCH_RECORDS,
         MessageType.FETCH_HASHES,
         MessageType.ARCHIVED,
+        MessageType.BEGIN,
     }
     assert "type 18" in refusal(STATUS, LIMITS.client)
 

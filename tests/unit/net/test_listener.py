@@ -31,7 +31,7 @@ async def test_a_host_without_an_address_is_told_in_the_words_of_the_resolver():
     with pytest.raises(socket.gaierror) as unknown:
         socket.getaddrinfo("no.such.host.invalid", 1)
     assert explain(unknown.value) == unknown.value.strerror
-    server = MonitoringServer(Address("no.such.host.invalid", 1), dict, Mock())
+    server = MonitoringServer(Address("no.such.host.invalid", 1), Mock(), Mock())
     with pytest.raises(
         EnvironmentFailure, match=r"^admin port no\.such\.host\.invalid:1: .*: set listen_admin$"
     ) as told:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
+from bft.core.effects import Rejection
 from bft.node.monitoring import metrics
 from bft.ops.journal.metrics import registry_of
 from bft.ops.journal.sync import Synced
@@ -26,7 +27,8 @@ def exported(**changes: Any) -> CollectorRegistry:
     status |= {"waits_ms": {}, "request_timeout_ms": 2000}
     status |= {"certificates": [{"name": "alice", "not_after": 1}]}
     status |= {"service_failures": [{"occasion": "timer", "count": 0}]}
-    status |= {"journal": JOURNAL, "uptime_s": 0}
+    status |= {"journal": JOURNAL, "uptime_s": 0, "time": 0, "not_ready": "", "image": None}
+    status |= {"replicas": {"n": 4, "quorum": 3, "voting": 4}}
     archive = {"name": "auditor", "size": 0, "time": 0, "lag_bytes": 0}
     status |= {"journal_risks": {"archives": [archive], "throttled": [], "has_all_hashes": True}}
     registry = CollectorRegistry()
@@ -77,15 +79,24 @@ def test_the_reference_lists_exactly_the_metrics_that_exist():
 
 @pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])
 def test_alerts_and_dashboard_ask_for_metrics_that_exist(file):
-    asked = set(re.findall(r"\bbft_\w+", (MONITORING / file).read_text()))
+    asked = set(re.findall(r"(?<![\w:])bft_\w+", (MONITORING / file).read_text()))
     assert asked
     assert asked <= all_names()
 
 
-def test_an_alert_sees_the_first_rejection_because_the_count_began_at_zero():
-    (reason,) = re.findall(r'reason="([^"]+)"', (MONITORING / "alerts.yml").read_text())
+def test_prometheus_sees_the_first_rejection_because_the_count_began_at_zero():
+    reason = str(Rejection.CLOCK)
     assert exported().get_sample_value("bft_rejections_total", {"reason": reason}) == 0
     assert exported(rejections={reason: 3}).get_sample_value("bft_rejections_total", {"reason": reason}) == 3
+
+
+def test_a_replica_that_waits_to_be_added_can_be_scraped():
+    assert b"bft_ready 0.0" in metrics.exposition({"uptime_s": 1.0, "not_ready": "waiting to be added"})
+
+
+@pytest.mark.parametrize(("wanted", "is_outdated"), [("bft:1", 0), ("bft:2", 1)])
+def test_an_image_is_outdated_once_another_was_applied(wanted, is_outdated):
+    assert exported(image={"running": "bft:1", "wanted": wanted}).get_sample_value("bft_image_outdated") == is_outdated
 
 
 def test_each_alert_has_two_samples_to_compare_when_prometheus_asks_once_a_minute():

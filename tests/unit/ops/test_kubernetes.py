@@ -1,31 +1,32 @@
-"""The objects that `bft cluster kubernetes` prints; docs/operating/deploy.md says how far the objects were tested."""
+"""The objects that `bft cluster kubernetes` prints.  tests/e2e/test_kubelet.py runs them."""
 
-import re
-import shutil
-import subprocess
+import json
 from base64 import b64decode
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
-from bft.codec import Limits
-from bft.config import Address, Durability, load_replica
-from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.ops import kubernetes
+from bft.config import Address, load_cluster, load_replica
+from bft.errors import ConfigurationError, EnvironmentFailure, ExitCode
+from bft.node.first_start import prepare_volume
+from bft.node.monitoring.status import image_status
 from bft.ops.certificates import CertificateRegistry
-from bft.ops.founding import Genesis, Terms, create_cluster, found, join, settle
+from bft.ops.directory import ClusterDirectory
+from bft.ops.doctor.stopped_replicas import explain_silence
+from bft.ops.founding import Terms, create_cluster, found, join, settle
 from bft.ops.governance.reconfiguration import _Joining, replica_directories
+from bft.ops.kubernetes.generator import generate
+from bft.ops.kubernetes.namespaces import note_restore
+from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
 from bft.ops.provisioning import MemberPlan, create_member, write_replica
-from bft.proofs.epochs import load_epochs
-from bft.protocol.parameters import Parameters
-from bft.storage.directory import DataDirectory
-from bft.storage.wal_format import Identity
-from tests.restored import snapshot_of
+from bft.storage.first_start import Marker, Volume
+from tests.e2e.harness import Cluster
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
-MARK = "touch /replica/first-start"  # as an administrator does with `kubectl exec`
+OPTIONS = ReplicaOptions(image="bft:1", storage="1Gi")
 
 
 def made(directory: Path, *hosts: str) -> Path:
@@ -54,9 +55,8 @@ def cluster(tmp_path: Path) -> Path:
     return made(tmp_path, *NAMES)
 
 
-def manifests(cluster: Path, *, public: bool = False) -> Any:
-    directories = replica_directories(cluster)
-    return kubernetes.manifests(load_epochs(cluster), directories, image="bft:1", storage="1Gi", public=public)
+def manifests(cluster: Path, *, public: bool = False, **more: Any) -> Any:
+    return generate(cluster, replace(OPTIONS, public=public), **more).document
 
 
 def objects(cluster: Path, kind: str, *, public: bool = False) -> dict[str, Any]:
@@ -67,8 +67,8 @@ def objects(cluster: Path, kind: str, *, public: bool = False) -> dict[str, Any]
 def test_no_pod_can_read_the_key_of_another_replica(cluster):
     secrets = objects(cluster, "Secret")
     for replica, (name, pod) in enumerate(objects(cluster, "StatefulSet").items()):
-        mounted = [v["secret"]["secretName"] for v in pod["spec"]["template"]["spec"]["volumes"] if "secret" in v]
-        assert mounted == [name]
+        files, _ = pod["spec"]["template"]["spec"]["volumes"]
+        assert files["projected"]["sources"] == [{"configMap": {"name": name}}, {"secret": {"name": name}}]
         key = (cluster / f"replica-{replica}" / "replica.key").read_bytes()
         holders = [other for other, secret in secrets.items() if key in map(b64decode, secret["data"].values())]
         assert holders == [name]
@@ -91,14 +91,15 @@ def test_one_replica_is_drained_at_a_time(cluster):
 def test_every_container_names_its_resources(cluster):
     """Otherwise a namespace with a ResourceQuota makes no pod."""
     pod = objects(cluster, "StatefulSet")["bft-0"]["spec"]["template"]["spec"]
-    assert all(each["resources"].keys() == {"requests", "limits"} for each in pod["initContainers"] + pod["containers"])
+    assert all(each["resources"].keys() == {"requests", "limits"} for each in pod["containers"])
 
 
 def test_a_replica_that_gets_another_number_keeps_its_objects(cluster):
     """The last replica gets the number of a removed one, and Kubernetes refuses to change a selector."""
     before = replica_directories(cluster)
     after = {replace(entry, id=3 - entry.id): path for entry, path in before.items()}
-    assert kubernetes.manifests(load_epochs(cluster), after, image="bft:1", storage="1Gi") == manifests(cluster)
+    config = load_cluster(cluster)
+    assert replica_objects(config, after, {}, OPTIONS) == replica_objects(config, before, {}, OPTIONS)
 
 
 def sources(cluster: Path, *, public: bool = False) -> dict[int, str]:
@@ -131,8 +132,9 @@ def test_the_node_of_a_members_only_replica_can_be_drained(members):
 
 
 def test_the_pod_of_a_member_that_joins_later_waits_to_be_added(members, tmp_path):
-    prepare(tmp_path, members / "fifth", "bft")
-    assert load_replica(tmp_path / "replica", {}).joins
+    config = start_pod(tmp_path, members / "fifth", "bft")
+    assert config.joins
+    assert config.member_card.exists()
 
 
 def test_objects_that_are_applied_again_restart_no_pod(cluster):
@@ -141,86 +143,157 @@ def test_objects_that_are_applied_again_restart_no_pod(cluster):
     assert {pod["spec"]["updateStrategy"]["type"] for pod in pods} == {"OnDelete"}
 
 
-def test_a_replica_that_is_about_to_join_is_among_them_and_knows_the_way_to_the_others(cluster, tmp_path):
+def test_a_replica_that_is_about_to_join_is_among_them(cluster):
     (cluster / "replica-4").mkdir()
     offer = write_replica(cluster / "replica-4", CertificateRegistry(cluster).authority, Address("bft-4", 7100), None)
     settle(cluster / "replica-4", 4, (cluster / "cluster.toml").read_bytes(), joining=offer)
     _Joining(offer, b"", 0, "bft-4").save(cluster)
-    (cluster / "replica-4" / "data" / "cluster.epochs").write_bytes(b"the way")
     assert tuple(objects(cluster, "Service")) == (*NAMES, "bft-4")
-    prepare(tmp_path, cluster, "bft-4", each_second=MARK)
-    prepare(tmp_path, cluster, "bft-4", each_second=MARK)  # the replica was restarted before being added
-    assert (tmp_path / "volume" / "data" / "cluster.epochs").read_bytes() == b"the way"
-    assert (tmp_path / "replica" / "first-start").exists()
 
 
-def prepare(root: Path, cluster: Path, pod: str = "bft-2", *, each_second: str = ":") -> None:
-    """Do the work of a new pod's init container, below `root`.  The command `each_second` replaces `sleep`."""
-    (container,) = objects(cluster, "StatefulSet")[pod]["spec"]["template"]["spec"]["initContainers"]
-    script = f"sleep() {{ {each_second}; }}\n{container['command'][-1]}"
-    script = re.sub(r"/(?=secret|replica|volume)", f"{root}/", script)
-    shutil.rmtree(root / "replica", ignore_errors=True)
-    for name in ("secret", "replica", "volume"):
-        (root / name).mkdir(exist_ok=True)
+def start_pod(root: Path, cluster: Path, pod: str = "bft-2") -> Any:
+    """Mount the pod's files and an empty volume below `root`, and return the replica's configuration."""
+    (root / "replica").mkdir()
+    (root / "volume").mkdir()
+    for file, text in objects(cluster, "ConfigMap")[pod]["data"].items():
+        (root / "replica" / file).write_text(text)
     for file, content in objects(cluster, "Secret")[pod]["data"].items():
-        (root / "secret" / file).write_bytes(b64decode(content))
-    subprocess.run(["sh", "-euc", script], check=True)
+        (root / "replica" / file).write_bytes(b64decode(content))
+    (container,) = objects(cluster, "StatefulSet")[pod]["spec"]["template"]["spec"]["containers"]
+    environment = {each["name"]: each["value"].replace("/volume", f"{root}/volume") for each in container["env"]}
+    config = load_replica(root / "replica", environment)
+    prepare_volume(config)
+    return config
 
 
-def test_a_pod_finds_its_replicas_directory_complete(cluster, tmp_path):
-    prepare(tmp_path, cluster, each_second=MARK)
-    config = load_replica(tmp_path / "replica", {"BFT_DATA": str(tmp_path / "volume" / "data")})
-    assert config.id == 2
-    assert config.key.stat().st_mode & 0o777 == 0o600
-    assert config.first_start.is_file()
+def test_a_pod_starts_on_a_blank_volume_and_the_marker_stays_with_the_administrator(cluster, tmp_path):
+    config = start_pod(tmp_path, cluster)
+    assert (config.id, config.listen_peer) == (2, Address("::", 7100))
+    assert Volume(config.data).blank_id
+    assert Marker.of(cluster / "replica-2").is_unused
+
+
+def test_a_pod_notices_that_another_image_was_applied(cluster, tmp_path):
+    config = start_pod(tmp_path, cluster)
+    config.wanted_image.write_text("bft:2")
+    assert image_status(config) == {"running": "bft:1", "wanted": "bft:2"}
+
+
+def test_the_statefulsets_of_release_0_1_can_be_updated_in_place(cluster):
+    """Kubernetes refuses a change of these fields."""
+    spec = objects(cluster, "StatefulSet")["bft-0"]["spec"]
+    labels = {"app.kubernetes.io/name": "bft", "app.kubernetes.io/instance": load_cluster(cluster).cluster}
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    assert spec["serviceName"] == "bft-0"
+    assert spec["selector"] == {"matchLabels": labels | {"bft/replica": "bft-0"}}
+    assert spec["volumeClaimTemplates"] == [{"metadata": {"name": "volume"}, "spec": claim}]
+
+
+# --- no twin of a pod
+
+
+def test_no_command_starts_a_second_process_with_the_key_of_a_pod(cluster):
+    manifests(cluster)
+    Marker.of(cluster / "replica-0").spend()
+    for command in (("cluster", "up", cluster), ("replica", "run", cluster / "replica-0")):
+        assert "run on Kubernetes" in Cluster(cluster).bft(*command, code=ExitCode.ENVIRONMENT)
+
+
+@pytest.mark.parametrize("is_noted", [True, False], ids=["generated by this release", "by release 0.1"])
+def test_the_doctor_does_not_advise_starting_a_pods_replica_here(cluster, is_noted):
+    if is_noted:
+        manifests(cluster)
+    (advice,) = explain_silence(ClusterDirectory.open(cluster), [0])
+    assert "cluster up" not in advice
+
+
+# --- namespaces
+
+
+def namespaces(cluster: Path, **more: Any) -> set[str | None]:
+    return {item["metadata"].get("namespace") for item in manifests(cluster, **more)["items"]}
+
+
+def restored_from(old: Path, *hosts: str) -> Path:
+    new = made(old.parent / "restored", *hosts)
+    note_restore(new, old, load_cluster(old))
+    return new
+
+
+def test_the_hosts_name_the_namespace(tmp_path):
+    cluster = made(tmp_path, *[f"{name}.shop.svc" for name in NAMES])
+    assert namespaces(cluster) == {"shop"}
+    with pytest.raises(ConfigurationError, match="different namespaces"):
+        manifests(cluster, namespace="another")
+
+
+def test_a_cluster_stays_in_its_namespace(cluster):
+    assert namespaces(cluster) == {None}
+    assert namespaces(cluster, namespace="shop") == namespaces(cluster) == {"shop"}
+    with pytest.raises(ConfigurationError, match="a second time"):
+        manifests(cluster, namespace="another")
+
+
+def test_a_restored_cluster_with_the_old_names_gets_a_namespace_of_its_own(cluster):
+    (namespace,) = namespaces(restored_from(cluster, *NAMES))
+    assert namespace not in (None, "default")
+
+
+@pytest.mark.parametrize("suffix", ["", ".shop.svc"])
+def test_a_restored_cluster_is_refused_in_the_old_namespace(tmp_path, suffix):
+    hosts = [name + suffix for name in NAMES]
+    old = made(tmp_path, *hosts)
+    manifests(old, namespace="shop")
+    new = restored_from(old, *hosts)
+    with pytest.raises(ConfigurationError, match="would replace"):
+        manifests(new, namespace="shop")
+    assert namespaces(new, namespace="shop", anyway=True) == namespaces(new) == {"shop"}
+
+
+# --- a base for kustomize, and the programs beside the replicas
 
 
 @pytest.fixture
-def restored(tmp_path: Path) -> Path:
-    state = snapshot_of({b"ak": b"v"})
-    genesis = Genesis(state.root, state.export(), {}, Parameters(n=4))
-    create_cluster(tmp_path / "prod", MemberPlan(hosts=NAMES), Terms(genesis=genesis))
-    return tmp_path / "prod"
+def everything(cluster, tmp_path, monkeypatch) -> list[str]:
+    """The command with all options."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("bft.ops.status.observation.open_present", ClusterDirectory.open)
+    Cluster(cluster).bft("ca", "gateway", cluster, "gateway", "--host", "prod-etcd")
+    Cluster(cluster).bft("ca", "gateway", cluster, "shop")
+    options = "--gateway etcd --gateway http --certificate gateway.crt --key gateway.key --admit shop.crt"
+    options += " --archive 1Gi --backups @daily --monitor monitoring"
+    return ["cluster", "kubernetes", str(cluster), "--image", "bft:1", *options.split()]
 
 
-def test_a_pod_of_a_restored_cluster_waits_until_the_first_state_is_copied_whole(restored, tmp_path, monkeypatch):
-    monkeypatch.chdir(restored / "replica-2")
-    prepare(tmp_path, restored, each_second=f"n=$((${{n:-0}} + 40)); head -c $n genesis > /volume/genesis.new; {MARK}")
-    (container,) = objects(restored, "StatefulSet")["bft-2"]["spec"]["template"]["spec"]["containers"]
-    environment = {each["name"]: each["value"].replace("/volume", f"{tmp_path}/volume") for each in container["env"]}
-    config = load_replica(tmp_path / "replica", environment)
-    assert config.genesis.read_bytes() == Path("genesis").read_bytes()
-    assert config.first_start.exists()
+def test_the_base_and_the_secrets_together_are_the_printed_objects(cluster, everything):
+    printed = json.loads(Cluster(cluster).bft(*everything))["items"]
+    secrets = json.loads(Cluster(cluster).bft(*everything, "--out", "base"))["items"]
+    files = yaml.safe_load(Path("base/kustomization.yaml").read_text())["resources"]
+    written = [item for file in files for item in yaml.safe_load_all(Path("base", file).read_text())]
+    assert secrets == [item for item in printed if item["kind"] == "Secret"]
+    assert sorted(map(json.dumps, written + secrets)) == sorted(map(json.dumps, printed))
+    assert "PRIVATE KEY" not in json.dumps(written)
 
 
-def test_a_restored_replica_without_its_first_state_gets_no_objects(restored):
-    (restored / "replica-1" / "genesis").unlink()
-    with pytest.raises(EnvironmentFailure, match="copy it from another replica"):
-        manifests(restored)
+def test_only_replicas_count_for_their_disruption_budget(cluster, everything):
+    items = json.loads(Cluster(cluster).bft(*everything))["items"]
+    others = [item for item in items if item["metadata"]["name"].removeprefix("prod-") in ("etcd", "http", "archive")]
+    assert others
+    assert all(item["metadata"]["labels"]["app.kubernetes.io/name"] != "bft" for item in others)
 
 
-def test_a_pod_whose_volume_was_used_is_no_first_start(cluster, tmp_path):
-    (tmp_path / "volume" / "data").mkdir(parents=True)
-    (tmp_path / "volume" / "data" / "base-0000000001").touch()
-    prepare(tmp_path, cluster, each_second=MARK)  # the pod does not wait, so no marker can arrive
-    assert not (tmp_path / "replica" / "first-start").exists()
+def test_a_base_loses_the_files_that_are_no_longer_needed_and_keeps_the_users(cluster, everything):
+    Cluster(cluster).bft(*everything, "--out", "base")
+    Path("base/mine.yaml").write_text("{}")
+    manifests(cluster, base=Path("base"))
+    assert Path("base/mine.yaml").exists()
+    assert not Path("base/prod-etcd.yaml").exists()
 
 
-async def test_a_replica_whose_volume_is_lost_starts_as_an_amnesiac(cluster, tmp_path):
-    """Every empty volume was a first start: if a liar hid the replica's votes, the replica could vote twice."""
-
-    async def is_amnesiac() -> bool:
-        config = load_replica(tmp_path / "replica", {"BFT_DATA": str(tmp_path / "volume" / "data")})
-        identity, limits = Identity(config.cluster.cluster, config.first_id), Limits.of(config.cluster.parameters)
-        data, recovered = DataDirectory.open(config.data, config.first_start, identity, Durability.OS, limits)
-        await data.close()
-        return recovered.amnesiac
-
-    prepare(tmp_path, cluster, each_second=MARK)
-    assert not await is_amnesiac()
-    shutil.rmtree(tmp_path / "volume")
-    prepare(tmp_path, cluster)
-    assert await is_amnesiac()
+def test_a_users_kustomization_is_never_overwritten(cluster, tmp_path):
+    (tmp_path / "kustomization.yaml").write_text("{}")
+    with pytest.raises(EnvironmentFailure, match="another directory"):
+        manifests(cluster, base=tmp_path)
 
 
 def test_a_cluster_of_addresses_is_refused_with_what_to_do(tmp_path):

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from bft.codec import WIRE_VERSIONS, Examine, FrameMessage, QueryAnswer, Replies, WatchAnswer, encode_frame
+from bft.codec import WIRE_VERSIONS, Begin, Examine, FrameMessage, QueryAnswer, Replies, WatchAnswer, encode_frame
 from bft.core.effects import Effect, Record
 from bft.core.events import Event, Start
 from bft.core.replica import Replica
@@ -201,6 +201,10 @@ class Machine:
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
         self.asked.append(proposal)
+
+    def begin(self, order: Begin) -> dict[str, str]:
+        self.disk_calls.append(("begin", 0))
+        return {"refusal": ""}
 
     def defragment(self) -> None:
         self.disk_calls.append(("defragment", 0))

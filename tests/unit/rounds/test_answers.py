@@ -3,6 +3,7 @@
 import pytest
 
 from bft.codec import (
+    Begin,
     Defragment,
     Entries,
     Examine,
@@ -168,8 +169,11 @@ def test_a_reader_of_the_journal_that_loses_the_right_is_refused_on_its_open_con
     assert [isinstance(answer, Refusal) for answer in ada.sent] == [False, True]
 
 
+BEGIN = Begin(7, 0, bytes(32), bytes(64), 0, b"")
+
+
 @pytest.mark.parametrize(
-    "question", [Inspect(1), Defragment(1), Examine(1, 0, b""), Resume(1, bytes(32)), FetchState(0, (b"",))]
+    "question", [BEGIN, Inspect(1), Defragment(1), Examine(1, 0, b""), Resume(1, bytes(32)), FetchState(0, (b"",))]
 )
 def test_only_an_administrator_asks_for_the_status_or_the_state(machine, question):
     (ada := machine.client()).say(question)
@@ -191,6 +195,13 @@ def test_only_an_administrator_of_the_replicas_own_member_releases_its_checkpoin
     machine.client(name, role=Role.ADMIN).say(Resume(7, bytes(32)))
     machine.run()
     assert (ReleaseCheckpoint(bytes(32)) in machine.events) == is_own
+
+
+@pytest.mark.parametrize(("name", "is_own"), [("admin", True), ("south/admin", False)])
+def test_only_an_administrator_of_the_replicas_own_member_orders_its_first_start(machine, name, is_own):
+    machine.client(name, role=Role.ADMIN).say(BEGIN)
+    machine.run()
+    assert (("begin", 0) in machine.disk_calls) == is_own
 
 
 def test_an_examination_is_for_the_name_and_the_member_in_the_certificate(machine):

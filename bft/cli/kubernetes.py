@@ -1,0 +1,91 @@
+"""`bft cluster kubernetes`: the objects that run a member's replicas, and the programs beside them."""
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from bft.cli.gateways import credentials_for
+from bft.cli.options import PATH, cluster_directory
+from bft.cli.output import examples, print_json
+
+
+@click.command(
+    epilog=examples(
+        "bft cluster kubernetes prod --image registry/bft:1 | kubectl apply --filename -",
+        "bft cluster kubernetes prod --image registry/bft:1 --out base | kubectl apply --filename -",
+    )
+)
+@cluster_directory
+@click.option("--image", required=True, help="The container image, built from deploy/Dockerfile.")
+@click.option("--out", "base", metavar="DIR", type=PATH, help="Write a kustomize base there; print only the Secrets.")
+@click.option("--namespace", metavar="NAME", help="Default: the one in the hosts, or the one that was used before.")
+@click.option("--storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of each replica's volume.")
+@click.option("--public", is_flag=True, help="Give each replica a load balancer, for peers and clients elsewhere.")
+@click.option(
+    "--listen",
+    type=click.Choice(["::", "0.0.0.0"]),  # noqa: S104 (in a pod)
+    help="Listen on IPv6 and IPv4, or on IPv4 alone. Default: both, unless a replica's host is an IPv4 address.",
+)
+@click.option("--monitor", metavar="NAMESPACE", help="Add a PodMonitor for the Prometheus in this namespace.")
+@click.option("--gateway", "gateways", type=click.Choice(["etcd", "http"]), multiple=True, help="Add this gateway.")
+@click.option("--certificate", metavar="FILE", type=PATH, help="The gateways' certificate, from `bft ca gateway`.")
+@click.option("--key", metavar="FILE", type=PATH, help="The certificate's key.")
+@click.option("--admit", "admitted", metavar="FILE", type=PATH, multiple=True, help="The certificate of a caller.")
+@click.option("--client", metavar="NAME", default="default", show_default=True, help="The identity of the gateways.")
+@click.option("--archive", metavar="SIZE", help="Add an archive of the journal, on a volume of this size.")
+@click.option("--backups", metavar="SCHEDULE", help="Add a CronJob for backups, with a schedule such as '0 3 * * *'.")
+@click.option("--backups-kept", type=click.IntRange(1), default=7, show_default=True, help="How many backups to keep.")
+@click.option("--backup-storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of their volume.")
+@click.option(
+    "--admin", metavar="NAME", default="admin", show_default=True, help="The identity of the archive and the backups."
+)
+@click.option("--anyway", is_flag=True, help="Use a namespace that could collide with running pods.")
+def kubernetes(
+    directory: Path,
+    *,
+    base: Path | None,
+    namespace: str | None,
+    certificate: Path | None,
+    key: Path | None,
+    admitted: tuple[Path, ...],
+    anyway: bool,
+    **options: Any,
+) -> None:
+    """Print the Kubernetes objects that run the replicas in DIR as JSON, private keys included.
+
+    Create the cluster with `--host bft-0.NAMESPACE.svc --host bft-1.NAMESPACE.svc ...`: the hosts become the names of
+    the Services. In a consortium, give --public and point your public host at the load balancer. Once the objects are
+    applied, `bft cluster begin` starts a new cluster.
+
+    Run the command again, with the same options, after changing replicas, certificates or the image. Applying the
+    objects never restarts a replica: `bft cluster restart` does that, one replica at a time.
+    """
+    from bft.ops.kubernetes.clients import GatewayFiles
+    from bft.ops.kubernetes.generator import ClientOptions, generate
+    from bft.ops.kubernetes.replicas import ReplicaOptions
+    from bft.ops.placement import Placement
+    from bft.ops.status.observation import open_present
+
+    if not options["gateways"] and (certificate or key or admitted):
+        raise click.UsageError("--certificate, --key and --admit require --gateway")
+    open_present(directory)  # brings the files up to date, so that no removed replica is printed
+    gateway_files = None
+    if options["gateways"]:
+        if certificate is None or key is None:
+            raise click.UsageError("--gateway requires --certificate and --key, which `bft ca gateway` creates")
+        credentials_for(directory, "[::]:0", certificate, key, admitted, http2=False)  # as the gateways will
+        gateway_files = GatewayFiles(certificate=certificate, key=key, admitted=admitted)
+    of_replicas = {name: options.pop(name) for name in ("image", "storage", "public", "listen", "monitor")}
+    before = Placement.load(directory)
+    generated = generate(
+        directory,
+        ReplicaOptions(**of_replicas),
+        ClientOptions(gateway_files=gateway_files, **options),
+        namespace=namespace,
+        base=base,
+        anyway=anyway,
+    )
+    if before.old_namespace and not before.in_pods:
+        click.echo(f"the restored cluster goes into the namespace {generated.namespace}, which must exist", err=True)
+    print_json(generated.document)

@@ -1,0 +1,54 @@
+"""A gateway's admin port: /livez and /readyz over plain HTTP, for probes that have no certificate."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from bft.client import Client
+from bft.config import Address
+from bft.errors import ApplicationError, BftError, EnvironmentFailure
+from bft.net.http import Document, HttpServer
+from bft.net.schedule import Schedule
+from bft.net.tcp import explain
+from bft.rounds.strangers import Strangers
+from bft.service.declarations import DECLARATIONS
+
+_READY_S: Final = 3.0
+
+
+async def why_not_ready(client: Client) -> str:
+    """Empty if a quorum answers a fast read, which adds nothing to the journal.  A refusal is an answer too."""
+    try:
+        with suppress(ApplicationError):
+            await client.query(DECLARATIONS, timeout=_READY_S)
+    except BftError as error:
+        return f"the cluster does not answer: {error}"
+    return ""
+
+
+@asynccontextmanager
+async def serving_probes(address: Address | None, client: Client) -> AsyncIterator[None]:
+    """Serve at `address`, if there is one, until the block ends.  Raises EnvironmentFailure."""
+    if address is None:
+        yield
+        return
+
+    async def on_readyz() -> Document:
+        return Document.of_probe(await why_not_ready(client))
+
+    schedule = Schedule(lambda: strangers.serve())  # noqa: PLW0108 (each needs the other)
+    strangers: Strangers = Strangers(time, schedule.wake)
+    server = HttpServer({"/livez": lambda: Document.of_probe(""), "/readyz": on_readyz}, strangers)
+    try:
+        server.start(address)
+    except OSError as error:
+        raise EnvironmentFailure(f"{address}: {explain(error)}: choose another --listen-admin") from error
+    serving = asyncio.ensure_future(schedule.serve())
+    try:
+        yield
+    finally:
+        serving.cancel()
+        await server.stop()
+        strangers.close()

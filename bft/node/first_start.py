@@ -1,0 +1,121 @@
+"""A replica's side of `bft cluster begin` (docs/consensus.md, The first start)."""
+
+import hashlib
+import os
+from collections.abc import Callable
+from typing import Any
+
+import structlog
+
+from bft.codec import Begin
+from bft.config import Member, ReplicaConfig
+from bft.errors import StorageFailure
+from bft.proofs.epochs import KNOWN_EPOCHS, load_epochs, store_beside
+from bft.proofs.first_start import FirstStartOrder
+from bft.storage.files import rename, sync_directory
+from bft.storage.first_start import Marker, Volume
+from bft.storage.wal import FileWal
+from bft_crypto.verifier import verify
+
+_log = structlog.get_logger()
+
+
+def prepare_volume(config: ReplicaConfig) -> None:
+    """If the data directory is empty, give it an id and the epoch-change proofs that lie beside cluster.toml.
+
+    A replica with a WAL must not take those proofs: it has to carry its amnesia, if any, from epoch to epoch.
+    Raises BftError.
+    """
+    try:
+        Volume(config.data).label_if_empty(Marker(config.first_start))
+        is_empty = not (FileWal.exists(config.data) or (config.data / KNOWN_EPOCHS).exists())
+        if is_empty and store_beside(config.cluster_file).exists():
+            load_epochs(config.cluster_file).save(config.data / KNOWN_EPOCHS)
+    except OSError as error:
+        raise StorageFailure.of_file(config.data, error) from error
+
+
+class _Refused(Exception):
+    """The order has no effect; the text is for the administrator."""
+
+
+class FirstStart:
+    """Accepts BEGIN for a blank volume.  Raises StorageFailure if the volume's files cannot be read or changed."""
+
+    def __init__(self, config: ReplicaConfig, key: bytes, on_begun: Callable[[], None] = lambda: None) -> None:
+        """`key` is the replica's public key.  After `on_begun`, the data has to be opened again."""
+        self._config = config
+        self._key = key
+        self._on_begun = on_begun
+        self._volume = Volume(config.data)
+        self._incomplete = config.genesis.with_name(f"{config.genesis.name}.part")
+        self._received_bytes = 0
+        self._received_hash = hashlib.sha256()
+        try:
+            self.blank_id = self._volume.blank_id  # empty unless the volume is blank
+        except OSError as error:
+            raise StorageFailure.of_file(config.data, error) from error
+
+    def mark_used(self) -> None:
+        """Call this before the replica signs anything."""
+        self.blank_id = ""
+        try:
+            self._volume.mark_used()
+        except OSError as error:
+            raise StorageFailure.of_file(self._config.data, error) from error
+
+    def on_begin(self, message: Begin, member: Member, *, may_have_voted: bool) -> dict[str, Any]:
+        """Handle one piece of an order, and return the answer.  `member` runs this replica.
+
+        `may_have_voted`: the cluster has come so far that the replica may have rejoined on another volume.
+        """
+        try:
+            self._validate(message, member, may_have_voted=may_have_voted)
+            self._store(message)
+            if self._received_bytes == message.state_bytes:
+                self._begin(message)
+        except _Refused as refusal:
+            return {"refusal": str(refusal)}
+        except OSError as error:
+            return {"refusal": f"it could not write to its volume: {error.strerror}"}
+        return {"refusal": ""}
+
+    def _validate(self, message: Begin, member: Member, *, may_have_voted: bool) -> None:
+        cluster = self._config.cluster
+        if not self.blank_id:
+            raise _Refused("its volume is in use")
+        order = FirstStartOrder(self._key, self.blank_id, message.state_bytes, message.state_digest)
+        if not verify(member.administrator, order.signing_input(cluster), message.signature):
+            raise _Refused(f"the administrator's key of {member.name} has not signed the order for this volume")
+        if may_have_voted:
+            raise _Refused("the cluster has run too long for a first start")
+        if cluster.genesis_root is not None and self._key in cluster.replica_keys and not message.state_bytes:
+            raise _Refused("the order lacks the state that the cluster was restored with")
+
+    def _store(self, message: Begin) -> None:
+        """Each piece is synced on its own, so that no call blocks the replica for long."""
+        if message.offset == 0:
+            self._received_bytes = 0
+            self._received_hash = hashlib.sha256()
+        if message.offset != self._received_bytes or message.offset + len(message.piece) > message.state_bytes:
+            raise _Refused("a piece of the state is out of order")
+        if not message.piece:
+            return
+        with self._incomplete.open("r+b" if message.offset else "wb") as file:
+            file.seek(message.offset)
+            file.write(message.piece)
+            file.flush()
+            os.fsync(file.fileno())
+        self._received_bytes += len(message.piece)
+        self._received_hash.update(message.piece)
+
+    def _begin(self, message: Begin) -> None:
+        if self._received_hash.digest() != message.state_digest:
+            raise _Refused("the state differs from the one that the order names")
+        if message.state_bytes:
+            rename(self._incomplete, self._config.genesis)
+            sync_directory(self._config.genesis.parent)
+        self._volume.begin()
+        _log.info("the administrator has ordered the first start", volume=self.blank_id)
+        self.blank_id = ""
+        self._on_begun()

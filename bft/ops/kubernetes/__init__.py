@@ -1,0 +1,1 @@
+"""Runs a member's replicas on Kubernetes: the objects, their namespace, and restarts of the pods."""

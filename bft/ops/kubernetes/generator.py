@@ -1,0 +1,90 @@
+"""`bft cluster kubernetes`: all objects of a member's directory."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import NamedTuple
+
+from bft.client.identity import identity_directory
+from bft.config import read_file
+from bft.config.replica import MEMBER_CARD
+from bft.ops.directory import CLUSTER_FILE, local_epochs
+from bft.ops.founding import own_card
+from bft.ops.governance.reconfiguration import replica_directories
+from bft.ops.kubernetes.clients import ClientObjects, GatewayFiles
+from bft.ops.kubernetes.kustomize import write_base
+from bft.ops.kubernetes.namespaces import choose_namespace
+from bft.ops.kubernetes.objects import Manifest
+from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
+from bft.ops.placement import Placement
+from bft.proofs.epochs import KNOWN_EPOCHS
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientOptions:
+    """The programs that run beside the replicas."""
+
+    gateways: Sequence[str] = ()  #: "etcd" and "http"
+    gateway_files: GatewayFiles | None = None  #: required with gateways
+    client: str = "default"  #: the identity of the gateways
+    admin: str = "admin"  #: the identity of the archive and the backups
+    archive: str | None = None  #: the size of the archive's volume
+    backups: str | None = None  #: the schedule, in cron's format
+    backups_kept: int = 7
+    backup_storage: str = "16Gi"
+
+
+class Generated(NamedTuple):
+    """The result of `generate`."""
+
+    document: Manifest  #: a List of the objects that were not written to a kustomize base
+    namespace: str  #: empty: that of kubectl's context
+
+
+def generate(
+    directory: Path,
+    replicas: ReplicaOptions,
+    clients: ClientOptions | None = None,
+    *,
+    namespace: str | None = None,
+    base: Path | None = None,
+    anyway: bool = False,
+) -> Generated:
+    """Make the objects, and note in `directory` that its replicas run in pods.  Raises BftError or OSError.
+
+    With `base`, all objects except the Secrets are written to that directory.
+    """
+    epochs, directories = local_epochs(directory), replica_directories(directory)
+    config, placement = epochs.current, Placement.load(directory)
+    chosen = choose_namespace(config.cluster, directories, placement, namespace, anyway=anyway)
+    shared = {CLUSTER_FILE: read_file(directory / CLUSTER_FILE)}
+    if epochs.proofs:
+        shared[KNOWN_EPOCHS] = epochs.encode()
+    card, for_replicas = own_card(directory), dict(shared)
+    if card is not None and config.member(card.member.name) is None:
+        for_replicas[MEMBER_CARD] = card.dump().encode()
+    items = replica_objects(config, directories, for_replicas, replicas)
+    if clients is not None:
+        items += _client_objects(directory, ClientObjects(config.cluster, replicas.image, shared), clients, chosen)
+    if chosen:
+        for item in items:
+            item["metadata"]["namespace"] = chosen
+    if base is not None:
+        write_base(base, [item for item in items if item["kind"] != "Secret"])
+        items = [item for item in items if item["kind"] == "Secret"]
+    replace(placement, in_pods=True, namespace=chosen).save(directory)
+    return Generated({"apiVersion": "v1", "kind": "List", "items": items}, chosen)
+
+
+def _client_objects(directory: Path, objects: ClientObjects, options: ClientOptions, namespace: str) -> list[Manifest]:
+    items = []
+    if options.gateway_files is not None:
+        identity = identity_directory(directory, options.client)
+        for kind in dict.fromkeys(options.gateways):
+            items += objects.gateway(kind, identity, options.gateway_files, namespace)
+    admin = identity_directory(directory, options.admin)
+    if options.archive is not None:
+        items += objects.archive(admin, options.archive)
+    if options.backups is not None:
+        items += objects.backups(admin, options.backups, keep=options.backups_kept, storage=options.backup_storage)
+    return items

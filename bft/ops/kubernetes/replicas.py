@@ -1,0 +1,204 @@
+"""The Kubernetes objects that run a member's replicas.
+
+Every replica has its own Secret, Service and StatefulSet, so that no pod can read the key of another replica. The
+Services have the host names of the replicas (`bft cluster init --host bft-0 --host bft-1 ...`).  No name or label holds
+a replica's number, because the number may change, and the selector of a StatefulSet may not.
+
+Nothing in the objects says that a replica is new, because they would say it again after a lost volume.  The markers
+stay in the member's directory, for `bft cluster begin`.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from pathlib import Path
+from typing import Final
+
+from bft.config import Address, ClusterConfig, ReplicaEntry, read_file, short_id
+from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
+from bft.config.replica import FILE_NAME, IMAGE_VARIABLE, WANTED_IMAGE
+from bft.core.quorum import Quorums
+from bft.errors import ConfigurationError
+from bft.ops.kubernetes.objects import (
+    INSTANCE,
+    VOLUME,
+    Files,
+    Manifest,
+    container,
+    is_dns_label,
+    labels_of,
+    make_object,
+    pod,
+    probe,
+    spread,
+    stateful_set,
+    to_label,
+)
+
+REPLICA_LABEL: Final = "bft/replica"
+_RESOURCES: Final = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "6Gi"}}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaOptions:
+    """How the replicas run."""
+
+    image: str
+    storage: str  #: the size of each replica's volume, as in "16Gi"
+    public: bool = False  #: each replica gets a load balancer
+    listen: str | None = None  #: None: all addresses, or all of IPv4 if the peers dial an IPv4 address
+    monitor: str | None = None  #: the namespace of the Prometheus that gets a PodMonitor
+
+
+def replica_objects(
+    config: ClusterConfig,
+    directories: Mapping[ReplicaEntry, Path],
+    shared: Mapping[str, bytes],
+    options: ReplicaOptions,
+) -> list[Manifest]:
+    """The objects of the replicas in `directories`, each with the `shared` files.  Raises BftError."""
+    if not directories:
+        raise ConfigurationError("no replica's files are here: do this in the directory that has your replica-N")
+    labels = labels_of(config.cluster)
+    are_all_here = {entry.id for entry in directories} >= set(range(len(config.replicas)))
+    has_outside_peers = options.public or len(config.members) > 1 or not are_all_here
+    items = [
+        _disruption_budget(len(directories) - min(1, Quorums.of(len(config.replicas)).f), labels),
+        _network_policy(directories, labels, has_outside_peers=has_outside_peers, monitor=options.monitor),
+    ]
+    if options.monitor is not None:
+        items.append(_pod_monitor(config.cluster, labels))
+    names = [_service_name(entry) for entry in directories]
+    for name, (entry, directory) in zip(names, directories.items(), strict=True):
+        is_reachable = options.public or _ip_address(entry) is None
+        if not (is_reachable and is_dns_label(name)) or names.count(name) > 1:
+            raise ConfigurationError(
+                f"replica {entry.id} is reached at {entry.peer.host}, and Kubernetes needs a name of its own for each: "
+                "give the replicas hosts such as `--host bft-0 --host bft-1 ...`; a public address takes --public"
+            )
+        own = labels | {REPLICA_LABEL: name}
+        files = Files(
+            public={**shared, FILE_NAME: read_file(directory / FILE_NAME), WANTED_IMAGE: options.image.encode()},
+            private={file: read_file(directory / file) for file in ("replica.crt", "replica.key")},
+        )
+        items += [*files.objects(name, own), _service(name, entry, own)]
+        if options.public:
+            items.append(_load_balancer(name, entry, own))
+        specification = pod(name, _container(entry, options), topologySpreadConstraints=spread(labels))
+        # A change takes effect at the pod's next start.  Otherwise a single `kubectl apply` would stop all replicas.
+        items.append(stateful_set(name, own, specification, options.storage, updateStrategy={"type": "OnDelete"}))
+    return items
+
+
+def pod_name(entry: ReplicaEntry) -> str:
+    """The name of the replica's pod."""
+    return f"{_service_name(entry)}-0"
+
+
+def _ip_address(entry: ReplicaEntry) -> IPv4Address | IPv6Address | None:
+    try:
+        return ip_address(entry.peer.host)
+    except ValueError:
+        return None
+
+
+def _service_name(entry: ReplicaEntry) -> str:
+    """The first label of the host name that the peers dial.  An address can only be a load balancer's."""
+    address = _ip_address(entry)
+    if address is None:
+        return entry.peer.host.partition(".")[0]
+    return to_label(f"bft-{address}")
+
+
+def _ports(entry: ReplicaEntry) -> dict[str, int]:
+    return {"peer": entry.peer.port, "client": entry.client.port, "admin": entry.admin.port}
+
+
+def _container(entry: ReplicaEntry, options: ReplicaOptions) -> Manifest:
+    everywhere = ALL_IPV4_ADDRESSES if isinstance(_ip_address(entry), IPv4Address) else ALL_ADDRESSES
+    environment = {"BFT_DATA": f"{VOLUME}/data", "BFT_GENESIS": f"{VOLUME}/genesis", IMAGE_VARIABLE: options.image}
+    for port, number in _ports(entry).items():
+        environment[f"BFT_LISTEN_{port.upper()}"] = str(Address(options.listen or everywhere, number))
+    return container(
+        "replica",
+        options.image,
+        files_at="/replica",
+        has_volume=True,
+        env=[{"name": name, "value": value} for name, value in environment.items()],
+        ports=[{"name": port, "containerPort": number} for port, number in _ports(entry).items()],
+        # A replica does not answer while it loads its data, which may take half an hour.
+        startupProbe=probe("/healthz", periodSeconds=2, timeoutSeconds=2, failureThreshold=900),
+        livenessProbe=probe("/healthz", periodSeconds=10, timeoutSeconds=10, failureThreshold=6),
+        readinessProbe=probe("/readyz", periodSeconds=2, timeoutSeconds=3, failureThreshold=2),
+        resources=_RESOURCES,
+        terminationMessagePolicy="FallbackToLogsOnError",  # so that `kubectl describe pod` shows why it stopped
+    )
+
+
+def _service(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Manifest:
+    """Resolves to the pod's address even before the replica is ready, because replicas need each other to get ready."""
+    spec = {
+        "clusterIP": "None",
+        "ipFamilyPolicy": "PreferDualStack",
+        "publishNotReadyAddresses": True,
+        "selector": labels,
+        "ports": [{"name": port, "port": number} for port, number in _ports(entry).items()],
+    }
+    return make_object("v1", "Service", name, labels, spec=spec)
+
+
+def _load_balancer(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Manifest:
+    """For other members and their clients.  The admin port stays inside, because it has no authentication."""
+    spec = {
+        "type": "LoadBalancer",
+        "publishNotReadyAddresses": True,
+        "selector": labels,
+        "ports": [{"name": port, "port": _ports(entry)[port]} for port in ("peer", "client")],
+    }
+    return make_object("v1", "Service", f"{name}-public", labels, spec=spec)
+
+
+def _disruption_budget(available: int, labels: dict[str, str]) -> Manifest:
+    """At most one replica is drained at a time, and none if the cluster tolerates no fault.
+
+    Kubernetes counts `maxUnavailable` from the StatefulSets of the pods that exist, and so would forget a missing pod.
+    """
+    spec = {"minAvailable": available, "selector": {"matchLabels": labels}}
+    return make_object("policy/v1", "PodDisruptionBudget", labels[INSTANCE], labels, spec=spec)
+
+
+def _network_policy(
+    entries: Collection[ReplicaEntry], labels: dict[str, str], *, has_outside_peers: bool, monitor: str | None
+) -> Manifest:
+    """Opens the peer port to replicas, the client port to all, and the admin port to this namespace and `monitor`.
+
+    A policy cannot name the hosts of outside replicas, so then only TLS and the pinned keys guard the peer port.
+    """
+
+    def ports(kind: str) -> list[dict[str, int]]:
+        return [{"port": number} for number in sorted({_ports(entry)[kind] for entry in entries})]
+
+    peers = {} if has_outside_peers else {"from": [{"podSelector": {"matchLabels": labels}}]}
+    observers: list[Manifest] = [{"podSelector": {}}]
+    if monitor is not None:
+        observers.append({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": monitor}}})
+    spec = {
+        "podSelector": {"matchLabels": labels},
+        "policyTypes": ["Ingress"],
+        "ingress": [
+            {**peers, "ports": ports("peer")},
+            {"ports": ports("client")},
+            {"from": observers, "ports": ports("admin")},
+        ],
+    }
+    return make_object("networking.k8s.io/v1", "NetworkPolicy", labels[INSTANCE], labels, spec=spec)
+
+
+def _pod_monitor(cluster: str, labels: dict[str, str]) -> Manifest:
+    """The alerts tell clusters apart by `job`, and need an `instance` that outlasts the pod's address."""
+    relabelings = [
+        {"action": "replace", "targetLabel": "job", "replacement": f"bft/{short_id(cluster)}"},
+        {"action": "replace", "targetLabel": "instance", "sourceLabels": ["__meta_kubernetes_pod_name"]},
+    ]
+    spec = {"selector": {"matchLabels": labels}, "podMetricsEndpoints": [{"port": "admin", "relabelings": relabelings}]}
+    return make_object("monitoring.coreos.com/v1", "PodMonitor", labels[INSTANCE], labels, spec=spec)

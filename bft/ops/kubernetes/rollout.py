@@ -1,0 +1,171 @@
+"""`bft cluster restart` for replicas in pods: the way to roll out a new image or a new replica.toml.
+
+The pods are evicted and not deleted, so Kubernetes itself refuses to stop a second replica while the first is not
+ready, even if somebody drains a node at the same time.
+"""
+
+import json
+import subprocess
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from bft.errors import EnvironmentFailure, InvalidArgument
+from bft.ops.directory import ClusterDirectory
+from bft.ops.escaping import plain
+from bft.ops.kubernetes.objects import labels_of
+from bft.ops.kubernetes.replicas import pod_name
+from bft.ops.lifecycle import NotReady
+from bft.ops.placement import Placement
+from bft.ops.progress import Report, ignore
+from bft.ops.status.health import describe
+from bft.ops.status.observation import observe
+
+_POLL_S: Final = 0.5
+_REFUSED_BY_BUDGET: Final = "TooManyRequests"
+
+
+@dataclass(frozen=True, slots=True)
+class Pod:
+    """A replica's pod, as Kubernetes reports it."""
+
+    name: str
+    namespace: str
+    uid: str
+    is_ready: bool
+
+    @classmethod
+    def of(cls, item: dict[str, Any]) -> "Pod":
+        metadata, conditions = item["metadata"], item.get("status", {}).get("conditions", [])
+        is_ready = any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
+        is_ending = "deletionTimestamp" in metadata
+        return cls(metadata["name"], metadata["namespace"], metadata["uid"], is_ready and not is_ending)
+
+
+class Kubectl:
+    """The pods of one cluster, through the user's kubectl and its context.  The methods raise EnvironmentFailure."""
+
+    def __init__(self, cluster: str, namespace: str) -> None:
+        self._selector = ",".join(f"{key}={value}" for key, value in labels_of(cluster).items())
+        self._options = [f"--namespace={namespace}"] if namespace else []
+
+    def pods(self) -> dict[str, Pod]:
+        listed = json.loads(self._run("get", "pods", f"--selector={self._selector}", "--output=json"))
+        return {pod.name: pod for pod in map(Pod.of, listed["items"])}
+
+    def evict(self, pod: Pod) -> bool:
+        """False if the disruption budget does not allow that now."""
+        eviction = {
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": {"name": pod.name},
+            "deleteOptions": {"preconditions": {"uid": pod.uid}},
+        }
+        path = f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}/eviction"
+        try:
+            self._run("create", f"--raw={path}", "--filename=-", text=json.dumps(eviction))
+        except EnvironmentFailure as error:
+            if _REFUSED_BY_BUDGET in str(error):
+                return False
+            raise
+        return True
+
+    def delete(self, pods: list[Pod]) -> None:
+        self._run("delete", "pods", "--wait=false", *[pod.name for pod in pods])
+
+    def _run(self, *arguments: str, text: str = "") -> str:
+        command = ["kubectl", *self._options, *arguments]
+        try:
+            done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)  # noqa: S603
+        except FileNotFoundError as error:
+            raise EnvironmentFailure("the replicas run on Kubernetes, and kubectl is not installed") from error
+        if done.returncode:
+            reason = done.stderr.strip().rpartition("\n")[2]
+            raise EnvironmentFailure(f"kubectl {arguments[0]} failed: {plain(reason)}")
+        return done.stdout
+
+
+class Rollout:
+    """Restarts the pods of the replicas in a member's directory.  The methods raise BftError."""
+
+    def __init__(
+        self, cluster: ClusterDirectory, *, timeout_s: float, report: Report = ignore, kubectl: Kubectl | None = None
+    ) -> None:
+        """`timeout_s` bounds each wait."""
+        self._cluster = cluster
+        self._timeout_s = timeout_s
+        self._report = report
+        self._kubectl = kubectl or Kubectl(cluster.config.cluster, Placement.load(cluster.directory).namespace)
+        own = [entry for entry in cluster.config.replicas if cluster.replica(entry.id).is_dir()]
+        self._names = {entry.id: pod_name(entry) for entry in own}
+
+    def one_at_a_time(self, only: int | None = None) -> None:
+        """A pod that is not ready comes first, because a new image may be its cure.  The primary comes last."""
+        left = self._select(only)
+        primary = describe(self._cluster, observe(self._cluster))["primary"]
+        while left:
+            pods = self._kubectl.pods()
+            are_ready = {replica for replica in left if (pod := pods.get(self._names[replica])) and pod.is_ready}
+            replica = min(left, key=lambda each: (each in are_ready, each == primary))
+            began, old = time.monotonic(), left.pop(replica)
+            self._evict(replica, old)
+            self._report(f"replica {replica} stops (pod {old.name})")
+            self._await_successors([old])
+            self._report(f"replica {replica} votes again, {time.monotonic() - began:.1f} s later")
+
+    def together(self, only: int | None = None) -> None:
+        """Delete the pods, whatever the disruption budget says."""
+        old = list(self._select(only).values())
+        self._kubectl.delete(old)
+        self._report("the replicas stop")
+        self._await_successors(old)
+        self._report("the replicas vote again")
+
+    def _select(self, only: int | None) -> dict[int, Pod]:
+        if only is not None and only not in self._names:
+            raise InvalidArgument(f"replica {only} is not among the replicas in {self._cluster.directory}")
+        names = self._names if only is None else {only: self._names[only]}
+        pods = self._kubectl.pods()
+        if missing := [name for name in names.values() if name not in pods]:
+            raise EnvironmentFailure(
+                f"nothing was restarted, because the pod {missing[0]} of this cluster was not found: check kubectl's "
+                "context and its namespace"
+            )
+        return {replica: pods[name] for replica, name in names.items()}
+
+    def _evict(self, replica: int, old: Pod) -> None:
+        def obstacle() -> str:
+            pod = self._kubectl.pods().get(old.name)
+            if pod is None or pod.uid != old.uid:  # somebody else has restarted it
+                return ""
+            if pod.is_ready and (trouble := self._trouble_elsewhere()):
+                return trouble
+            return "" if self._kubectl.evict(pod) else "another pod is not ready; see `kubectl get pods`"
+
+        self._wait(obstacle, f"replica {replica} is not restarted, because clients would wait meanwhile")
+
+    def _trouble_elsewhere(self) -> str:
+        """The disruption budget knows nothing of other members' replicas."""
+        if len(self._names) == len(self._cluster.config.replicas):
+            return ""
+        condition = describe(self._cluster, observe(self._cluster))
+        return "" if condition["tolerates"] else f"the cluster {condition['summary']}"
+
+    def _await_successors(self, old: list[Pod]) -> None:
+        def obstacle() -> str:
+            pods = self._kubectl.pods()
+            for before in old:
+                now = pods.get(before.name)
+                if now is None or now.uid == before.uid or not now.is_ready:
+                    return f"{before.name} is not ready; see `kubectl describe pod {before.name}` and `bft doctor`"
+            return ""
+
+        self._wait(obstacle, "no further replica is restarted")
+
+    def _wait(self, obstacle: Callable[[], str], consequence: str) -> None:
+        deadline = time.monotonic() + self._timeout_s
+        while why := obstacle():
+            if time.monotonic() > deadline:
+                raise NotReady(f"{consequence}: after {self._timeout_s:g} s (--timeout), {why}", log_tail=())
+            time.sleep(_POLL_S)

@@ -1,0 +1,52 @@
+"""`kubernetes.toml` in a member's directory: whether the replicas run in pods, and in which namespace.
+
+The directories of such replicas stay with the administrator, keys included.  The file keeps commands from mistaking
+them for replicas of this machine, and from starting a second process with the key of a pod.
+"""
+
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final, Self
+
+import tomli_w
+
+from bft.config.table import Table, read_toml
+from bft.errors import EnvironmentFailure
+from bft_crypto import files
+
+FILE_NAME: Final = "kubernetes.toml"
+_HEADER: Final = "# Written by `bft cluster kubernetes` and `bft restore`: see docs/operating/kubernetes.md\n"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Placement:
+    """The content of the file; the defaults stand for a directory without it."""
+
+    in_pods: bool = False  #: the objects were generated
+    namespace: str = ""  #: of the objects; empty: that of kubectl's context
+    old_namespace: str = ""  #: of the cluster from which this one was restored
+
+    @classmethod
+    def load(cls, directory: Path) -> Self:
+        """Raises ConfigurationError or EnvironmentFailure."""
+        path = directory / FILE_NAME
+        if not path.exists():
+            return cls()
+        table = Table(read_toml(path), str(path), ("in_pods", "namespace", "old_namespace"))
+        names = {key: table.text(key) for key in ("namespace", "old_namespace") if key in table}
+        return cls(in_pods=table.flag("in_pods", default=False), **names)
+
+    def save(self, directory: Path) -> None:
+        """Raises OSError."""
+        if self != self.load(directory):
+            values = {key: value for key, value in asdict(self).items() if value}
+            files.replace(directory / FILE_NAME, (_HEADER + tomli_w.dumps(values)).encode(), mode=0o644)
+
+
+def refuse_if_in_pods(directory: Path) -> None:
+    """Raise EnvironmentFailure if the replicas in this member's directory run on Kubernetes."""
+    if Placement.load(directory).in_pods:
+        raise EnvironmentFailure(
+            f"the replicas of {directory} run on Kubernetes, and a second process with a pod's key would be a faulty "
+            f"replica: use kubectl; only if no pod of this cluster exists, remove {directory / FILE_NAME}"
+        )

@@ -1,0 +1,221 @@
+"""`bft cluster begin` with real replicas that run without their markers, as pods do."""
+
+import asyncio
+import json
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bft.client.admin import BadResponse, ask_for_json
+from bft.client.identity import load_identity
+from bft.codec import Begin
+from bft.config import load_cluster, load_replica
+from bft.errors import ExitCode
+from bft.ops import launcher
+from bft.ops.free_addresses import free_base_port
+from bft.ops.status.observation import fetch_json, why_not_ready
+from bft.proofs.first_start import FirstStartOrder
+from bft.storage.first_start import Marker
+from bft_crypto.digests import sha256
+from bft_crypto.key_files import open_key
+from tests.e2e.harness import ENVIRONMENT, Cluster, make, wait_until
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
+_FILES = ("cluster.toml", "replica.toml", "replica.crt", "replica.key")
+
+
+class Pods:
+    """Runs replicas from copies of their files, without marker and first state."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def home(self, replica: Path) -> Path:
+        return self._root / replica.parent.name / replica.name
+
+    def start(self, *replicas: Path) -> None:
+        for replica in replicas:
+            self.home(replica).mkdir(parents=True, exist_ok=True)
+            for file in _FILES:
+                shutil.copy(replica / file, self.home(replica))
+            launcher.start(self.home(replica))
+
+    def lose_volumes(self, *replicas: Path) -> None:
+        launcher.stop([self.home(replica) for replica in replicas], grace_s=0)
+        for replica in replicas:
+            shutil.rmtree(self.home(replica))
+        self.start(*replicas)
+
+    def status(self, replica: Path) -> dict[str, Any]:
+        try:
+            status: dict[str, Any] = fetch_json(load_replica(self.home(replica), {}).listen_admin, "/status")
+        except OSError:
+            return {}
+        return status
+
+    def await_ready(self, replica: Path) -> None:
+        wait_until(lambda: not why_not_ready(load_replica(self.home(replica), {}).listen_admin))
+
+    def log(self, replica: Path) -> str:
+        return (self.home(replica) / launcher.LOG_FILE).read_text()
+
+    def stop(self) -> None:
+        launcher.stop([*self._root.glob("*/replica-*")], grace_s=0)
+
+
+@pytest.fixture
+def pods(tmp_path: Path) -> Iterator[Pods]:
+    pods = Pods(tmp_path / "pods")
+    yield pods
+    pods.stop()
+
+
+def replicas_of(cluster: Cluster) -> list[Path]:
+    return sorted(cluster.directory.glob("replica-*"))
+
+
+def begin(cluster: Cluster, *options: str, code: int = 0) -> str:
+    return cluster.bft("cluster", "begin", cluster.directory, *options, code=code)
+
+
+def test_a_cluster_begins_once_and_never_again_after_its_volumes_are_lost(cluster, pods):
+    replicas = replicas_of(cluster)
+    pods.start(*replicas)
+    wait_until(lambda: sum("waits for its first start" in each for each in cluster.status()["findings"]) == 4)
+    assert "lost its disk" in cluster.bft("replica", "ready", replicas[0], code=ExitCode.UNAVAILABLE)
+    assert begin(cluster).count("has its first start") == 4
+    assert cluster.bft("replica", "ready", replicas[0]) == "ready\n"
+    cluster.bft("kv", "put", "greeting", "hello", "--cluster", cluster.directory)
+    assert begin(cluster) == "your replicas are ready\n"
+
+    pods.lose_volumes(*replicas)  # as when the namespace is deleted
+    assert "restore a backup" in begin(cluster, code=ExitCode.UNAVAILABLE)
+    assert not any("first start" in each for each in cluster.status()["findings"])
+    assert all(pods.status(replica)["blank_volume"] for replica in replicas)
+
+
+@pytest.mark.slow
+def test_a_replica_that_has_rejoined_gets_no_first_start_from_an_old_copy_of_the_directory(cluster, pods, tmp_path):
+    old = Cluster(Path(shutil.copytree(cluster.directory, tmp_path / "old")))
+    *others, last = replicas_of(cluster)
+    pods.start(*others, last)
+    begin(cluster)
+    pods.lose_volumes(last)
+    pods.await_ready(last)
+    assert not pods.status(last)["blank_volume"]
+
+    launcher.stop([pods.home(others[0])])  # so that it cannot rejoin again
+    pods.lose_volumes(last)
+    wait_until(lambda: bool(pods.status(last).get("blank_volume")))
+    assert "too late" in begin(old, "--timeout", "3", code=ExitCode.UNAVAILABLE)
+    assert pods.status(last)["blank_volume"]
+
+
+def test_a_lone_replica_is_not_begun_and_keeps_its_marker(cluster, pods):
+    pods.start(cluster.replica(0))
+    wait_until(lambda: bool(pods.status(cluster.replica(0))))
+    assert "3 replicas have to confirm" in begin(cluster, "--timeout", "0.1", code=ExitCode.UNAVAILABLE)
+    assert Marker.of(cluster.replica(0)).is_unused
+
+
+@pytest.mark.slow
+def test_a_restored_cluster_gets_its_state_and_a_lost_volume_needs_no_copy_of_it(running, pods, tmp_path):
+    """The state takes several pieces."""
+    for number in range(3):
+        running.bft("kv", "put", f"large/{number}", sha256(b"%d" % number).hex() * 4000, "--cluster", running.directory)
+    running.bft("backup", running.directory, "--fresh", "--out", tmp_path / "backup")
+    new, port = Cluster(tmp_path / "new"), str(free_base_port(4))
+    new.bft("restore", tmp_path / "backup", "--cluster", running.directory, "--out", new.directory, "-p", port)
+    pods.start(*replicas_of(new))
+    begin(new)
+    new.bft("kv", "put", "later", "write", "--cluster", new.directory)
+
+    pods.lose_volumes(new.replica(3))
+    pods.await_ready(new.replica(3))
+    launcher.stop([pods.home(new.replica(0))])
+    assert len(new.bft("kv", "get", "large/2", "--cluster", new.directory)) == 256_000
+    assert "diverged" not in pods.log(new.replica(3))
+
+
+@pytest.mark.slow
+def test_a_new_replica_of_a_running_cluster_is_begun_before_it_is_added(running, pods):
+    command = [sys.executable, "-m", "bft.cli.main", "cluster", "reconfigure", str(running.directory), "--replicas=5"]
+    command += ["--host=127.0.0.9", f"--base-port={free_base_port(1)}"]
+    with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as changing:
+        try:
+            wait_until((running.directory / "joining.toml").exists)
+            pods.start(running.replica(4))
+            assert "has its first start" in changing.communicate()[0]
+        finally:
+            changing.kill()
+    assert "amnesia" not in pods.log(running.replica(4))
+
+
+@pytest.fixture
+def consortium(tmp_path: Path) -> list[Cluster]:
+    base = free_base_port(5)
+    members = [Cluster(tmp_path / name) for name in ("east", "north", "south", "west", "upland")]
+    for port, member in enumerate(members, base):
+        member.bft("member", "init", member.directory, "--base-port", str(port))
+    cards = [member.directory / f"{member.directory.name}.card" for member in members[:4]]
+    for member in members[:4]:
+        member.bft("cluster", "found", member.directory, *cards)
+    return members
+
+
+def test_another_member_cannot_order_a_first_start_even_with_the_right_signature(consortium, pods):
+    east, hostile, *_ = consortium
+    (replica,), config = replicas_of(east), load_cluster(east.directory)
+    pods.start(replica)
+    wait_until(lambda: bool(pods.status(replica)))
+    volume = pods.status(replica)["blank_volume"]
+
+    def order(*, sender: Cluster, signer: Cluster) -> Any:
+        signed = FirstStartOrder(config.replica_keys[0], volume, 0, sha256(b"")).signing_input(config)
+        signature = open_key(signer.directory / "administrator.key").sign(signed)
+        identity = load_identity(sender.directory / "clients" / "admin")
+        return asyncio.run(ask_for_json(config, 0, identity, Begin(0, 0, sha256(b""), signature, 0, b"")))
+
+    with pytest.raises(BadResponse, match="own member"):
+        order(sender=hostile, signer=east)
+    assert "has not signed" in order(sender=east, signer=hostile)["refusal"]
+    assert pods.status(replica)["blank_volume"] == volume
+    assert order(sender=east, signer=east) == {"refusal": ""}
+
+
+@pytest.mark.slow
+def test_founders_begin_without_a_silent_member_and_a_new_member_begins_before_it_is_admitted(consortium, pods):
+    *founders, silent, new = consortium
+    for member in founders:
+        pods.start(*replicas_of(member))
+    for member in founders[:-1]:
+        wait_until(lambda: bool(pods.status(replicas_of(founders[-1])[0])))
+        assert "has its first start" in begin(member, "--timeout", "5", code=ExitCode.UNAVAILABLE)
+    begin(founders[-1])
+
+    new.bft("member", "join", new.directory, silent.directory / "cluster.toml")
+    (replica,), card = replicas_of(new), new.directory / "upland.card"
+    pods.home(replica).mkdir(parents=True)
+    shutil.copy(card, pods.home(replica) / "member.card")
+    pods.start(replica)
+    assert "wait to be admitted" in begin(new)
+    pods.start(*replicas_of(silent))
+    pods.await_ready(replicas_of(silent)[0])
+    founders[0].bft("member", "admit", card, "--cluster", founders[0].directory)
+    (proposal,) = json.loads(founders[0].bft("proposals", "--json", "--cluster", founders[0].directory))
+    for member in founders[1:]:
+        member.bft("approve", proposal["id"], "--yes", "--cluster", member.directory)
+    pods.await_ready(replica)
+    assert "amnesia" not in pods.log(replica)
+
+
+def test_replicas_that_have_their_markers_need_no_order(tmp_path):
+    cluster = make(tmp_path / "c")
+    for replica in replicas_of(cluster):
+        shutil.rmtree(replica)
+    assert "does not need this command" in begin(cluster, code=ExitCode.ENVIRONMENT)

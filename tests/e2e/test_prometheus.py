@@ -1,0 +1,83 @@
+"""A real Prometheus scrapes real replicas, with the rules and the dashboard of deploy/monitoring."""
+
+import json
+import subprocess
+import time
+import urllib.parse
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bft.config import load_cluster
+from bft.ops.free_addresses import free_base_port
+from tests.e2e.harness import ROOT, Cluster, kill, wait_until
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("prometheus"), pytest.mark.timeout(300)]
+MONITORING = ROOT / "deploy" / "monitoring"
+
+
+class Prometheus:
+    def __init__(self, port: int) -> None:
+        self._port = port
+
+    def ask(self, path: str, **query: object) -> Any:
+        url = f"http://127.0.0.1:{self._port}/api/v1/{path}?{urllib.parse.urlencode(query)}"
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
+            return json.load(response)["data"]
+
+    def knows_cluster(self) -> bool:
+        with suppress(OSError):
+            return bool(self.ask("query", query="job:bft_reports_needed")["result"])
+        return False
+
+    def alerts(self) -> set[str]:
+        """Those that fire, or will when their `for` has passed."""
+        return {each["labels"]["alertname"] for each in self.ask("alerts")["alerts"]}
+
+
+@contextmanager
+def scraping(cluster: Cluster, replicas: list[int], place: Path) -> Iterator[Prometheus]:
+    targets = [str(load_cluster(cluster.directory).replicas[replica].admin) for replica in replicas]
+    settings = {
+        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+        "rule_files": [str(MONITORING / "alerts.yml")],
+        "scrape_configs": [{"job_name": "bft", "static_configs": [{"targets": targets}]}],
+    }
+    (place / "prometheus.yml").write_text(json.dumps(settings))
+    port = free_base_port(1)
+    command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=series"]
+    with subprocess.Popen([*command, f"--web.listen-address=127.0.0.1:{port}"], cwd=place) as process:
+        try:
+            prometheus = Prometheus(port)
+            wait_until(prometheus.knows_cluster)
+            yield prometheus
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize(
+    ("scraped", "of_others"), [([0, 1, 2, 3], {"BftReplicaDown"}), ([0], set())], ids=["all", "the own replica"]
+)
+def test_the_alerts_follow_a_cluster_from_health_to_an_outage_and_back(running, tmp_path, scraped, of_others):
+    with scraping(running, scraped, tmp_path) as prometheus:
+        wait_until(lambda: prometheus.alerts() == set())
+        kill(running, 3)
+        wait_until(lambda: prometheus.alerts() == {"BftNoFaultTolerance"} | of_others)
+        kill(running, 2)
+        kill(running, 1)
+        wait_until(lambda: prometheus.alerts() == {"BftNoQuorum", "BftReplicaNotReady"} | of_others)
+        running.up()
+        wait_until(lambda: prometheus.alerts() == set())
+        assert {rule["health"] for group in prometheus.ask("rules")["groups"] for rule in group["rules"]} == {"ok"}
+
+
+def test_every_query_of_the_dashboard_works_over_a_range_that_begins_without_targets(running, tmp_path):
+    """Prometheus 2.42 fails a whole range if the first argument of `topk` is NaN at a single moment."""
+    panels = json.loads((MONITORING / "grafana.json").read_text())["panels"]
+    with scraping(running, [0, 1, 2, 3], tmp_path) as prometheus:
+        for target in [target for panel in panels for target in panel.get("targets", ())]:
+            prometheus.ask("query_range", query=target["expr"], start=time.time() - 600, end=time.time(), step=1)

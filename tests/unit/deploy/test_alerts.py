@@ -1,0 +1,205 @@
+"""Each alert of deploy/monitoring/alerts.yml fires when it should and only then, as Prometheus evaluates the rules.
+
+A scene is a healthy cluster in which some series are changed.  `promtool test rules` plays it, and exactly the expected
+alerts have to fire at the end.  tests/e2e/test_prometheus.py does the same with real replicas.
+"""
+
+import json
+import subprocess
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+import yaml
+
+RULES = Path(__file__).parents[3] / "deploy" / "monitoring" / "alerts.yml"
+MINUTES = 70  # longer than any `for`
+SOON = 8  # longer than the `for` of any alert about the cluster
+DAY_S = 86_400
+
+Series = dict[str, object]  # by name with labels: a number, a sequence in promtool's notation, or None for no series
+
+
+def healthy(n: int, quorum: int) -> Series:
+    return {
+        "up": 1,
+        "bft_ready": 1,
+        "bft_replicas": n,
+        "bft_quorum": quorum,
+        "bft_voting_replicas": n,
+        "bft_time_seconds": f"1+60x{MINUTES}",
+        "bft_last_executed": f"0+10x{MINUTES}",
+        "bft_transferring": 0,
+        'bft_queue{queue="pending"}': 2,
+        "bft_evidence": 0,
+        "bft_view_changes_total": 0,
+        "bft_image_outdated": 0,
+        "bft_store_bytes": 50,
+        "bft_store_bytes_max": 100,
+        'bft_quota_used{scope="a",unit="keys"}': 50,
+        'bft_quota_max{scope="a",unit="keys"}': 100,
+        'bft_certificate_expiry_timestamp_seconds{holder="alice"}': 40 * DAY_S,
+        'bft_service_failures_total{occasion="call"}': 3,
+        "bft_disk_space_low": 0,
+        "bft_disk_free_bytes": 10**9,
+        'bft_journal_cut_short{cause="disk space"}': 0,
+        "bft_journal_bytes_allowed": 1000,
+        'bft_journal_archive_lag_bytes{archive="auditor"}': 400,
+    }
+
+
+def briefly(usual: int, unusual: int, minutes: int) -> str:
+    """A series that is unusual only at the end of the scene."""
+    return " ".join(map(str, [usual] * (MINUTES + 1 - minutes) + [unusual] * minutes))
+
+
+DOWN: Series = dict.fromkeys(healthy(4, 3)) | {"up": 0}
+
+
+@dataclass
+class Scene:
+    """What Prometheus scrapes, and the alerts that have to fire."""
+
+    firing: set[str] = field(default_factory=set)
+    minutes: int = MINUTES
+    series: list[dict[str, str]] = field(default_factory=list)
+
+    def add(self, instances: Iterable[int], changes: Series | None = None, *, job: str = "bft", n: int = 4) -> "Scene":
+        """Add replicas that are healthy except for the `changes`."""
+        quorum = (n + (n - 1) // 3) // 2 + 1
+        return self.add_series(instances, healthy(n, quorum) | (changes or {}), job)
+
+    def add_series(self, instances: Iterable[int], series: Series, job: str) -> "Scene":
+        for instance in instances:
+            for selector, value in series.items():
+                name, _, labels = selector.removesuffix("}").partition("{")
+                if value is not None:
+                    values = value if isinstance(value, str) else f"{value}+0x{MINUTES}"
+                    self.series.append(
+                        {"series": f'{name}{{job="{job}",instance="{instance}",{labels}}}', "values": values}
+                    )
+        return self
+
+
+def fires(*alerts: str) -> Scene:
+    return Scene(set(alerts))
+
+
+def quiet() -> Scene:
+    return Scene()
+
+
+CLAIMS: dict[str, Series] = {  # about the cluster
+    "BftNoQuorum": {"bft_voting_replicas": 2},
+    "BftNoProgress": {"bft_last_executed": 7},
+    "BftNoFaultTolerance": {"bft_voting_replicas": 3},
+    "BftReplicaProvenFaulty": {"bft_evidence": 1},
+    "BftRequestsWaitTooLong": {'bft_overdue_wait_seconds{tenant="alice"}': 5},
+    "BftFrequentViewChanges": {"bft_view_changes_total": f"0+1x{MINUTES}"},
+    "BftStoreNearlyFull": {"bft_store_bytes": 95},
+    "BftQuotaNearlyExhausted": {'bft_quota_used{scope="a",unit="keys"}': 95},
+    "BftCertificateExpiresSoon": {'bft_certificate_expiry_timestamp_seconds{holder="alice"}': 20 * DAY_S},
+    "BftServiceFails": {'bft_service_failures_total{occasion="call"}': f"0+1x{MINUTES}"},
+}
+OWN_CLAIMS: dict[str, Series] = {  # about the replica itself
+    "BftReplicaNotReady": {"bft_ready": 0},
+    "BftImageNotRolledOut": {"bft_image_outdated": 1},
+    "BftClockSkew": {"bft_time_seconds": f"-20+60x{MINUTES}"},
+    "BftDiskSpaceLow": {"bft_disk_space_low": 1},
+    "BftDiskFillingUp": {"bft_disk_free_bytes": f"1900000000-10000000x{MINUTES}"},
+    "BftJournalCutShort": {'bft_journal_cut_short{cause="disk space"}': 1},
+    "BftArchiveFallsBehind": {'bft_journal_archive_lag_bytes{archive="auditor"}': 600},
+}
+ALONE: Series = {"bft_voting_replicas": 1, "bft_ready": 0}
+FORGERIES: Series = {  # a smaller cluster, each claim twice, and series with the names that the rules use
+    "bft_replicas": 1,
+    'bft_replicas{again="1"}': "NaN " * (MINUTES + 1),
+    "bft_evidence": 1,
+    'bft_evidence{again="1"}': 1,
+    "job:bft_reports_needed": 1,
+    'job:bft_reports_needed{again="1"}': 99,
+    'bft_journal_bytes_allowed{archive="auditor"}': 1000,
+}
+SYNCED = "bft_archive_success_timestamp_seconds"
+EXPIRY = 'bft_certificate_expiry_timestamp_seconds{holder="bob"}'
+
+SCENES = {
+    "a healthy cluster": quiet().add(range(4)),
+    "a member scrapes only its own healthy replica": quiet().add([1]),
+    "a member scrapes two of seven": quiet().add([1, 2], n=7),
+    "a single replica never had a fault to spare": quiet().add([0], n=1),
+    "an idle cluster": quiet().add(range(4), {"bft_last_executed": 7, 'bft_queue{queue="pending"}': 0}),
+    "three of four are down": fires("BftNoQuorum", "BftReplicaDown", "BftReplicaNotReady")
+    .add([0], ALONE)
+    .add([1, 2, 3], DOWN),
+    "all four are down": fires("BftNoReplicaAnswers", "BftReplicaDown").add(range(4), DOWN),
+    "all pods are gone": fires("BftNoReplicaAnswers").add_series([0], {"up": 1}, "another"),
+    "one of four is down": fires("BftNoFaultTolerance", "BftReplicaDown")
+    .add([0, 1, 2], {"bft_voting_replicas": 3})
+    .add([3], DOWN),
+    "one of seven is down": fires("BftReplicaDown").add(range(6), {"bft_voting_replicas": 6}, n=7).add([6], DOWN),
+    "one replica is cut off": fires("BftNoFaultTolerance", "BftReplicaNotReady")
+    .add([0, 1, 2], {"bft_voting_replicas": 3})
+    .add([3], ALONE),
+    "a replica restarts": quiet()
+    .add([0, 1, 2], {"bft_voting_replicas": briefly(4, 3, 1)})
+    .add([3], {"up": briefly(1, 0, 1), "bft_ready": briefly(1, 0, 3)}),
+    "a scrape meets a view change": quiet().add(range(4), {"bft_voting_replicas": briefly(4, 0, 1)}),
+    "a rollout is under way": quiet().add(range(4), {"bft_image_outdated": briefly(0, 1, 20)}),
+    "the own replica fetches the state": quiet().add([1], {"bft_last_executed": 7, "bft_transferring": 1}),
+    "the replicas name different waiting tenants": fires("BftRequestsWaitTooLong")
+    .add([0], {'bft_overdue_wait_seconds{tenant="alice"}': 5})
+    .add([1], {'bft_overdue_wait_seconds{tenant="bob"}': 5})
+    .add([2, 3]),
+    "two of seven lie": quiet().add([0, 1], {"bft_evidence": 1}, n=7).add(range(2, 7), n=7),
+    "a liar forges series to raise an alert": quiet().add([0], FORGERIES).add([1, 2, 3]),
+    "a liar forges series to hide alerts": fires("BftNoQuorum", "BftArchiveFallsBehind")
+    .add([0], FORGERIES | {"bft_replicas": 100})
+    .add([1, 2, 3], CLAIMS["BftNoQuorum"] | OWN_CLAIMS["BftArchiveFallsBehind"]),
+    "one liar in each of two clusters": quiet()
+    .add([0], {"bft_evidence": 1}, job="bft/a")
+    .add([1, 2, 3], job="bft/a")
+    .add([4], {"bft_evidence": 1}, job="bft/b")
+    .add([5, 6, 7], job="bft/b"),
+    "one of two clusters is gone": fires("BftNoReplicaAnswers", "BftReplicaDown")
+    .add(range(4), job="bft/a")
+    .add(range(4, 8), DOWN, job="bft/b"),
+    "an archive is synced": quiet().add([0]).add_series([9], {SYNCED: f"0+60x{MINUTES}"}, "node"),
+    "an archive is not synced": fires("BftArchiveSyncFails").add([0]).add_series([9], {SYNCED: -7200}, "node"),
+    "the CA lists a lasting certificate": quiet().add([0]).add_series([9], {EXPIRY: 40 * DAY_S}, "node"),
+    "the CA lists an expiring one": fires("BftCertificateExpiresSoon").add([0]).add_series([9], {EXPIRY: 1}, "node"),
+}
+for _alert, _claim in CLAIMS.items():
+    SCENES[f"{_alert}: two of four say so"] = Scene({_alert}, SOON).add([0, 1], _claim).add([2, 3])
+    SCENES[f"{_alert}: a member's only replica says so"] = Scene({_alert}, SOON).add([1], _claim)
+    SCENES[f"{_alert}: one of four lies"] = Scene(set(), SOON).add([0], _claim).add([1, 2, 3])
+for _alert, _claim in OWN_CLAIMS.items():
+    SCENES[f"{_alert}: a replica says so"] = fires(_alert).add([0], _claim).add([1, 2, 3])
+
+
+@pytest.mark.needs("promtool")
+def test_exactly_the_expected_alerts_fire_in_each_scene(tmp_path):
+    tests = []
+    for name, scene in SCENES.items():
+        check = {
+            "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+            "eval_time": f"{scene.minutes}m",
+            "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1} for alert in scene.firing],
+        }
+        tests.append({"name": name, "interval": "1m", "input_series": scene.series, "promql_expr_test": [check]})
+    file = tmp_path / "scenes.json"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": tests}))
+    done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_each_alert_has_a_scene_in_which_it_fires():
+    (group,) = yaml.safe_load(RULES.read_text())["groups"]
+    alerts = {rule["alert"] for rule in group["rules"] if "alert" in rule}
+    assert alerts == {alert for scene in SCENES.values() for alert in scene.firing}
+
+
+def test_the_reference_lists_each_alert():
+    page = (RULES.parents[2] / "docs" / "reference" / "metrics.md").read_text()
+    assert all(f"`{alert}`" in page for scene in SCENES.values() for alert in scene.firing)

@@ -1,0 +1,147 @@
+"""A replica accepts the order of a first start only for its own blank volume, and only once."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from bft.codec import Begin, Limits
+from bft.config import ReplicaConfig, load_replica
+from bft.core.effects import Amnesia
+from bft.node.first_start import FirstStart, prepare_volume
+from bft.ops.founding import Terms, create_cluster
+from bft.ops.provisioning import MemberPlan
+from bft.proofs.first_start import FirstStartOrder
+from bft.storage.directory import DataDirectory, Recovered
+from bft.storage.first_start import Marker, Volume
+from bft.storage.wal_format import Identity
+from bft_crypto.digests import sha256
+from bft_crypto.key_files import open_key
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> ReplicaConfig:
+    """Of a replica without its marker, on an empty volume."""
+    create_cluster(tmp_path / "c", MemberPlan(), Terms())
+    config = load_replica(tmp_path / "c" / "replica-0", {})
+    config.first_start.unlink()
+    prepare_volume(config)
+    return config
+
+
+def receiver(config: ReplicaConfig) -> FirstStart:
+    return FirstStart(config, config.cluster.replica_keys[0])
+
+
+def signed(config: ReplicaConfig, state: bytes = b"", *, epoch: int = 0, **changes: object) -> Begin:
+    order = FirstStartOrder(config.cluster.replica_keys[0], Volume(config.data).blank_id, len(state), sha256(state))
+    text = order._replace(**changes).signing_input(replace(config.cluster, epoch=epoch))  # type: ignore[arg-type]
+    signature = open_key(config.data.parents[1] / "administrator.key").sign(text)
+    return Begin(0, len(state), sha256(state), signature, 0, state)
+
+
+def with_piece(message: Begin, offset: int, piece: bytes) -> Begin:
+    return Begin(0, message.state_bytes, message.state_digest, message.signature, offset, piece)
+
+
+def refusal(first_start: FirstStart, config: ReplicaConfig, message: Begin, *, may_have_voted: bool = False) -> str:
+    return str(first_start.on_begin(message, config.cluster.members[0], may_have_voted=may_have_voted)["refusal"])
+
+
+async def run_once(config: ReplicaConfig) -> Recovered:
+    """Open the data, and record the amnesia as the core does."""
+    prepare_volume(config)
+    identity, limits = Identity(config.cluster.cluster, 0), Limits.of(config.cluster.parameters)
+    data, recovered = DataDirectory.open(config.data, config.first_start, identity, config.durability, limits)
+    if recovered.amnesiac:
+        await data.wal.append([data.encode(Amnesia(0, 0))])
+    await data.close()
+    return recovered
+
+
+async def test_a_blank_volume_keeps_its_id_over_restarts(config):
+    before = Volume(config.data).blank_id
+    assert (await run_once(config)).amnesiac
+    await run_once(config)
+    assert Volume(config.data).blank_id == before != ""
+
+
+async def test_after_the_order_the_replica_starts_as_if_it_had_its_marker(config):
+    await run_once(config)
+    assert refusal(receiver(config), config, signed(config)) == ""
+    recovered = await run_once(config)
+    assert (recovered.amnesiac, recovered.record_count) == (False, 0)
+    assert not Volume(config.data).is_begun
+
+
+async def test_an_order_that_is_replayed_after_the_wal_is_lost_has_no_effect(config):
+    message = signed(config)
+    refusal(receiver(config), config, message)
+    await run_once(config)
+    assert "in use" in refusal(receiver(config), config, message)
+    Volume(config.data).discard_wal()
+    assert (await run_once(config)).amnesiac
+    assert "has not signed" in refusal(receiver(config), config, message)
+
+
+async def test_a_replica_that_signs_between_the_order_and_its_restart_keeps_its_wal(config):
+    await run_once(config)
+    first_start = receiver(config)
+    refusal(first_start, config, signed(config))
+    first_start.mark_used()
+    assert (await run_once(config)).record_count == 1
+
+
+def test_a_replica_that_has_rejoined_refuses_the_order(config):
+    message = signed(config)
+    receiver(config).mark_used()
+    assert "in use" in refusal(receiver(config), config, message)
+
+
+@pytest.mark.parametrize(
+    "change", [{"volume": "0" * 32}, {"replica_key": bytes(32)}, {"epoch": 1}, {"state_digest": bytes(32)}], ids=str
+)
+def test_an_order_for_anything_else_is_refused(config, change):
+    assert "has not signed" in refusal(receiver(config), config, signed(config, **change))
+    assert Volume(config.data).blank_id
+
+
+def test_a_replica_that_knows_of_a_checkpoint_refuses_the_order(config):
+    assert "too long" in refusal(receiver(config), config, signed(config), may_have_voted=True)
+
+
+def test_a_founder_of_a_restored_cluster_refuses_an_order_without_the_state(config):
+    restored = replace(config, cluster=replace(config.cluster, genesis_root=bytes(32)))
+    assert "lacks the state" in refusal(receiver(restored), config, signed(config))
+
+
+def test_the_order_takes_effect_with_the_last_piece_of_the_state_even_after_an_interrupted_attempt(config):
+    first_start, message = receiver(config), signed(config, b"abcdef")
+    for offset, piece in [(0, b"abcd"), (0, b"ab"), (2, b"cd")]:
+        assert refusal(first_start, config, with_piece(message, offset, piece)) == ""
+    assert not Volume(config.data).is_begun
+    assert not config.genesis.exists()
+    assert refusal(first_start, config, with_piece(message, 4, b"ef")) == ""
+    assert Volume(config.data).is_begun
+    assert config.genesis.read_bytes() == b"abcdef"
+
+
+@pytest.mark.parametrize(("offset", "piece"), [(0, b"abcdeX"), (0, b"abcdefg"), (3, b"def"), (6, b"")])
+def test_a_state_other_than_the_signed_one_begins_nothing(config, offset, piece):
+    assert refusal(receiver(config), config, with_piece(signed(config, b"abcdef"), offset, piece))
+    assert not Volume(config.data).is_begun
+    assert not config.genesis.exists()
+
+
+def test_a_replica_with_its_own_marker_has_no_blank_volume(config):
+    other = load_replica(config.data.parents[1] / "replica-1", {})
+    prepare_volume(other)
+    assert Volume(other.data).blank_id == ""
+
+
+def test_a_marker_is_bound_to_one_volume_and_then_spent(config):
+    marker = Marker.of(config.data.parents[1] / "replica-1")
+    assert marker.bind("a")
+    assert (marker.is_unused, marker.bind("a"), marker.bind("b"), marker.allows("b")) == (False, True, False, False)
+    marker.spend()
+    assert (marker.bind("a"), marker.allows("a"), marker.allows("")) == (False, False, False)

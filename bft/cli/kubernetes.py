@@ -60,11 +60,12 @@ def kubernetes(
 
     Run the command again, with the same options, after changing replicas, certificates or the image. Applying the
     objects never restarts a replica: `bft cluster restart` does that, one replica at a time.
+
+    If kubectl is installed, the command lists the namespace's Services, and refuses to replace those of others.
     """
     from bft.ops.kubernetes.clients import GatewayFiles
     from bft.ops.kubernetes.generator import ClientOptions, generate
     from bft.ops.kubernetes.replicas import ReplicaOptions
-    from bft.ops.placement import Placement
     from bft.ops.status.observation import open_present
 
     if not options["gateways"] and (certificate or key or admitted):
@@ -77,7 +78,6 @@ def kubernetes(
         credentials_for(directory, "[::]:0", certificate, key, admitted, http2=False)  # as the gateways will
         gateway_files = GatewayFiles(certificate=certificate, key=key, admitted=admitted)
     of_replicas = {name: options.pop(name) for name in ("image", "storage", "public", "listen", "monitor")}
-    before = Placement.load(directory)
     generated = generate(
         directory,
         ReplicaOptions(**of_replicas),
@@ -86,6 +86,6 @@ def kubernetes(
         base=base,
         anyway=anyway,
     )
-    if before.old_namespace and not before.in_pods:
-        click.echo(f"the restored cluster goes into the namespace {generated.namespace}, which must exist", err=True)
+    for warning in generated.warnings:
+        click.echo(f"warning: {warning}", err=True)
     print_json(generated.document)

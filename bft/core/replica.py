@@ -392,6 +392,8 @@ class Replica:
             return
         batch = proposal.batch
         is_fresh = self._ordering.is_open(header.seq)
+        if is_fresh:
+            self._voters.on_proposal(batch.time_ns)
         judges_time = is_fresh and not self._lacks_state
         if judges_time and (wait_ns := self._clock.wait_ns(batch.clock_ns)):
             self._ahead.keep(sender, proposal)
@@ -1163,14 +1165,14 @@ class Replica:
         """Why the replica signs nothing, for operators; empty while the replica may sign."""
         return self._amnesia.state
 
-    def count_voters(self, now_ns: int) -> int:
+    def count_voters(self, now_ns: int, reachable: Container[ReplicaId]) -> int:
         """The most replicas that vote in one view, by their recent reports; this replica counts if it votes there."""
-        return max(self._voters.by_view(now_ns).values(), default=0)
+        return max(self._voters.by_view(now_ns, reachable).values(), default=0)
 
-    def why_not_ready(self, now_ns: int) -> str:
+    def why_not_ready(self, now_ns: int, reachable: Container[ReplicaId]) -> str:
         """Empty if the replica votes, has caught up, and hears a quorum that votes; otherwise the reason.
 
-        Only then may an operator rely on the replica, and stop another one.
+        Only then may an operator rely on the replica, and stop another one.  It can send to the ``reachable`` peers.
         """
         if self._context.recovering:
             return self.recovery_state
@@ -1182,7 +1184,9 @@ class Replica:
             return "it is catching up with its peers"
         if not self.active:
             return f"it is changing to view {self.view}"
-        voters = self._voters.by_view(now_ns)[self.view]
+        if self._voters.refuses_proposals(now_ns):
+            return "it refuses the primary's proposals, because their clocks differ"
+        voters = self._voters.by_view(now_ns, reachable)[self.view]
         if voters < self.quorums.quorum:
             return f"it hears {voters} voting replicas including itself, and a quorum is {self.quorums.quorum}"
         return ""

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, NoReturn, Protocol
 
 from bft.codec import Limits
-from bft.config import ReplicaConfig
+from bft.config import ClusterConfig, ReplicaConfig
 from bft.config.first_values import first_values
 from bft.core.effects import Rejection
 from bft.net.connection import RECORD_BYTES, SILENT, ConnectionHandler, ConnectionSettings, TlsConnection
@@ -58,8 +58,12 @@ class Network:
         proofs_since: Callable[[int], bytes],
         follow: Callable[[bytes], None],
         peer_bounds: Mapping[int, int] | None = None,
+        clients_of: ClusterConfig | None = None,
     ) -> None:
-        """The last five are as in `ConnectionSettings`; by default the peers' port takes all that replicas send."""
+        """See `ConnectionSettings`.  By default the peers' port takes all that replicas send.
+
+        The clients' port admits the members of `clients_of`, by default those of the replica's epoch.
+        """
         cluster, limits = config.cluster, Limits.of(config.cluster.parameters)
         self._addresses = {"peer": config.listen_peer, "client": config.listen_client}
         self._credentials = credentials
@@ -79,6 +83,8 @@ class Network:
             "peer": common(peer_bounds or limits.peer, refusal=peer_refusal, first_values=first_values(cluster)),
             "client": common(limits.client, refusal=client_refusal, piece_bytes=RECORD_BYTES),
         }
+        if clients_of is not None:
+            self.settings["client"] = replace(self.settings["client"], cluster=clients_of)
         self.listeners: Final[dict[str, Listener]] = {}  # by port, from `bind` on
         self.closed_for_cause: Final = Counter(peer=0, client=0)  # for input that nobody of this version sends
         dialling = replace(self.settings["peer"], follow=follow)

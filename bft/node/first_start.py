@@ -12,6 +12,7 @@ from bft.config import Member, ReplicaConfig
 from bft.errors import StorageFailure
 from bft.proofs.epochs import KNOWN_EPOCHS, load_epochs, store_beside
 from bft.proofs.first_start import FirstStartOrder
+from bft.storage.directory import DirectoryLock
 from bft.storage.files import rename, sync_directory
 from bft.storage.first_start import Marker, Volume
 from bft.storage.wal import FileWal
@@ -35,6 +36,17 @@ def prepare_volume(config: ReplicaConfig) -> None:
         raise StorageFailure.of_file(config.data, error) from error
 
 
+def begin_volume(config: ReplicaConfig) -> None:
+    """Carry out an accepted order, unless the replica has signed something since.  Raises BftError."""
+    lock = DirectoryLock.acquire(config.data)
+    try:
+        Volume(config.data).begin()
+    except OSError as error:
+        raise StorageFailure.of_file(config.data, error) from error
+    finally:
+        lock.release()
+
+
 class _Refused(Exception):
     """The order has no effect; the text is for the administrator."""
 
@@ -42,8 +54,8 @@ class _Refused(Exception):
 class FirstStart:
     """Accepts BEGIN for a blank volume.  Raises StorageFailure if the volume's files cannot be read or changed."""
 
-    def __init__(self, config: ReplicaConfig, key: bytes, on_begun: Callable[[], None] = lambda: None) -> None:
-        """`key` is the replica's public key.  After `on_begun`, the data has to be opened again."""
+    def __init__(self, config: ReplicaConfig, key: bytes, on_begun: Callable[[], None]) -> None:
+        """`key` is the replica's public key.  `on_begun` has to close the data, and then call `begin_volume`."""
         self._config = config
         self._key = key
         self._on_begun = on_begun
@@ -115,7 +127,5 @@ class FirstStart:
         if message.state_bytes:
             rename(self._incomplete, self._config.genesis)
             sync_directory(self._config.genesis.parent)
-        self._volume.begin()
         _log.info("the administrator has ordered the first start", volume=self.blank_id)
-        self.blank_id = ""
         self._on_begun()

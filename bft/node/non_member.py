@@ -22,7 +22,7 @@ from bft.codec.auth import KeySigner
 from bft.config import Member, ReplicaConfig
 from bft.config.cards import Card
 from bft.config.release_import import LoadedService
-from bft.errors import InvalidMessage, Removed
+from bft.errors import BftError, InvalidMessage, Removed
 from bft.governance.pending_commands import PendingCommand
 from bft.governance.releases import Runs
 from bft.governance.roll_call import ready_statement
@@ -30,7 +30,7 @@ from bft.governance.versions import Versions
 from bft.net.connection import TlsConnection
 from bft.net.network import Network
 from bft.net.warning_log import WarningLog
-from bft.node.first_start import FirstStart
+from bft.node.first_start import FirstStart, begin_volume
 from bft.node.identity import OwnIdentity
 from bft.node.monitoring.server import MonitoringServer
 from bft.proofs.changes import approved_change
@@ -49,12 +49,11 @@ _log = structlog.get_logger()
 
 def _own_member(config: ReplicaConfig, identity: OwnIdentity) -> Member | None:
     """The member that runs the replica.  Until that member is admitted, only its card tells.  Raises BftError."""
-    member = config.cluster.member(identity.subject.member)
-    if member is None and config.member_card.exists():
+    if config.member_card.exists():
         card = Card.load(config.member_card)
         if any(replica.public_key == identity.key.public.raw for replica in card.replicas):
             return card.member
-    return member
+    return config.cluster.member(identity.subject.member)
 
 
 class NonMember:
@@ -69,11 +68,12 @@ class NonMember:
         self._warnings = WarningLog()
         self._asking: dict[bytes, TlsConnection] = {}  # each replica's latest connection, by its key
         self._member = _own_member(config, identity)
-        self._first_start = FirstStart(config, identity.key.public.raw)
+        self._first_start = FirstStart(config, identity.key.public.raw, self._on_first_start)
         self._administrators: list[TlsConnection] = []  # that may order the first start, the oldest first
+        with_own_member = config.cluster
         if self._member is not None and self._member not in config.cluster.members:
-            config = replace(config, cluster=replace(config.cluster, members=(*config.cluster.members, self._member)))
-        identity.enter_epoch(config)
+            with_own_member = replace(config.cluster, members=(*config.cluster.members, self._member))
+        identity.enter_epoch(replace(config, cluster=with_own_member))
         self._epochs = epochs
         self._was_member = any(identity.key.public.raw in earlier.replica_keys for earlier in epochs.configs)
         self._began = time.monotonic()
@@ -87,6 +87,7 @@ class NonMember:
             proofs_since=epochs.since,
             follow=self._follow,
             peer_bounds=self._limits.roll_call,
+            clients_of=with_own_member,
         )
 
     async def run(self) -> Epochs:
@@ -145,6 +146,10 @@ class NonMember:
         is_own = self._member is not None and remote.subject.member == self._member.name
         return is_own and remote.subject.role is Role.ADMIN and bool(self._first_start.blank_id)
 
+    def _on_first_start(self) -> None:
+        begin_volume(self._config)
+        self._first_start.blank_id = ""
+
     def _close_administrators(self) -> None:
         for connection in self._administrators:
             connection.close()
@@ -162,7 +167,7 @@ class NonMember:
                     answer = self.status()
                 connection.send(encode_frame(Inspection(question.nonce, json.dumps(answer).encode())))
                 connection.flush()
-        except InvalidMessage as error:
+        except (InvalidMessage, BftError) as error:
             connection.close(str(error))
         if connection.is_readable:
             asyncio.get_running_loop().call_soon(self.on_readable, connection)
@@ -190,6 +195,8 @@ class NonMember:
             raise InvalidMessage("the change does not add this replica")
         if not self._known.includes(versions := Versions.parse(question.versions)):
             raise InvalidMessage(f"the cluster executes by version {versions}: install a newer bft or service")
+        if self._first_start.blank_id:  # it would join as an amnesiac, which the roll call is there to prevent
+            raise InvalidMessage("the replica has had no first start: `bft cluster begin` orders it")
         subjects = [PendingCommand.decode_signed(question.record).digest]
         if self._release and RULES[versions.bft].binds_release:
             subjects.insert(0, Runs(self._release, versions).encode())

@@ -26,7 +26,7 @@ from bft.net.log_output import drain_output, protect_output
 from bft.net.tcp import allow_open_files
 from bft.node import logs
 from bft.node.allocator import keep_large_blocks, return_free_pages
-from bft.node.first_start import prepare_volume
+from bft.node.first_start import begin_volume, prepare_volume
 from bft.node.identity import OwnIdentity
 from bft.node.monitoring.server import MonitoringServer
 from bft.node.node import EpochHandoff, FirstStartOrdered, NextEpoch, Node, ReplicaFactory, StateFactory, load_code
@@ -150,7 +150,7 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
                 epochs, handoff = following.epochs, following.handoff
                 note_lost(config.data, lost=following.amnesiac)
             except FirstStartOrdered:
-                continue
+                begin_volume(config)
         else:
             if inherited is not None:
                 await inherited.close()

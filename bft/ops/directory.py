@@ -19,7 +19,7 @@ from typing import Final
 
 from bft.config import Address, ClusterConfig, load_replica
 from bft.errors import BftError, EnvironmentFailure
-from bft.ops.placement import Placement, refuse_if_in_pods
+from bft.ops.placement import Placement
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_beside
 from bft_crypto.certificates import Certificate, InvalidCertificate
 
@@ -110,7 +110,11 @@ class ClusterDirectory:
 
     def select(self, replica: int | None) -> list[int]:
         """The local replicas that a command is about: `replica`, or all. Raises EnvironmentFailure."""
-        refuse_if_in_pods(self.directory)
+        if self.is_in_pods:
+            raise EnvironmentFailure(
+                f"the replicas of {self.directory} run on Kubernetes, and this command is for processes on this "
+                "machine: use kubectl, as in `kubectl get pods` and `kubectl logs POD`"
+            )
         local = self.local
         if replica is None:
             if not local:

@@ -31,7 +31,7 @@ from bft.ops.provisioning import MemberPlan, create_atomically, listen_settings,
 from bft.ops.releases import installed_release, keep
 from bft.ops.settings import check_service_options
 from bft.proofs.changes import MemberChange
-from bft.proofs.epochs import KNOWN_EPOCHS, load_epochs, store_beside
+from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, load_epochs, store_beside
 from bft.protocol.parameters import ORIGIN, Parameters
 from bft.rules.versions import NEWEST, RULES
 from bft.service.loader import KEY_VALUE, ServiceNotFound, parts_of
@@ -194,6 +194,15 @@ def own_card(directory: Path) -> Card | None:
     with unusable_is_misconfigured():
         path = directory / f"{read_public(directory / CA_DIRECTORY).member}{SUFFIX}"
     return Card.load(path) if path.exists() else None
+
+
+def joining_card(directory: Path, epochs: Epochs) -> Card | None:
+    """The directory's card, if the members have yet to admit it, perhaps under an old name.  Raises BftError."""
+    card = own_card(directory)
+    known = {key for config in epochs.configs for key in config.replica_keys}
+    if card is None or not card.replicas or any(replica.public_key in known for replica in card.replicas):
+        return None
+    return card
 
 
 def _require_unused(directory: Path, card: Card) -> None:

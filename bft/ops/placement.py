@@ -25,6 +25,7 @@ class Placement:
     in_pods: bool = False  #: the objects were generated
     namespace: str = ""  #: of the objects; empty: that of kubectl's context
     old_namespace: str = ""  #: of the cluster from which this one was restored
+    options: tuple[str, ...] = ()  #: some of those with which the objects were last generated
 
     @classmethod
     def load(cls, directory: Path) -> Self:
@@ -32,9 +33,10 @@ class Placement:
         path = directory / FILE_NAME
         if not path.exists():
             return cls()
-        table = Table(read_toml(path), str(path), ("in_pods", "namespace", "old_namespace"))
+        table = Table(read_toml(path), str(path), ("in_pods", "namespace", "old_namespace", "options"))
+        options = tuple(table.texts("options")) if "options" in table else ()
         names = {key: table.text(key) for key in ("namespace", "old_namespace") if key in table}
-        return cls(in_pods=table.flag("in_pods", default=False), **names)
+        return cls(in_pods=table.flag("in_pods", default=False), options=options, **names)
 
     def save(self, directory: Path) -> None:
         """Raises OSError."""

@@ -26,7 +26,7 @@ from bft.journal.kept import HEADROOM_FILES
 from bft.protocol.messages import Seq
 from bft.storage.disk_space import DiskSpace
 from bft.storage.files import remove, touch
-from bft.storage.first_start import Marker, Volume
+from bft.storage.first_start import LOST, Marker, Volume
 from bft.storage.journal import JournalWriter, give_way
 from bft.storage.records import (
     WalEntry,
@@ -45,7 +45,6 @@ from bft.storage.wal_format import Identity
 from bft.storage.wal_segments import load
 
 LOCK: Final = "LOCK"
-LOST: Final = "LOST"
 _NEXT_SEGMENTS_BYTES: Final = 2 * SEGMENT_BYTES
 _log = structlog.get_logger()
 
@@ -202,9 +201,6 @@ class DataDirectory:
         limits: Limits,
     ) -> "tuple[DataDirectory, Recovered]":
         volume = Volume(path)
-        if volume.is_begun:
-            volume.discard_wal()
-            remove(path / LOST)
         lost = not (FileWal.exists(path) or marker.is_unused or volume.is_begun)
         if lost:
             touch(path / LOST)

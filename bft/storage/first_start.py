@@ -18,6 +18,7 @@ from bft_crypto import files
 
 BLANK: Final = "BLANK"
 BEGUN: Final = "BEGUN"
+LOST: Final = "LOST"  # see `bft.storage.directory`
 _ID_BYTES: Final = 16
 
 
@@ -92,19 +93,22 @@ class Volume:
 
     @property
     def is_begun(self) -> bool:
-        """Whether the next opening of the data is the first start."""
+        """Whether the volume has a marker of its own, from the administrator's order."""
         return (self._path / BEGUN).exists()
 
     def begin(self) -> None:
-        """Record the administrator's order.  The volume must be blank."""
-        rename(self._path / BLANK, self._path / BEGUN)
-        sync_directory(self._path)
+        """Make a blank volume look as if the replica had never run, and had its marker.  The data must be closed.
 
-    def discard_wal(self) -> None:
-        """Remove the WAL of a volume that `is_begun`.  It records an assumed loss, and no statement of the replica."""
-        for prefix in (wal_segments.BASE, wal_segments.SEGMENT):
+        The WAL records an assumed loss, and no statement of the replica.  It is removed now and not at the next start,
+        because release 0.1 could run in between, ignore BEGUN, and sign.
+        """
+        if not self.blank_id:
+            return
+        for prefix in (wal_segments.SEGMENT, wal_segments.BASE):
             for _, path in wal_segments.numbered(self._path, prefix):
                 path.unlink()
+        remove(self._path / LOST)
+        rename(self._path / BLANK, self._path / BEGUN)
         sync_directory(self._path)
 
     def mark_used(self) -> None:

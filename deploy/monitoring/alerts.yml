@@ -10,10 +10,11 @@
 groups:
   - name: bft
     rules:
-      # f + 1, from the number of replicas that the replicas export; if fewer report, all of them.
+      # f + 1, from the number of replicas that the replicas export; if fewer report, all of them.  It is at least two
+      # if two report, because one of the two could lower the median.
       - record: job:bft_reports_needed
         expr: >
-          floor((quantile by (job) (0.5, max by (job, instance) (bft_replicas)) - 1) / 3) + 1
+          clamp_min(floor((quantile by (job) (0.5, max by (job, instance) (bft_replicas)) - 1) / 3) + 1, 2)
           <= count by (job) (group by (job, instance) (bft_replicas))
           or count by (job) (group by (job, instance) (bft_replicas))
 
@@ -32,6 +33,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: None of the replicas that Prometheus scrapes answers, so the cluster may have stopped.
+      - alert: BftClusterVanished
+        expr: group by (job) (max_over_time(up{job=~"bft|bft/.+"}[1h])) unless group by (job) (up)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "All targets of {{ $labels.job }} have disappeared within the last hour. Unless you deleted it, the cluster has stopped."
       - alert: BftNoProgress
         expr: >
           count by (job) (group by (job, instance) (
@@ -51,6 +58,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Only a quorum of {{ $labels.job }} votes, so the next fault stops the cluster."
+      # Also covers a replica that is no target: another member's, or a pod that cannot be scheduled.
+      - alert: BftReplicaMissing
+        expr: >
+          count by (job) (group by (job, instance) (bft_voting_replicas > bft_quorum and bft_voting_replicas < bft_replicas))
+          >= on (job) job:bft_reports_needed{instance=""}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica of {{ $labels.job }} does not vote; `bft cluster status` names it."
       - alert: BftReplicaProvenFaulty
         expr: >
           count by (job) (group by (job, instance) (bft_evidence > 0))
@@ -110,45 +126,45 @@ groups:
         annotations:
           summary: "The service's code raises an exception in a {{ $labels.occasion }}; `bft doctor` names the line."
 
-      # --- a single replica, by its own word
+      # --- a single replica, by its own word.  A rule fails if two of its series differ only in a label that it sets.
       - alert: BftReplicaDown
-        expr: up{job=~"bft|bft/.+"} == 0
+        expr: group by (job, instance) (up{job=~"bft|bft/.+"} == 0)
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer."
       - alert: BftReplicaNotReady
-        expr: bft_ready == 0
+        expr: group by (job, instance) (bft_ready == 0)
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} runs, but does not vote, lags behind, or hears no quorum; its /readyz says which."
       - alert: BftImageNotRolledOut
-        expr: bft_image_outdated == 1
+        expr: group by (job, instance) (bft_image_outdated == 1)
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not run the image that was applied; `bft cluster restart` rolls it out."
       # A scrape may take 10 s, and replicas refuse a proposal whose time is 30 s away.
       - alert: BftClockSkew
-        expr: abs(bft_time_seconds - timestamp(bft_time_seconds)) > 12
+        expr: group by (job, instance) (abs(bft_time_seconds - timestamp(bft_time_seconds)) > 12)
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "The clocks of {{ $labels.instance }} and of Prometheus differ by more than 12 s."
       - alert: BftDiskSpaceLow
-        expr: bft_disk_space_low == 1
+        expr: group by (job, instance) (bft_disk_space_low == 1)
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full: delete data from the store, or enlarge the disk."
       - alert: BftDiskFillingUp
-        expr: bft_disk_free_bytes < 2e9 and predict_linear(bft_disk_free_bytes[6h], 86400) < 0
+        expr: group by (job, instance) (bft_disk_free_bytes < 2e9 and predict_linear(bft_disk_free_bytes[6h], 86400) < 0)
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day."
       - alert: BftJournalCutShort
-        expr: bft_journal_cut_short == 1
+        expr: group by (job, instance, cause) (bft_journal_cut_short == 1)
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -157,14 +173,14 @@ groups:
       # --- archives
       - alert: BftArchiveFallsBehind
         expr: >
-          bft_journal_archive_lag_bytes
+          max by (job, instance, archive) (bft_journal_archive_lag_bytes)
           > on (job, instance) group_left max by (job, instance) (bft_journal_bytes_allowed) / 2
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "The archive of {{ $labels.archive }} lacks half of the journal that {{ $labels.instance }} can keep: sync it before batches are lost."
       - alert: BftArchiveSyncFails
-        expr: time() - bft_archive_success_timestamp_seconds > 7200
+        expr: group by (job, instance) (time() - bft_archive_success_timestamp_seconds > 7200)
         labels: {severity: warning}
         annotations:
           summary: "The archive at {{ $labels.instance }} has not been synced for two hours; the log of `bft journal sync` says why."

@@ -189,7 +189,7 @@ def test_another_member_cannot_order_a_first_start_even_with_the_right_signature
 
 
 @pytest.mark.slow
-def test_founders_begin_without_a_silent_member_and_a_new_member_begins_before_it_is_admitted(consortium, pods):
+def test_founders_begin_without_a_silent_member_and_a_new_member_is_admitted_only_once_it_has_begun(consortium, pods):
     *founders, silent, new = consortium
     for member in founders:
         pods.start(*replicas_of(member))
@@ -203,13 +203,12 @@ def test_founders_begin_without_a_silent_member_and_a_new_member_begins_before_i
     pods.home(replica).mkdir(parents=True)
     shutil.copy(card, pods.home(replica) / "member.card")
     pods.start(replica)
-    assert "wait to be admitted" in begin(new)
-    pods.start(*replicas_of(silent))
-    pods.await_ready(replicas_of(silent)[0])
     founders[0].bft("member", "admit", card, "--cluster", founders[0].directory)
     (proposal,) = json.loads(founders[0].bft("proposals", "--json", "--cluster", founders[0].directory))
     for member in founders[1:]:
         member.bft("approve", proposal["id"], "--yes", "--cluster", member.directory)
+    wait_until(lambda: "has had no first start" in pods.log(replica))  # and the roll call needs it
+    assert "has its first start" in begin(new)
     pods.await_ready(replica)
     assert "amnesia" not in pods.log(replica)
 

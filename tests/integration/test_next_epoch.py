@@ -23,7 +23,7 @@ from bft.node.run import serve
 from bft.proofs.changes import MemberChange
 from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.protocol.messages import Checkpoint, StableCheckpoint
-from bft.storage.directory import LOST
+from bft.storage.first_start import LOST
 from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import until
 from tests.integration.harness import Filtered, decide, make_cluster, replica_config, running, until_all_executed

@@ -168,7 +168,11 @@ class StatusReport:
             "primary": core.primary,
             "active": core.active,
             "not_ready": self.why_not_ready(),
-            "replicas": {"n": core.n, "quorum": core.quorums.quorum, "voting": core.count_voters(time.monotonic_ns())},
+            "replicas": {
+                "n": core.n,
+                "quorum": core.quorums.quorum,
+                "voting": core.count_voters(time.monotonic_ns(), connections.outbound),
+            },
             "blank_volume": self.first_start.blank_id,
             "image": image_status(config),
             "last_executed": core.last_executed,
@@ -247,7 +251,7 @@ class StatusReport:
         if self.data.wal.waiting_ns >= DISK_HANGS_MS * MS:
             return "it is waiting for its disk"
         now_ns = time.monotonic_ns()
-        return self.core.why_not_ready(now_ns) or self._awaited_peer(now_ns)
+        return self.core.why_not_ready(now_ns, self.rounds.connections.outbound) or self._awaited_peer(now_ns)
 
     def _awaited_peer(self, now_ns: int) -> str:
         """A peer that is up may need a while to find a restarted replica, until its cached address has expired.

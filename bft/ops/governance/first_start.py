@@ -22,12 +22,12 @@ from bft.codec.sizes import STATE_PIECE
 from bft.config import ClusterConfig, ReplicaEntry
 from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import LOST
-from bft.errors import ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
+from bft.errors import BftError, ConfigurationError, DataDirectoryError, EnvironmentFailure, InvalidMessage
 from bft.net.tcp import explain
 from bft.ops.certificates import unusable_is_misconfigured
 from bft.ops.directory import local_epochs, replicas_by_key
 from bft.ops.escaping import plain
-from bft.ops.founding import own_card
+from bft.ops.founding import joining_card
 from bft.ops.governance.approvals import administrator_key
 from bft.ops.lifecycle import NotReady
 from bft.ops.progress import Report, ignore
@@ -58,10 +58,7 @@ class Position:
     stable: int | None = None  #: its stable checkpoint; None unless it is part of the epoch
     blank_volume: str = ""
     not_ready: str = ""
-
-    @property
-    def has_lost_disk(self) -> bool:
-        return self.not_ready.startswith(LOST)
+    has_lost_disk: bool = False
 
 
 class Timing(Enum):
@@ -72,13 +69,13 @@ class Timing(Enum):
     TOO_LATE = "too late"
 
 
-def judge_timing(epochs: Epochs, replica: ReplicaEntry, positions: Sequence[Position]) -> Timing:
-    """Judge by the `positions` of the current epoch's replicas; a pure function.
+def judge_timing(epochs: Epochs, key: bytes, positions: Sequence[Position], *, is_new_member: bool = False) -> Timing:
+    """Judge the replica with this key by the `positions` of the current epoch's replicas; a pure function.
 
     A replica that starts on a blank volume votes only after a quorum of others has certified a checkpoint.  A newcomer
     votes only in a later epoch.  So a quorum that reports neither shows that the replica has not voted yet.
     """
-    cluster, key = epochs.current, replica.public_key
+    cluster = epochs.current
     quorums, begins = Quorums.of(len(cluster.replicas)), cluster.parameters.begins.seq
     if epochs.had_earlier(key):
         return Timing.TOO_LATE
@@ -87,7 +84,7 @@ def judge_timing(epochs: Epochs, replica: ReplicaEntry, positions: Sequence[Posi
         confirming = sum(stable <= begins for stable in reported)
         if len(reported) - confirming > quorums.n - quorums.quorum:
             return Timing.TOO_LATE
-    elif cluster.member(replica.member) is None:  # the replicas do not know the new member's CA yet
+    elif is_new_member:  # until they admit it, the replicas do not know its CA
         confirming = sum(each.denies_access for each in positions)
     else:
         confirming = sum(each.stable is not None for each in positions)
@@ -109,6 +106,7 @@ async def ask_position(cluster: ClusterConfig, replica: int, identity: ClientIde
         stable=None if parts["stable_checkpoint"] is None else parts["stable_checkpoint"]["seq"],
         blank_volume=volume if _VOLUME_ID.fullmatch(volume) else "",
         not_ready=parts["not_ready"] or parts["recovery_state"] or "",
+        has_lost_disk=(parts["recovery_state"] or "").startswith(LOST),
     )
 
 
@@ -136,13 +134,21 @@ class FirstStarts:
         asked = await asyncio.gather(*[ask_position(expected, number, self._identity) for number in own])
         positions = dict(zip(own, asked, strict=True))
         due = [number for number, path in own.items() if _update_marker(path, positions[number])]
+        for number in own.keys() - due:
+            if positions[number].blank_volume and expected.replicas[number].public_key not in cluster.replica_keys:
+                raise BftError(
+                    f"the new replica at {expected.replicas[number].peer} has lost its volume since its first start, "
+                    "and cannot be added: create another one, with `bft cluster reconfigure --cancel` and the same "
+                    "change again, or as a new member with `bft member init`"
+                )
         if not due:
             return positions
         of_all = await asyncio.gather(*[ask_position(cluster, each.id, self._identity) for each in cluster.replicas])
 
         async def order(number: int) -> None:
             entry, position = expected.replicas[number], positions[number]
-            match judge_timing(epochs, entry, of_all):
+            is_new_member = expected.member(entry.member) != cluster.member(entry.member)
+            match judge_timing(epochs, entry.public_key, of_all, is_new_member=is_new_member):
                 case Timing.IN_TIME:
                     trouble = await self._send(expected, entry, own[number], position.blank_volume)
                     positions[number] = replace(position, trouble=trouble or "it has yet to confirm its first start")
@@ -182,7 +188,7 @@ def _update_marker(directory: Path, position: Position) -> bool:
     """Spend the marker of a replica that has begun.  Returns whether the marker allows an order for its volume."""
     marker = Marker.of(directory)
     has_run_here = any(directory.glob("data/base-*"))
-    is_at_work = position.stable is not None and not position.has_lost_disk
+    is_at_work = position.stable is not None and not (position.has_lost_disk or position.blank_volume)
     has_taken_order = bool(marker.bound_to) and not (position.trouble or position.blank_volume)
     if has_run_here or is_at_work or has_taken_order:
         marker.spend()
@@ -257,7 +263,7 @@ async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 
     next_report = time.monotonic() + 2
     while True:
         epochs = await discover(epochs, who)
-        expected = _with_own_member(directory, epochs.current)
+        expected = _with_own_member(directory, epochs)
         own = _own_replicas(directory, expected)
         positions = await first_starts.attempt(epochs, expected, own)
         _check_for_lost_volumes(epochs.current, own, positions)
@@ -267,24 +273,25 @@ async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 
             return
         waiting = "; ".join(f"replica {number}: {why}" for number, why in obstacles.items())
         if time.monotonic() > deadline:
-            raise NotReady(
-                f"not ready after {timeout_s:g} s: {waiting}; it is safe to run the command again", log_tail=()
-            )
+            advice = "check that the replicas run and can be reached from here; it is safe to run the command again"
+            raise NotReady(f"not ready after {timeout_s:g} s: {waiting}; {advice}", log_tail=())
         if time.monotonic() > next_report:
             report(f"waiting for {waiting}")
             next_report = time.monotonic() + _REPORT_EVERY_S
         await asyncio.sleep(_POLL_S)
 
 
-def _with_own_member(directory: Path, cluster: ClusterConfig) -> ClusterConfig:
-    """The epoch as the replicas of a member that is not admitted yet see it; `cluster` itself for any other member."""
-    card = own_card(directory)
-    if card is None or cluster.member(card.member.name) is not None:
+def _with_own_member(directory: Path, epochs: Epochs) -> ClusterConfig:
+    """The current epoch with the member and its replicas added, if it waits to be admitted; otherwise that epoch."""
+    cluster, card = epochs.current, joining_card(directory, epochs)
+    if card is None:
         return cluster
+    others = [member for member in cluster.members if member.name != card.member.name]
     try:
-        return replace(MemberChange(1, card=card).apply(cluster), epoch=cluster.epoch)
+        replicas = MemberChange(1, card=card).replicas_after(cluster)
     except InvalidMessage as error:
         raise ConfigurationError(f"{card.member.name} cannot join {cluster.cluster}: {error}") from error
+    return replace(cluster, members=(*others, card.member), replicas=replicas, genesis_root=None)
 
 
 def _own_replicas(directory: Path, cluster: ClusterConfig) -> dict[int, Path]:

@@ -38,6 +38,7 @@ from bft.ops.governance.membership import enact_card, next_card, own_replicas, p
 from bft.ops.governance.upgrade import versions_in_force
 from bft.ops.journal.reach import endangered, fetching
 from bft.ops.lifecycle import check_running
+from bft.ops.placement import Placement
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import MemberPlan, addresses_from, check, create_atomically, listen_settings, write_replica
 from bft.ops.status.health import describe
@@ -228,11 +229,7 @@ class OwnReplicas:
                 check_running(path, launch, name)
 
         if path is not None and launch is None:
-            self._report(
-                f"move {quote(str(path))} to {offer.peer.host}, and start it there: bft replica run {path.name}\n"
-                f"on Kubernetes, apply what `bft cluster kubernetes {quote(str(self._directory))}` prints instead\n"
-                "this command waits until it runs; after an interrupt give it again, or another --host, or --cancel"
-            )
+            self._report(self._how_to_start(path, offer))
         waiting = _Waiting(self._report)
         while isinstance(answer := await self._ask_newcomer(change, offer), str):
             check_newcomer("nothing was changed (give the command again, or with --cancel), because the new replica")
@@ -248,6 +245,13 @@ class OwnReplicas:
             await self._order_first_start(change, offer, path)
         await enact_card(self._own, card, anyway=self._anyway, check=check_newcomer)
         await self._finish_interrupted()
+
+    def _how_to_start(self, path: Path, offer: CardReplica) -> str:
+        step = f"move {quote(str(path))} to {offer.peer.host}, and start it there: bft replica run {path.name}"
+        if Placement.load(self._directory).in_pods:
+            step = f"apply the output of `bft cluster kubernetes {quote(str(self._directory))}`, with its usual options"
+        waits = "this command waits until it runs; after an interrupt give it again, or another --host, or --cancel"
+        return f"{step}\n{waits}"
 
     async def _order_first_start(self, change: MemberChange, offer: CardReplica, path: Path) -> None:
         """If the newcomer runs without its marker, as in a pod, do what `bft cluster begin` does for a founder."""
@@ -361,6 +365,10 @@ class OwnReplicas:
         is_free = old is None or launcher.find(old) is None
         others = [entry for entry in self._own.cluster.replicas if not (is_free and entry.public_key == without)]
         taken = [entry.peer.port for entry in others if entry.peer.host == host]
+        if taken and Placement.load(self._directory).in_pods:
+            raise InvalidArgument(
+                f"{host} is taken, and each pod needs a host of its own: give --host for each new one"
+            )
         port = site.base_port or (first.peer.port if first else MemberPlan().base_port)
         port = max(taken) + 1 if port in taken else port
         check(MemberPlan(replicas=1, base_port=port, hosts=[host], listen=site.listen))

@@ -29,6 +29,7 @@ from bft_crypto.certificates import Role
 GATEWAY_PORTS: Final = {"etcd": 2379, "http": 8443}
 _ADMIN_PORT: Final = 7300
 _GATEWAY_PODS: Final = 2
+_SCHEDULE_FIELDS: Final = 5
 _FILES: Final = "/files"
 _RESOURCES: Final = {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "2Gi"}}
 # A backup gets its final name only once it is verified, and only then are the oldest ones deleted.
@@ -109,6 +110,8 @@ class ClientObjects:
     def backups(self, identity: Path, schedule: str, *, keep: int, storage: str) -> list[Manifest]:
         """A CronJob that keeps the latest `keep` backups in a volume of the size `storage`."""
         name, labels = self._name("backups"), labels_of(self.cluster, "bft-backups")
+        if not schedule.startswith("@") and len(schedule.split()) != _SCHEDULE_FIELDS:
+            raise ConfigurationError(f'invalid schedule "{schedule}": expected one such as "0 3 * * *" or "@daily"')
         if load_identity(identity).subject.role is not Role.ADMIN:
             raise ConfigurationError(f"{identity} is a client, and a backup requires an administrator: see --admin")
         only = container(

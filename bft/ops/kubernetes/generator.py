@@ -9,11 +9,11 @@ from bft.client.identity import identity_directory
 from bft.config import read_file
 from bft.config.replica import MEMBER_CARD
 from bft.ops.directory import CLUSTER_FILE, local_epochs
-from bft.ops.founding import own_card
+from bft.ops.founding import joining_card
 from bft.ops.governance.reconfiguration import replica_directories
 from bft.ops.kubernetes.clients import ClientObjects, GatewayFiles
 from bft.ops.kubernetes.kustomize import write_base
-from bft.ops.kubernetes.namespaces import choose_namespace
+from bft.ops.kubernetes.namespaces import choose_namespace, confirm_namespace
 from bft.ops.kubernetes.objects import Manifest
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
 from bft.ops.placement import Placement
@@ -38,7 +38,7 @@ class Generated(NamedTuple):
     """The result of `generate`."""
 
     document: Manifest  #: a List of the objects that were not written to a kustomize base
-    namespace: str  #: empty: that of kubectl's context
+    warnings: list[str]
 
 
 def generate(
@@ -60,20 +60,46 @@ def generate(
     shared = {CLUSTER_FILE: read_file(directory / CLUSTER_FILE)}
     if epochs.proofs:
         shared[KNOWN_EPOCHS] = epochs.encode()
-    card, for_replicas = own_card(directory), dict(shared)
-    if card is not None and config.member(card.member.name) is None:
+    card, for_replicas = joining_card(directory, epochs), dict(shared)
+    if card is not None:
         for_replicas[MEMBER_CARD] = card.dump().encode()
     items = replica_objects(config, directories, for_replicas, replicas)
-    if clients is not None:
-        items += _client_objects(directory, ClientObjects(config.cluster, replicas.image, shared), clients, chosen)
+    clients = clients or ClientOptions()
+    items += _client_objects(directory, ClientObjects(config.cluster, replicas.image, shared), clients, chosen)
+    services = [item["metadata"]["name"] for item in items if item["kind"] == "Service"]
+    chosen = confirm_namespace(config.cluster, chosen, services, anyway=anyway)
     if chosen:
         for item in items:
             item["metadata"]["namespace"] = chosen
     if base is not None:
         write_base(base, [item for item in items if item["kind"] != "Secret"])
         items = [item for item in items if item["kind"] == "Secret"]
-    replace(placement, in_pods=True, namespace=chosen).save(directory)
-    return Generated({"apiVersion": "v1", "kind": "List", "items": items}, chosen)
+    now = replace(placement, in_pods=True, namespace=chosen, options=_lasting_options(replicas, clients))
+    now.save(directory)
+    return Generated({"apiVersion": "v1", "kind": "List", "items": items}, _warnings(placement, now))
+
+
+def _lasting_options(replicas: ReplicaOptions, clients: ClientOptions) -> tuple[str, ...]:
+    """The options that do harm if they are forgotten: `kubectl apply` leaves the objects of an earlier call behind."""
+    is_given = {
+        "--public": replicas.public,
+        "--monitor": replicas.monitor,
+        "--archive": clients.archive,
+        "--backups": clients.backups,
+    }
+    gateways = [f"--gateway {kind}" for kind in clients.gateways]
+    return f"--storage {replicas.storage}", *gateways, *[option for option, value in is_given.items() if value]
+
+
+def _warnings(before: Placement, now: Placement) -> list[str]:
+    warnings = []
+    if missing := [option for option in before.options if option not in now.options]:
+        warnings.append(f"the objects were last generated with {', '.join(missing)}; repeat that unless you mean it")
+    if now.old_namespace and not before.in_pods:
+        warnings.append(f"the restored cluster goes into the namespace {now.namespace}, which must exist")
+    if not now.namespace:
+        warnings.append("the objects go wherever kubectl's context points; --namespace ties them to one namespace")
+    return warnings
 
 
 def _client_objects(directory: Path, objects: ClientObjects, options: ClientOptions, namespace: str) -> list[Manifest]:

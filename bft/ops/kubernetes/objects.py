@@ -59,13 +59,21 @@ def is_dns_label(name: str) -> bool:
     return _DNS_LABEL.fullmatch(name) is not None
 
 
+def check_namespace(name: str) -> None:
+    """Raises ConfigurationError unless a namespace can have this name."""
+    if not re.fullmatch(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?", name):
+        raise ConfigurationError(f'invalid namespace "{name}": expected at most 63 of a-z 0-9 -')
+
+
 def labels_of(cluster: str, component: str = "bft") -> dict[str, str]:
     """The labels of a component's objects.  Only replicas are named `bft`, which the disruption budget relies on."""
     return {NAME: component, INSTANCE: to_label(cluster)}
 
 
 def container(name: str, image: str, *, files_at: str, has_volume: bool, **fields: Any) -> Manifest:
-    """A container without privileges, which can write only to /tmp and to its volume."""
+    """A container without privileges, which can write only to /tmp and to its volume.  Raises ConfigurationError."""
+    if not re.fullmatch(r"\S+", image):
+        raise ConfigurationError(f'invalid image "{image}": expected one such as registry.example/bft:1')
     mounts: list[Manifest] = [
         {"name": "files", "mountPath": files_at, "readOnly": True},
         {"name": "tmp", "mountPath": "/tmp"},  # noqa: S108 (the pod's own)
@@ -124,7 +132,7 @@ def probe(path: str, **timing: int) -> Manifest:
 
 def claim(storage: str) -> Manifest:
     """The specification of a volume's claim.  Raises ConfigurationError."""
-    if not re.fullmatch(r"[0-9]+(\.[0-9]+)?([KMGTPE]i|[kMGTPE])?", storage):
+    if not re.fullmatch(r"[1-9][0-9]*(\.[0-9]+)?[MGTP]i?", storage):
         raise ConfigurationError(f'invalid size "{storage}": expected one such as 16Gi')
     return {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": storage}}}
 

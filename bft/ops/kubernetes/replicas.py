@@ -1,8 +1,8 @@
 """The Kubernetes objects that run a member's replicas.
 
 Every replica has its own Secret, Service and StatefulSet, so that no pod can read the key of another replica. The
-Services have the host names of the replicas (`bft cluster init --host bft-0 --host bft-1 ...`).  No name or label holds
-a replica's number, because the number may change, and the selector of a StatefulSet may not.
+Services have the host names of the replicas (`bft cluster init --host bft-0.prod.svc ...`).  No name or label holds a
+replica's number, because the number may change, and the selector of a StatefulSet may not.
 
 Nothing in the objects says that a replica is new, because they would say it again after a lost volume.  The markers
 stay in the member's directory, for `bft cluster begin`.
@@ -24,6 +24,7 @@ from bft.ops.kubernetes.objects import (
     VOLUME,
     Files,
     Manifest,
+    check_namespace,
     container,
     is_dns_label,
     labels_of,
@@ -67,6 +68,7 @@ def replica_objects(
         _network_policy(directories, labels, has_outside_peers=has_outside_peers, monitor=options.monitor),
     ]
     if options.monitor is not None:
+        check_namespace(options.monitor)
         items.append(_pod_monitor(config.cluster, labels))
     names = [_service_name(entry) for entry in directories]
     for name, (entry, directory) in zip(names, directories.items(), strict=True):
@@ -74,7 +76,8 @@ def replica_objects(
         if not (is_reachable and is_dns_label(name)) or names.count(name) > 1:
             raise ConfigurationError(
                 f"replica {entry.id} is reached at {entry.peer.host}, and Kubernetes needs a name of its own for each: "
-                "give the replicas hosts such as `--host bft-0 --host bft-1 ...`; a public address takes --public"
+                "give the replicas hosts such as `--host bft-0.prod.svc --host bft-1.prod.svc ...`; a public address "
+                "requires --public"
             )
         own = labels | {REPLICA_LABEL: name}
         files = Files(

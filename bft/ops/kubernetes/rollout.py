@@ -4,17 +4,14 @@ The pods are evicted and not deleted, so Kubernetes itself refuses to stop a sec
 ready, even if somebody drains a node at the same time.
 """
 
-import json
-import subprocess
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from bft.core.quorum import Quorums
 from bft.errors import EnvironmentFailure, InvalidArgument
 from bft.ops.directory import ClusterDirectory
-from bft.ops.escaping import plain
-from bft.ops.kubernetes.objects import labels_of
+from bft.ops.kubernetes.kubectl import Kubectl, Pod
 from bft.ops.kubernetes.replicas import pod_name
 from bft.ops.lifecycle import NotReady
 from bft.ops.placement import Placement
@@ -23,67 +20,9 @@ from bft.ops.status.health import describe
 from bft.ops.status.observation import observe
 
 _POLL_S: Final = 0.5
-_REFUSED_BY_BUDGET: Final = "TooManyRequests"
-
-
-@dataclass(frozen=True, slots=True)
-class Pod:
-    """A replica's pod, as Kubernetes reports it."""
-
-    name: str
-    namespace: str
-    uid: str
-    is_ready: bool
-
-    @classmethod
-    def of(cls, item: dict[str, Any]) -> "Pod":
-        metadata, conditions = item["metadata"], item.get("status", {}).get("conditions", [])
-        is_ready = any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
-        is_ending = "deletionTimestamp" in metadata
-        return cls(metadata["name"], metadata["namespace"], metadata["uid"], is_ready and not is_ending)
-
-
-class Kubectl:
-    """The pods of one cluster, through the user's kubectl and its context.  The methods raise EnvironmentFailure."""
-
-    def __init__(self, cluster: str, namespace: str) -> None:
-        self._selector = ",".join(f"{key}={value}" for key, value in labels_of(cluster).items())
-        self._options = [f"--namespace={namespace}"] if namespace else []
-
-    def pods(self) -> dict[str, Pod]:
-        listed = json.loads(self._run("get", "pods", f"--selector={self._selector}", "--output=json"))
-        return {pod.name: pod for pod in map(Pod.of, listed["items"])}
-
-    def evict(self, pod: Pod) -> bool:
-        """False if the disruption budget does not allow that now."""
-        eviction = {
-            "apiVersion": "policy/v1",
-            "kind": "Eviction",
-            "metadata": {"name": pod.name},
-            "deleteOptions": {"preconditions": {"uid": pod.uid}},
-        }
-        path = f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}/eviction"
-        try:
-            self._run("create", f"--raw={path}", "--filename=-", text=json.dumps(eviction))
-        except EnvironmentFailure as error:
-            if _REFUSED_BY_BUDGET in str(error):
-                return False
-            raise
-        return True
-
-    def delete(self, pods: list[Pod]) -> None:
-        self._run("delete", "pods", "--wait=false", *[pod.name for pod in pods])
-
-    def _run(self, *arguments: str, text: str = "") -> str:
-        command = ["kubectl", *self._options, *arguments]
-        try:
-            done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)  # noqa: S603
-        except FileNotFoundError as error:
-            raise EnvironmentFailure("the replicas run on Kubernetes, and kubectl is not installed") from error
-        if done.returncode:
-            reason = done.stderr.strip().rpartition("\n")[2]
-            raise EnvironmentFailure(f"kubectl {arguments[0]} failed: {plain(reason)}")
-        return done.stdout
+_BUDGET_REFUSES: Final = (
+    "another pod is not ready (see `kubectl get pods`); if the cluster has stopped anyway, use --together"
+)
 
 
 class Rollout:
@@ -102,6 +41,8 @@ class Rollout:
 
     def one_at_a_time(self, only: int | None = None) -> None:
         """A pod that is not ready comes first, because a new image may be its cure.  The primary comes last."""
+        if not Quorums.of(len(self._cluster.config.replicas)).f:
+            raise InvalidArgument("this cluster tolerates no stopped replica: use --together, while clients wait")
         left = self._select(only)
         primary = describe(self._cluster, observe(self._cluster))["primary"]
         while left:
@@ -141,16 +82,20 @@ class Rollout:
                 return ""
             if pod.is_ready and (trouble := self._trouble_elsewhere()):
                 return trouble
-            return "" if self._kubectl.evict(pod) else "another pod is not ready; see `kubectl get pods`"
+            return "" if self._kubectl.evict(pod) else _BUDGET_REFUSES
 
-        self._wait(obstacle, f"replica {replica} is not restarted, because clients would wait meanwhile")
+        self._wait(obstacle, f"replica {replica} is not restarted, because the cluster cannot do without it")
 
     def _trouble_elsewhere(self) -> str:
-        """The disruption budget knows nothing of other members' replicas."""
-        if len(self._names) == len(self._cluster.config.replicas):
-            return ""
+        """The disruption budget knows nothing of other members' replicas, or of one that is proven faulty.
+
+        If all pods are ours and some cannot be asked from here, a forward may have ended, and the budget has to do.
+        """
         condition = describe(self._cluster, observe(self._cluster))
-        return "" if condition["tolerates"] else f"the cluster {condition['summary']}"
+        n = len(self._cluster.config.replicas)
+        if condition["tolerates"] or (len(self._names) == n and condition["reachable"] < n):
+            return ""
+        return f"the cluster {condition['summary']}"
 
     def _await_successors(self, old: list[Pod]) -> None:
         def obstacle() -> str:

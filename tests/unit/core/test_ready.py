@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from bft.core import effects as fx
-from bft.core.events import Start
+from bft.core.events import Instant, Start
 from bft.protocol.messages import GENESIS, Status
 from bft.protocol.parameters import SECOND
 from tests.unit.core.test_amnesia import Restarted
@@ -23,7 +23,7 @@ def hear(stage: Restarted, *peers: int, **changes: Any) -> None:
 
 
 def why_not(stage: Restarted, later_ns: int = 0) -> str:
-    return stage.replica.why_not_ready(stage.now.monotonic_ns + later_ns)
+    return stage.replica.why_not_ready(stage.now.monotonic_ns + later_ns, range(4))
 
 
 def test_a_replica_is_ready_once_it_hears_a_quorum(stage):
@@ -49,12 +49,26 @@ def test_an_amnesiac_is_not_ready_and_counts_only_the_others(stage):
     stage.again(records=[], amnesiac=True)
     hear(stage, 0, 2, 3)
     assert why_not(stage).startswith("lost its disk")
-    assert stage.replica.count_voters(stage.now.monotonic_ns) == 3
+    assert stage.replica.count_voters(stage.now.monotonic_ns, range(4)) == 3
 
 
 def test_a_replica_that_lags_behind_a_correct_peer_is_not_ready(stage):
     hear(stage, 0, 2, 3, last_executed=7)
     assert "catching up" in why_not(stage)
+
+
+def test_a_replica_that_cannot_send_to_its_peers_is_not_ready(stage):
+    hear(stage, 0, 2, 3)
+    assert "hears 2 voting" in stage.replica.why_not_ready(stage.now.monotonic_ns, [0])
+
+
+def test_a_replica_whose_clock_makes_it_refuse_proposals_is_not_ready(stage):
+    hear(stage, 0, 2, 3)
+    proposal = stage.proposal(seq=1, batch=stage.batch())
+    stage.now = Instant(stage.now.monotonic_ns, stage.now.wall_ns + 60 * SECOND)
+    stage.receive(0, proposal)
+    assert "clocks differ" in why_not(stage)
+    assert "clocks differ" not in why_not(stage, 11 * SECOND)
 
 
 def test_one_liar_cannot_make_a_replica_unready(stage):

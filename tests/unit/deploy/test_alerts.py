@@ -138,7 +138,10 @@ SCENES = {
     "one of four is down": fires("BftNoFaultTolerance", "BftReplicaDown")
     .add([0, 1, 2], {"bft_voting_replicas": 3})
     .add([3], DOWN),
-    "one of seven is down": fires("BftReplicaDown").add(range(6), {"bft_voting_replicas": 6}, n=7).add([6], DOWN),
+    "one of six pods cannot be scheduled": fires("BftReplicaMissing").add(range(5), {"bft_voting_replicas": 5}, n=6),
+    "one of seven is down": fires("BftReplicaDown", "BftReplicaMissing")
+    .add(range(6), {"bft_voting_replicas": 6}, n=7)
+    .add([6], DOWN),
     "one replica is cut off": fires("BftNoFaultTolerance", "BftReplicaNotReady")
     .add([0, 1, 2], {"bft_voting_replicas": 3})
     .add([3], ALONE),
@@ -165,6 +168,13 @@ SCENES = {
     "one of two clusters is gone": fires("BftNoReplicaAnswers", "BftReplicaDown")
     .add(range(4), job="bft/a")
     .add(range(4, 8), DOWN, job="bft/b"),
+    "one of two clusters has no targets any more": Scene({"BftClusterVanished"}, 20)
+    .add(range(4), job="bft/a")
+    .add_series(range(4, 8), {"up": "1 1 1 stale"}, "bft/b"),
+    "one of two reporting replicas lies about n": quiet().add([0], FORGERIES).add([1]),
+    "a liar exports the label that the rules set": fires("BftDiskSpaceLow")
+    .add([0], {'bft_disk_space_low{severity="x"}': 1, 'bft_disk_space_low{severity="y"}': 1})
+    .add([1, 2, 3], {"bft_disk_space_low": 1}),
     "an archive is synced": quiet().add([0]).add_series([9], {SYNCED: f"0+60x{MINUTES}"}, "node"),
     "an archive is not synced": fires("BftArchiveSyncFails").add([0]).add_series([9], {SYNCED: -7200}, "node"),
     "the CA lists a lasting certificate": quiet().add([0]).add_series([9], {EXPIRY: 40 * DAY_S}, "node"),

@@ -1,5 +1,6 @@
 """A replica accepts the order of a first start only for its own blank volume, and only once."""
 
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,12 +9,12 @@ import pytest
 from bft.codec import Begin, Limits
 from bft.config import ReplicaConfig, load_replica
 from bft.core.effects import Amnesia
-from bft.node.first_start import FirstStart, prepare_volume
+from bft.node.first_start import FirstStart, begin_volume, prepare_volume
 from bft.ops.founding import Terms, create_cluster
 from bft.ops.provisioning import MemberPlan
 from bft.proofs.first_start import FirstStartOrder
 from bft.storage.directory import DataDirectory, Recovered
-from bft.storage.first_start import Marker, Volume
+from bft.storage.first_start import BEGUN, BLANK, Marker, Volume
 from bft.storage.wal_format import Identity
 from bft_crypto.digests import sha256
 from bft_crypto.key_files import open_key
@@ -30,7 +31,7 @@ def config(tmp_path: Path) -> ReplicaConfig:
 
 
 def receiver(config: ReplicaConfig) -> FirstStart:
-    return FirstStart(config, config.cluster.replica_keys[0])
+    return FirstStart(config, config.cluster.replica_keys[0], lambda: begin_volume(config))
 
 
 def signed(config: ReplicaConfig, state: bytes = b"", *, epoch: int = 0, **changes: object) -> Begin:
@@ -79,17 +80,23 @@ async def test_an_order_that_is_replayed_after_the_wal_is_lost_has_no_effect(con
     refusal(receiver(config), config, message)
     await run_once(config)
     assert "in use" in refusal(receiver(config), config, message)
-    Volume(config.data).discard_wal()
+    shutil.rmtree(config.data)
     assert (await run_once(config)).amnesiac
     assert "has not signed" in refusal(receiver(config), config, message)
 
 
 async def test_a_replica_that_signs_between_the_order_and_its_restart_keeps_its_wal(config):
     await run_once(config)
-    first_start = receiver(config)
-    refusal(first_start, config, signed(config))
-    first_start.mark_used()
+    receiver(config).mark_used()
+    begin_volume(config)
     assert (await run_once(config)).record_count == 1
+
+
+async def test_a_wal_that_release_0_1_wrote_after_the_order_is_kept(config):
+    await run_once(config)
+    (config.data / BLANK).rename(config.data / BEGUN)  # 0.1 ignores the file
+    assert (await run_once(config)).record_count == 1
+    assert not Volume(config.data).is_begun
 
 
 def test_a_replica_that_has_rejoined_refuses_the_order(config):

@@ -1,13 +1,18 @@
 """When `bft cluster begin` may spend a marker: only if the replica cannot have voted on an earlier volume."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
-from bft.ops.founding import Terms, create_cluster
-from bft.ops.governance.first_start import Position, Timing, judge_timing
-from bft.ops.provisioning import MemberPlan
-from bft.proofs.epochs import Epochs
+from bft.config import load_cluster
+from bft.errors import BftError
+from bft.ops.founding import Terms, create_cluster, found, joining_card
+from bft.ops.governance import first_start
+from bft.ops.governance.first_start import FirstStarts, Position, Timing, judge_timing
+from bft.ops.provisioning import MemberPlan, create_member
+from bft.proofs.epochs import Epochs, load_epochs
+from bft.storage.first_start import Marker
 
 NEW, RAN, SILENT = Position(stable=0), Position(stable=512), Position("connection refused")
 DENIES = Position("certificate not accepted", denies_access=True)
@@ -40,24 +45,55 @@ def epochs(tmp_path_factory: pytest.TempPathFactory) -> Epochs:
     ],
 )
 def test_a_founder_needs_a_quorum_that_reports_no_checkpoint(epochs, positions, timing):
-    assert judge_timing(epochs, epochs.current.replicas[0], positions) is timing
+    assert judge_timing(epochs, epochs.current.replica_keys[0], positions) is timing
 
 
 @pytest.mark.parametrize(
-    ("member", "positions", "timing"),
+    ("is_new_member", "positions", "timing"),
     [
-        (None, [RAN, RAN, RAN, SILENT], Timing.IN_TIME),
-        (None, [RAN, RAN, SILENT, DENIES], Timing.UNKNOWN),
-        ("upland", [DENIES, DENIES, DENIES, RAN], Timing.IN_TIME),
-        ("upland", [DENIES, SILENT, SILENT, SILENT], Timing.UNKNOWN),
+        (False, [RAN, RAN, RAN, SILENT], Timing.IN_TIME),
+        (False, [RAN, RAN, SILENT, DENIES], Timing.UNKNOWN),
+        (True, [DENIES, DENIES, DENIES, RAN], Timing.IN_TIME),
+        (True, [DENIES, SILENT, SILENT, SILENT], Timing.UNKNOWN),
     ],
 )
-def test_a_newcomer_needs_a_quorum_that_is_still_in_the_epoch_without_it(epochs, member, positions, timing):
-    entry = epochs.current.replicas[0]
-    newcomer = replace(entry, public_key=bytes(32), member=member or entry.member)
-    assert judge_timing(epochs, newcomer, positions) is timing
+def test_a_newcomer_needs_a_quorum_that_is_still_in_the_epoch_without_it(epochs, is_new_member, positions, timing):
+    assert judge_timing(epochs, bytes(32), positions, is_new_member=is_new_member) is timing
 
 
 def test_a_replica_of_an_earlier_epoch_is_too_late_although_the_new_epoch_has_no_checkpoint(epochs):
     later = replace(epochs, configs=(epochs.current, replace(epochs.current, epoch=1)), proofs=(b"",))
-    assert judge_timing(later, epochs.current.replicas[0], [NEW] * 4) is Timing.TOO_LATE
+    assert judge_timing(later, epochs.current.replica_keys[0], [NEW] * 4) is Timing.TOO_LATE
+
+
+async def attempt(tmp_path, monkeypatch, position: Position, *, is_newcomer: bool = False) -> dict[int, Position]:
+    """One round of the command for replica 0, whose peers are silent."""
+
+    async def ask(_cluster, replica, _identity):
+        return position if replica == 0 else SILENT
+
+    monkeypatch.setattr(first_start, "ask_position", ask)
+    config = load_cluster(tmp_path / "c")
+    current = replace(config, replicas=config.replicas[1:]) if is_newcomer else config
+    return await FirstStarts(Mock(), Mock()).attempt(Epochs((current,)), config, {0: tmp_path / "c" / "replica-0"})
+
+
+async def test_a_blank_replica_that_reports_a_slow_disk_keeps_its_marker(tmp_path, monkeypatch):
+    create_cluster(tmp_path / "c", MemberPlan(), Terms())
+    await attempt(tmp_path, monkeypatch, Position(stable=0, blank_volume="a", not_ready="it is waiting for its disk"))
+    assert Marker.of(tmp_path / "c" / "replica-0").is_unused
+
+
+async def test_a_newcomer_that_has_lost_its_volume_is_not_added(tmp_path, monkeypatch):
+    create_cluster(tmp_path / "c", MemberPlan(), Terms())
+    Marker.of(tmp_path / "c" / "replica-0").bind("a")
+    with pytest.raises(BftError, match="--cancel"):
+        await attempt(tmp_path, monkeypatch, Position(blank_volume="b"), is_newcomer=True)
+
+
+def test_a_member_that_returns_under_its_old_name_is_a_new_member(tmp_path):
+    plans = [MemberPlan(name=name, replicas=1, base_port=7100 + at) for at, name in enumerate("abcd")]
+    found(tmp_path / "a", [create_member(tmp_path / plan.name, plan)[0] for plan in plans], Terms())
+    card, _ = create_member(tmp_path / "again", plans[0])
+    assert joining_card(tmp_path / "a", load_epochs(tmp_path / "a")) is None
+    assert first_start._with_own_member(tmp_path / "again", load_epochs(tmp_path / "a")).member("a") == card.member

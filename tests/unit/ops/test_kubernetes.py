@@ -19,6 +19,7 @@ from bft.ops.doctor.stopped_replicas import explain_silence
 from bft.ops.founding import Terms, create_cluster, found, join, settle
 from bft.ops.governance.reconfiguration import _Joining, replica_directories
 from bft.ops.kubernetes.generator import generate
+from bft.ops.kubernetes.kubectl import Kubectl, Service
 from bft.ops.kubernetes.namespaces import note_restore
 from bft.ops.kubernetes.replicas import ReplicaOptions, replica_objects
 from bft.ops.provisioning import MemberPlan, create_member, write_replica
@@ -27,6 +28,14 @@ from tests.e2e.harness import Cluster
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
 OPTIONS = ReplicaOptions(image="bft:1", storage="1Gi")
+
+
+@pytest.fixture(autouse=True)
+def existing(monkeypatch) -> dict[str, Service]:
+    """The Services that kubectl finds."""
+    services: dict[str, Service] = {}
+    monkeypatch.setattr(Kubectl, "services", lambda _: services)
+    return services
 
 
 def made(directory: Path, *hosts: str) -> Path:
@@ -234,6 +243,31 @@ def test_a_cluster_stays_in_its_namespace(cluster):
         manifests(cluster, namespace="another")
 
 
+def test_a_cluster_is_refused_where_another_has_its_names(cluster, existing):
+    existing["bft-1"] = Service("shop", "another-cluster")
+    with pytest.raises(ConfigurationError, match="belongs to another-cluster"):
+        manifests(cluster)
+
+
+def test_a_cluster_that_release_0_1_deployed_is_tied_to_the_namespace_where_it_runs(cluster, existing):
+    existing["bft-1"] = Service("legacy", load_cluster(cluster).cluster)
+    assert namespaces(cluster) == {"legacy"}
+    existing.clear()  # kubectl's context was changed
+    assert namespaces(cluster) == {"legacy"}
+
+
+def test_a_forgotten_option_gets_a_warning(cluster):
+    assert generate(cluster, replace(OPTIONS, monitor="monitoring"), namespace="shop").warnings == []
+    (warning,) = generate(cluster, OPTIONS).warnings
+    assert "--monitor" in warning
+
+
+@pytest.mark.parametrize("change", [{"storage": "16"}, {"image": ""}, {"monitor": "Bad_NS"}], ids=str)
+def test_a_value_that_kubernetes_would_refuse_halfway_is_refused_at_once(cluster, change):
+    with pytest.raises(ConfigurationError, match="invalid"):
+        generate(cluster, replace(OPTIONS, **change))
+
+
 def test_a_restored_cluster_with_the_old_names_gets_a_namespace_of_its_own(cluster):
     (namespace,) = namespaces(restored_from(cluster, *NAMES))
     assert namespace not in (None, "default")
@@ -262,7 +296,7 @@ def everything(cluster, tmp_path, monkeypatch) -> list[str]:
     Cluster(cluster).bft("ca", "gateway", cluster, "shop")
     options = "--gateway etcd --gateway http --certificate gateway.crt --key gateway.key --admit shop.crt"
     options += " --archive 1Gi --backups @daily --monitor monitoring"
-    return ["cluster", "kubernetes", str(cluster), "--image", "bft:1", *options.split()]
+    return ["cluster", "kubernetes", str(cluster), "--image", "bft:1", "--namespace", "prod", *options.split()]
 
 
 def test_the_base_and_the_secrets_together_are_the_printed_objects(cluster, everything):

@@ -8,7 +8,8 @@ from bft.errors import EnvironmentFailure
 from bft.ops.directory import ClusterDirectory
 from bft.ops.founding import Terms, create_cluster
 from bft.ops.kubernetes import rollout
-from bft.ops.kubernetes.rollout import Kubectl, Pod, Rollout
+from bft.ops.kubernetes.kubectl import Kubectl, Pod
+from bft.ops.kubernetes.rollout import Rollout
 from bft.ops.lifecycle import NotReady
 from bft.ops.provisioning import MemberPlan
 
@@ -35,7 +36,7 @@ class Model(Kubectl):
 @pytest.fixture
 def condition(monkeypatch):
     """What the replicas say."""
-    said = {"primary": 1, "tolerates": 1, "summary": "makes progress, but tolerates no further fault"}
+    said = {"primary": 1, "tolerates": 1, "reachable": 4, "summary": "makes progress, but tolerates no further fault"}
     monkeypatch.setattr(rollout, "observe", lambda _: [])
     monkeypatch.setattr(rollout, "describe", lambda *_: said)
     return said

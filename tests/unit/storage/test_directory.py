@@ -20,7 +20,8 @@ from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
 from bft.state.nodes import name_of
 from bft.storage import wal_segments as segments
-from bft.storage.directory import LOST, DataDirectory, DirectoryLock, begin
+from bft.storage.directory import DataDirectory, DirectoryLock, begin
+from bft.storage.first_start import LOST
 from bft.storage.records import encode_record, retained
 from bft.storage.repair import set_aside
 from bft.storage.snapshot import SnapshotStore

@@ -116,7 +116,7 @@ soak: $(READY) ## Let one cluster work for MINUTES=30, through faults, frozen co
 kubernetes: $(READY) $(KUBERNETES)/kube-apiserver ## Run a Kubernetes control plane on the etcd gateway, through a killed primary, a lying replica and a killed gateway
 	@KUBERNETES_BIN=$(KUBERNETES) $(PY) -m pytest -q -s tests/e2e/test_control_plane.py -m slow
 
-kubelet: $(READY) $(KUBELET)/kubelet ## Follow docs/operating/kubernetes.md under a real kubelet while a client writes (20 minutes; needs root, cgroups v1 and micromamba)
+kubelet: $(READY) $(KUBELET)/kubelet ## Follow docs/operating/kubernetes.md under a real kubelet while a client writes (10 minutes; needs root, cgroups v1 and micromamba)
 	@KUBELET_BIN=$(KUBELET) $(PY) -m pytest -q -s tests/e2e/test_kubelet.py -m slow
 
 attacks: $(READY) ## Measure a client beside hostile tenants and a faulty replica: all, or ARGS='--short delay ten-large'

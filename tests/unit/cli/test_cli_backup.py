@@ -2,6 +2,7 @@
 
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -110,3 +111,11 @@ def test_a_replica_without_data_makes_no_backup(bft, cluster, tmp_path):
     done = bft("backup", cluster / "replica-0", "--out", tmp_path / "backup")
     assert (done.code, "make the backup from another replica" in done.err) == (ExitCode.DATA_DIRECTORY, True)
     assert list(tmp_path.iterdir()) == [cluster]
+
+
+def test_a_backup_is_verified_in_a_container_without_a_writable_temporary_directory(
+    bft, cluster, tmp_path, monkeypatch
+):
+    write_backup(cluster, out := tmp_path / "backup")
+    monkeypatch.setattr("bft.ops.backup.tempfile", Mock(gettempdir=Mock(side_effect=FileNotFoundError)))
+    assert bft("backup", "verify", out, "--cluster", cluster).code == ExitCode.OK

@@ -199,7 +199,8 @@ def test_exactly_the_expected_alerts_fire_in_each_scene(tmp_path):
         }
         tests.append({"name": name, "interval": "1m", "input_series": scene.series, "promql_expr_test": [check]})
     file = tmp_path / "scenes.json"
-    file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": tests}))
+    # Between the samples, as in a server: findings/promtool-passes-silent-alert.sh
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "53s", "tests": tests}))
     done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -1,0 +1,48 @@
+"""What probes and monitoring get from real nodes and gateways."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from unittest.mock import PropertyMock, patch
+
+import bft
+from bft.config import Address
+from bft.core.replica import Replica
+from bft.gateways import probes
+from bft.node.monitoring.metrics import exposition
+from bft.ops.free_addresses import free_base_port
+from bft.ops.status.observation import why_not_ready
+from tests.integration.fake_replicas import until
+from tests.integration.harness import make_cluster, replica_config, running, running_cluster
+
+
+async def test_a_scrape_does_not_compute_the_states_root(tmp_path):
+    make_cluster(tmp_path)
+    async with running(replica_config(tmp_path, 0)) as node:
+        with patch.object(Replica, "state_root", PropertyMock(side_effect=AssertionError)):
+            assert b"bft_replicas 4.0" in exposition(node.figures())
+
+
+async def test_a_replica_is_not_ready_while_a_running_peer_still_dials_its_old_address(tmp_path):
+    cluster = make_cluster(tmp_path)
+    *others, last = cluster.replicas
+    moved = replace(last, peer=Address("127.0.0.1", free_base_port(1)))
+    stale = replace(cluster, replicas=(*others, moved))
+    configs = [replica_config(tmp_path, 0, cluster=stale), *[replica_config(tmp_path, each) for each in (1, 2, 3)]]
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(running(config)) for config in configs]
+        await until(lambda: nodes[1].why_not_ready() == "")
+        await until(lambda: nodes[3].why_not_ready().startswith("replica 0 is running"))
+
+
+async def test_a_gateways_admin_port_is_ready_only_while_the_cluster_answers(tmp_path, monkeypatch):
+    make_cluster(tmp_path)
+    address = Address("127.0.0.1", free_base_port(1))
+    async with AsyncExitStack() as stack:
+        async with running_cluster(tmp_path):
+            client = await stack.enter_async_context(bft.connect(tmp_path, identity="test"))
+            await stack.enter_async_context(probes.serving_probes(address, client))
+            while await asyncio.to_thread(why_not_ready, address):
+                pass
+        monkeypatch.setattr(probes, "_READY_S", 0.1)
+        assert await asyncio.to_thread(why_not_ready, address)

@@ -34,7 +34,7 @@ from bft.cli.output import examples, print_json
 @click.option("--admit", "admitted", metavar="FILE", type=PATH, multiple=True, help="The certificate of a caller.")
 @click.option("--client", metavar="NAME", default="default", show_default=True, help="The identity of the gateways.")
 @click.option("--archive", metavar="SIZE", help="Add an archive of the journal, on a volume of this size.")
-@click.option("--backups", metavar="SCHEDULE", help="Add a CronJob for backups, with a schedule such as '0 3 * * *'.")
+@click.option("--backups", metavar="SCHEDULE", help="Add a CronJob for backups, with a schedule such as `0 3 * * *`.")
 @click.option("--backups-kept", type=click.IntRange(1), default=7, show_default=True, help="How many backups to keep.")
 @click.option("--backup-storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of their volume.")
 @click.option(

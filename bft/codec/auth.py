@@ -5,7 +5,7 @@ included, then form a list that is verified here.  Verified statements are cache
 header in every PREPARE is verified once, and so is a request that came from the client and from a backup.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from bft.codec import (
@@ -29,6 +29,7 @@ from bft.protocol.messages import (
     Bodies,
     ClientKey,
     Commit,
+    Digest,
     EarlyReply,
     Evidence,
     NewView,
@@ -40,10 +41,12 @@ from bft.protocol.messages import (
     Reply,
     ReplyStable,
     Request,
+    ShortNewView,
     SignedMessage,
     StableCheckpoint,
     ViewChange,
 )
+from bft.protocol.parameters import Parameters
 from bft_crypto import merkle
 from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
 from bft_crypto.signatures import Domain
@@ -51,11 +54,14 @@ from bft_crypto.verifier import verify
 
 S = TypeVar("S", bound=SignedMessage)
 
-VERIFIED_MAX: Final = 40_960  # statements; half as many are enough for a full table of pending requests, and votes
-VERIFIED_BYTES_MAX: Final = VERIFIED_MAX * 360  # of memory; the key of a PREPARE is the longest
+_REQUESTS_MAX: Final = 24_576  # half as many are enough for a full table of pending requests
+_REQUEST_KEY_BYTES: Final = 200  # of memory
+_STATEMENT_KEY_BYTES: Final = 360  # likewise; the key of a PREPARE is the longest
+_BAD_NEW_VIEW: Final = "a NEW-VIEW that does not follow from its VIEW-CHANGEs"
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
-_NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is not valid later
+_NOT_FOR_THE_CORE: Final = frozenset(  # a HELLO opens a connection and is not valid later
     {
+        MessageType.SHORT_NEW_VIEW,
         MessageType.HELLO,
         MessageType.EPOCH_PROOFS,
         MessageType.REPLIES,
@@ -77,16 +83,16 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is n
 )
 
 
-class VerifiedStatements:
-    """Remembers at most `capacity` verified statements, and always the `capacity // 2` that were used last.
+class RecentKeys:
+    """Remembers at most `capacity` keys, and always the `capacity // 2` that were used last.
 
-    Two sets, young and old, are quicker than an LRU list.  A nested statement has a separate
-    entry.  An entry holds in one (cluster, epoch) only.
+    Two sets, young and old, are quicker than an LRU list.
     """
 
-    __slots__ = ("_generation", "_old", "_young")
+    __slots__ = ("_generation", "_old", "_young", "capacity")
 
-    def __init__(self, capacity: int = VERIFIED_MAX) -> None:
+    def __init__(self, capacity: int) -> None:
+        self.capacity = capacity
         self._generation = capacity // 2
         self._young: set[bytes] = set()
         self._old: set[bytes] = set()
@@ -94,27 +100,53 @@ class VerifiedStatements:
     def __len__(self) -> int:
         return len(self._young | self._old)
 
-    @staticmethod
-    def key(kind: int, statement: Authenticated[Any]) -> bytes:
-        """Covers kind, payload (which names the signer) and signature.  Only the key of a request has 32 bytes."""
-        if kind == MessageType.REQUEST:
-            return statement.digest  # the request holds the digest anyway
-        return bytes((kind,)) + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
-
     def add(self, key: bytes) -> None:
-        """Remember a statement whose own signature holds."""
         if len(self._young) >= self._generation:
             self._old, self._young = self._young, set()
         self._young.add(key)
 
     def knows(self, key: bytes) -> bool:
-        """Whether exactly this signature over this payload was verified; marks the entry as used."""
+        """Whether the key is remembered; marks it as used."""
         if key in self._young:
             return True
         if key not in self._old:
             return False
         self.add(key)
         return True
+
+
+class VerifiedStatements:
+    """The signatures that were verified or made recently, in one cluster and epoch.
+
+    A nested statement has an entry of its own.  Requests are kept apart from the replicas' statements, so that no load
+    evicts the votes of the current window, which a view change shows again.
+    """
+
+    __slots__ = ("_of_replicas", "_requests")
+
+    def __init__(self, parameters: Parameters) -> None:
+        self._requests = RecentKeys(_REQUESTS_MAX)
+        # A window has 2 n votes for each batch, and n more leave room for the VIEW-CHANGEs and for a new view's votes.
+        self._of_replicas = RecentKeys(2 * 3 * parameters.n * parameters.window)
+
+    def __len__(self) -> int:
+        return len(self._requests) + len(self._of_replicas)
+
+    @property
+    def memory_bytes_max(self) -> int:
+        """The most memory that the entries take."""
+        return self._requests.capacity * _REQUEST_KEY_BYTES + self._of_replicas.capacity * _STATEMENT_KEY_BYTES
+
+    def table(self, kind: int) -> RecentKeys:
+        """The keys of the verified statements of this kind."""
+        return self._requests if kind == MessageType.REQUEST else self._of_replicas
+
+    @staticmethod
+    def key(kind: int, statement: Authenticated[Any]) -> bytes:
+        """Covers the kind, the payload (which names the signer) and the signature."""
+        if kind == MessageType.REQUEST:
+            return statement.digest  # the request holds the digest anyway
+        return bytes((kind,)) + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
 
 class KeySigner:
@@ -133,7 +165,7 @@ class KeySigner:
         self.made += 1
         statement = Authenticated(message, payload, self._key.sign(self._domain.signing_input(kind, payload)))
         if self._verified is not None and not isinstance(message, BatchResult):  # replicas receive none
-            self._verified.add(VerifiedStatements.key(kind, statement))
+            self._verified.table(kind).add(VerifiedStatements.key(kind, statement))
         return statement
 
 
@@ -158,7 +190,7 @@ class Authenticator:
         self._domain = domain
         self.limits = limits
         self._quorums = Quorums.of(limits.n)
-        self._verified = VerifiedStatements() if verified is None else verified
+        self._verified = VerifiedStatements(limits.parameters) if verified is None else verified
         self.verifications = 0  # of signatures; cache hits are not counted
 
     # --- between replicas
@@ -187,6 +219,23 @@ class Authenticator:
             return None
         self._verify(decoded.claims)
         return message
+
+    def open_short_new_view(
+        self, body: bytes, held: Mapping[Digest, Authenticated[ViewChange]]
+    ) -> Authenticated[NewView] | None:
+        """The whole NEW-VIEW for a SHORT-NEW-VIEW frame, checked as if it had arrived whole.
+
+        `held` are verified VIEW-CHANGEs by digest.  Returns None, and verifies nothing, if an omitted one is missing.
+        """
+        decoded: Decoded[ShortNewView] = decode_body(MessageType.SHORT_NEW_VIEW, body, self.limits)
+        new_view = decoded.unverified.rebuild(held)
+        if new_view is None:
+            return None
+        if not valid_new_view(new_view, self._quorums, self.limits.parameters):
+            raise InvalidMessage(_BAD_NEW_VIEW)
+        statement = Authenticated(new_view, encode_payload(new_view), decoded.unverified.signature)
+        self._verify(((MessageType.NEW_VIEW, statement), *decoded.claims))
+        return statement
 
     # --- the client port of a replica
 
@@ -245,11 +294,12 @@ class Authenticator:
         """Verify the claims that are not verified yet, each once and in the given order, up to the first that fails."""
         for kind, statement in claims:
             key = VerifiedStatements.key(kind, statement)
-            if not self._verified.knows(key):
+            table = self._verified.table(kind)
+            if not table.knows(key):
                 self.verifications += 1
                 if not self._is_signed(kind, statement):
                     raise _forged(statement.message)
-                self._verified.add(key)
+                table.add(key)
 
     def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
         """Whether the statement has the signature of the signer named.  The codec checked that the replica exists."""
@@ -274,7 +324,7 @@ class Authenticator:
             case Authenticated(ViewChange() as view_change) if not valid_view_change(view_change, quorums, parameters):
                 return "a VIEW-CHANGE whose certificates prove nothing"
             case Authenticated(NewView() as new_view) if not valid_new_view(new_view, quorums, parameters):
-                return "a NEW-VIEW that does not follow from its VIEW-CHANGEs"
+                return _BAD_NEW_VIEW
             case StableCheckpoint(certificate) if not quorums.proves_stable(certificate):
                 return "a checkpoint certificate without a quorum"
             case ReplyStable(_, _, stable) if not quorums.proves_stable(stable):
@@ -288,7 +338,7 @@ class Authenticator:
     def _decode_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> Decoded[PeerMessage]:
         if not 0 <= sender < self.limits.n:
             raise InvalidMessage(f"there is no replica {sender}")
-        if frame_type in _NOT_BETWEEN_REPLICAS:
+        if frame_type in _NOT_FOR_THE_CORE:
             raise InvalidMessage(f"a frame of type {frame_type} has no place between replicas")
         decoded: Decoded[PeerMessage] = decode_body(frame_type, body, self.limits)
         if reason := self._structure_error(sender, decoded.unverified):

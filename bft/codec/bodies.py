@@ -8,7 +8,7 @@ from msgspec import Meta, defstruct
 
 from bft.codec.flat import DECLARATIONS
 from bft.codec.limits import Limits
-from bft.codec.shapes import DIGEST, NATURAL, SIGNED, Shape, array, record, sized
+from bft.codec.shapes import DIGEST, NATURAL, SIGNATURE, SIGNED, Shape, array, record, sized
 from bft.codec.sizes import NODE_NAME_BYTES, PATH_BYTES_MAX
 from bft.codec.statements import STATEMENT, Decoded, Decoder, Signed
 from bft.codec.transport_messages import Replies
@@ -32,10 +32,12 @@ from bft.protocol.messages import (
     Reply,
     ReplyStable,
     ReplyStatus,
+    ShortNewView,
     StableCheckpoint,
     StateChunk,
     Statement,
     Status,
+    ViewChangeAck,
 )
 from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.names import NAME_LENGTH_MAX
@@ -166,6 +168,36 @@ def _bodies_shape(window: int, requests_max: int) -> Shape:
 def _bodies(d: Decoder, body: bytes) -> Bodies:
     (batches,) = _bodies_shape(d.limits.window, d.limits.batch_requests_max).read(body)
     return Bodies(_answer(d.limits, batches, partial(_batch, d, proven=True)))
+
+
+# --- the view change
+
+
+@cache
+def _view_change_ack_shape(n: int) -> Shape:
+    return Shape("view-change-ack", view=NATURAL, digests=array(DIGEST, 1, n))
+
+
+@cache
+def _short_new_view_shape(n: int, window: int) -> Shape:
+    return Shape(
+        "short new-view",
+        view=NATURAL,
+        digests=array(DIGEST, 1, n),
+        view_changes=array(SIGNED, 0, n),
+        pre_prepares=array(SIGNED, 0, window),
+        replica=NATURAL,
+        signature=SIGNATURE,
+    )
+
+
+def _short_new_view(d: Decoder, body: bytes) -> ShortNewView:
+    view, digests, changes, headers, replica, signature = _short_new_view_shape(d.limits.n, d.limits.window).read(body)
+    signer = d.primary(replica, view)
+    included = tuple([d.signed(MessageType.VIEW_CHANGE, d.view_change, change) for change in changes])
+    if not all(change.digest in digests for change in included):
+        raise InvalidMessage("a short NEW-VIEW includes a VIEW-CHANGE that is not part of the NEW-VIEW")
+    return ShortNewView(view, digests, included, tuple(map(d.signed_pre_prepare, headers)), signer, signature)
 
 
 # --- catching up
@@ -306,6 +338,8 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.PROPOSAL: _proposal,
     MessageType.EVIDENCE: lambda d, body: _proof(d, *_EVIDENCE.read(body)),
     MessageType.STATUS: _status,
+    MessageType.VIEW_CHANGE_ACK: lambda d, body: ViewChangeAck(*_view_change_ack_shape(d.limits.n).read(body)),
+    MessageType.SHORT_NEW_VIEW: _short_new_view,
     MessageType.BATCHES: _batches,
     MessageType.FETCH_BODIES: lambda d, body: FetchBodies(*_fetch_bodies_shape(d.limits.window).read(body)),
     MessageType.BODIES: _bodies,

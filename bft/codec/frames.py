@@ -26,16 +26,18 @@ from bft.protocol.messages import (
     Proposal,
     Refusal,
     ReplyStable,
+    ShortNewView,
     StableCheckpoint,
     StateChunk,
     Status,
+    ViewChangeAck,
 )
 
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 VERSION_OFFSET: Final = 4  # in a frame
 _pack_head: Final = FRAME_HEAD.pack
 
-FrameMessage: TypeAlias = PeerMessage | Flat | Replies | EarlyReply | Refusal
+FrameMessage: TypeAlias = PeerMessage | ShortNewView | Flat | Replies | EarlyReply | Refusal
 
 
 def encode_frame(message: FrameMessage) -> bytes:
@@ -91,6 +93,10 @@ def _status_fields(m: Status) -> tuple[Any, ...]:
     return (m.view, m.active, m.last_executed, m.stable, m.oldest_batch, m.accused, m.clock_ns, int(m.disk))
 
 
+def _short_new_view_fields(m: ShortNewView) -> tuple[Any, ...]:
+    return (m.view, m.digests, _signed_all(m.view_changes), _signed_all(m.pre_prepares), m.replica, m.signature)
+
+
 def _batches_fields(m: Batches) -> tuple[Any, ...]:
     return (tuple([(_batch_fields(c.batch), _signed_all(c.commits)) for c in m.batches]),)
 
@@ -120,6 +126,8 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Proposal: (MessageType.PROPOSAL, lambda m: (signed_fields(m.header), _batch_fields(m.batch))),
     Evidence: (MessageType.EVIDENCE, _evidence_fields),
     Status: (MessageType.STATUS, _status_fields),
+    ViewChangeAck: (MessageType.VIEW_CHANGE_ACK, astuple),
+    ShortNewView: (MessageType.SHORT_NEW_VIEW, _short_new_view_fields),
     Batches: (MessageType.BATCHES, _batches_fields),
     FetchBodies: (MessageType.FETCH_BODIES, lambda m: (m.digests,)),
     Bodies: (MessageType.BODIES, lambda m: (tuple([_batch_fields(b) for b in m.batches]),)),

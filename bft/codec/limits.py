@@ -81,6 +81,8 @@ class Limits:
             MessageType.CHECKPOINT: signed(CHECKPOINT),
             MessageType.VIEW_CHANGE: signed(view_change),
             MessageType.NEW_VIEW: signed(new_view),
+            MessageType.VIEW_CHANGE_ACK: 1 + INTEGER + HEAD + p.n * DIGEST,
+            MessageType.SHORT_NEW_VIEW: new_view + HEAD + p.n * DIGEST + SIGNATURE,
             MessageType.PROPOSAL: 1 + signed(PRE_PREPARE) + batch,
             MessageType.EVIDENCE: evidence,
             MessageType.STATUS: 1 + 2 + 5 * INTEGER + len(pack(tuple(range(p.n)))),

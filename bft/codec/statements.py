@@ -223,7 +223,8 @@ class Decoder:
             raise InvalidMessage(f"there is no replica {replica}")
         return replica
 
-    def _primary(self, replica: int, view: int) -> int:
+    def primary(self, replica: int, view: int) -> int:
+        """Return `replica`, which has to be the primary of `view`."""
         if self._replica(replica) != view % self.limits.n:
             raise InvalidMessage(f"replica {replica} is not the primary of view {view}")
         return replica
@@ -235,7 +236,7 @@ class Decoder:
     def pre_prepare(self, payload: bytes) -> PrePrepare:
         blob(payload, "pre-prepare", PRE_PREPARE)
         view, seq, digest, replica = _PRE_PREPARE.read(payload)
-        return PrePrepare(view, seq, digest, self._primary(replica, view))
+        return PrePrepare(view, seq, digest, self.primary(replica, view))
 
     def prepare(self, payload: bytes) -> Prepare:
         blob(payload, "prepare", PREPARE)
@@ -263,7 +264,7 @@ class Decoder:
         limits = self.limits
         blob(payload, "new-view", limits.new_view)
         view, changes, headers, replica = _new_view_shape(limits.n, limits.window).read(payload)
-        signer = self._primary(replica, view)
+        signer = self.primary(replica, view)
         return NewView(
             view,
             tuple([self.signed(MessageType.VIEW_CHANGE, self.view_change, change) for change in changes]),

@@ -20,6 +20,8 @@ UPGRADE_ADVICE: Final = "upgrade the end that runs the older bft, one minor rele
 # Each type that release 0.1 does not have, with its wire version.
 _LATER_TYPES: Final[dict[int, int]] = {
     MessageType.COMPLAINT: 11,
+    MessageType.VIEW_CHANGE_ACK: 11,
+    MessageType.SHORT_NEW_VIEW: 11,
     MessageType.FETCH_HASHES: 11,
     MessageType.HASHES: 11,
     MessageType.ARCHIVED: 11,

@@ -37,6 +37,8 @@ class MessageType(IntEnum):
     QUERY_STABLE = 26
     REPLY_STABLE = 27
     COMPLAINT = 28
+    VIEW_CHANGE_ACK = 29
+    SHORT_NEW_VIEW = 30
     REPLIES = 32
     REFUSAL = 33
     EARLY_REPLY = 34

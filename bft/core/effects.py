@@ -189,6 +189,7 @@ class Send(Struct, frozen=True, gc=False):
 
     to: ReplicaId
     message: PeerMessage
+    omitted: frozenset[Digest] = frozenset()  # of a NEW-VIEW: VIEW-CHANGEs that the peer holds, and that are left out
 
 
 class Broadcast(Struct, frozen=True, gc=False):

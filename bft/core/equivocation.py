@@ -8,7 +8,7 @@ certificates, VIEW-CHANGEs, NEW-VIEWs and PREPAREs.  The detector sees all of th
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from bft.core.context import ReplicaContext
@@ -98,8 +98,18 @@ class EquivocationDetector:
 
     def observe(self, message: PeerMessage | Record, sender: ReplicaId | None = None) -> list[Evidence]:
         """Remember every statement in a message of ``sender`` or in a record; returns the newly completed proofs."""
-        of_others = [statement for statement in statements_in(message) if statement.message.replica != self._context.id]
+        of_others = [each for each in self._unseen_in(message) if each.message.replica != self._context.id]
         return [proof for statement in of_others if (proof := self._compare(statement, sender)) is not None]
+
+    def _unseen_in(self, message: PeerMessage | Record) -> Sequence[Authenticated[Any]]:
+        """The statements in the message, except those of a NEW-VIEW's VIEW-CHANGEs that were observed already."""
+        if not (isinstance(message, Authenticated) and isinstance(message.message, NewView)):
+            return statements_in(message)
+        statements: list[Authenticated[Any]] = list(message.message.pre_prepares)
+        for vote in message.message.view_changes:
+            if self._seen[ViewChange][vote.message.replica].get((vote.message.view, 0)) is not vote:
+                statements += statements_in(vote)
+        return statements
 
     def contradicts(self, vote: Prepare | Commit) -> bool:
         """Whether the vote, not verified yet, would convict the sender."""

@@ -94,7 +94,7 @@ class Connected(Struct, frozen=True, gc=False):
     """Connections to and from the peer exist now: a query reaches the peer, and the answer comes back."""
 
     peer: ReplicaId
-    can_complain: bool = True  # False: the peer runs release 0.1, which knows no COMPLAINT
+    is_old_release: bool = False  # the peer runs release 0.1, which knows neither COMPLAINT nor VIEW-CHANGE-ACK
 
 
 Event: TypeAlias = (

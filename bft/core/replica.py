@@ -8,7 +8,7 @@ that the paper leaves to the reader: restart, catch-up, timers.  Each part has o
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import replace
 
 from bft.core import effects
@@ -88,6 +88,7 @@ from bft.protocol.messages import (
     Status,
     View,
     ViewChange,
+    ViewChangeAck,
 )
 from bft.protocol.parameters import MS, Parameters
 from bft.scheduling.cost import Tenant
@@ -184,6 +185,7 @@ class Replica:
             Commit: self._on_commit,
             Checkpoint: self._on_checkpoint,
             ViewChange: self._on_view_change,
+            ViewChangeAck: self._on_view_change_ack,
             NewView: self._on_new_view,
             Evidence: self._on_evidence,
             Status: self._on_status,
@@ -273,8 +275,9 @@ class Replica:
             case ReleaseCheckpoint(root):
                 self._checkpoints.release(root)
                 self._vote_for_checkpoints()
-            case Connected(peer, can_complain):
-                self._complaints.on_connected(peer, can_complain=can_complain)
+            case Connected(peer, is_old_release):
+                self._complaints.on_connected(peer, is_old_release=is_old_release)
+                self._view_changes.acks.on_connected(peer, is_old_release=is_old_release)
                 self._amnesia.on_connected(peer)
             case Start(nonce, amnesiac):
                 self._amnesia.begin(nonce, amnesiac=amnesiac)
@@ -654,14 +657,20 @@ class Replica:
             self._suspicion.expect_new_view()
         asked = self._view_changes.missing
         if (new_view := self._view_changes.make_new_view(self._has_body)) is not None:
-            self._context.broadcast(new_view)
+            self._retransmission.announce(new_view)
             self._enter_view(new_view)
-        elif not set(self._view_changes.missing) <= set(asked):
+            return
+        self._view_changes.acknowledge()
+        if not set(self._view_changes.missing) <= set(asked):
             self._retransmission.fetch_bodies()
 
     def _on_view_change(self, sender: ReplicaId, vote: Authenticated[ViewChange]) -> None:
         self._view_changes.on_view_change(sender, vote)
         self._straggler_helper.on_passed_on(sender, vote.message)
+
+    def _on_view_change_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
+        self._view_changes.on_ack(sender, ack)
+        self._retransmission.on_ack(sender, ack)
 
     def _on_new_view(self, sender: ReplicaId, new_view: Authenticated[NewView]) -> None:
         if self._view_changes.accepts_new_view(sender, new_view):
@@ -1003,6 +1012,7 @@ class Replica:
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
         self._context.broadcast(self._status())
         self._complaints.repeat()
+        self._view_changes.acks.repeat()
         self._release_ahead()
         self._vote_for_checkpoints()
         self._state_server.release_expired()
@@ -1048,6 +1058,7 @@ class Replica:
         self._state_server.on_status(status)
         self._straggler_helper.on_status(sender, status)
         self._leadership_transfer.on_status(sender, status)
+        self._view_changes.acks.on_status(sender, status)
         self._retransmission.on_status(sender, status)
         self._voters.on_status(sender, status)
 
@@ -1228,6 +1239,11 @@ class Replica:
         if not useless or vote.view != self.view or slot.header.message.digest != vote.digest:
             return False
         return not self._equivocation.contradicts(vote)
+
+    @property
+    def acknowledged_view_changes(self) -> Mapping[Digest, Authenticated[ViewChange]]:
+        """The VIEW-CHANGEs that peers may leave out of a NEW-VIEW for this replica, by digest."""
+        return self._view_changes.acks.held
 
     def expects(self, sender: ReplicaId, answer: type) -> bool:
         """Whether the replica asked ``sender`` for an answer of type Batches, Bodies, StateChunk or ReplyStable."""

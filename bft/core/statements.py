@@ -89,7 +89,9 @@ def _all_nested(statements: Iterable[Authenticated[Any]]) -> _Statements:
 
 
 def _in_prepared(certificate: PreparedCertificate) -> _Statements:
-    return [certificate.header, *_all_nested(certificate.prepares)]
+    header = certificate.header
+    others = [vote.message.header for vote in certificate.prepares if vote.message.header is not header]
+    return [header, *others, *certificate.prepares]
 
 
 def _in_certified(certified: CertifiedBatch) -> _Statements:

@@ -9,6 +9,7 @@ from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection, ViewChangeCause
 from bft.core.evidence import evidence_of
 from bft.core.held_batches import HeldBatch, HeldBatches
+from bft.core.view_change_acks import ViewChangeAcks
 from bft.invariants import invariant
 from bft.protocol.messages import (
     Authenticated,
@@ -21,6 +22,7 @@ from bft.protocol.messages import (
     Seq,
     View,
     ViewChange,
+    ViewChangeAck,
 )
 
 
@@ -32,6 +34,7 @@ class ViewChanges:
         self._current = current
         self._held = held
         self._votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # by sender: the vote for the highest view
+        self.acks = ViewChangeAcks(context, current)
         self.own: Authenticated[ViewChange] | None = None  # resent verbatim until the NEW-VIEW comes
         self.entered: Authenticated[NewView] | None = None  # began the current view; None in view 0
         self.missing: tuple[tuple[Seq, Digest], ...] = ()  # bodies that the primary needs before beginning the view
@@ -58,6 +61,7 @@ class ViewChanges:
         invariant(view > self._current.view, f"a view change from view {self._current.view} to view {view}")
         self._current.view, self._current.active = view, False
         self.entered = None
+        self.acks.clear()
         self._forget_bodies()
         self.own = self._context.sign(ViewChange(view, stable, prepared, self._context.id))
         self._votes[self._context.id] = self.own
@@ -78,6 +82,18 @@ class ViewChanges:
         else:
             self._votes[message.replica] = vote
             self._undecided = True
+
+    def on_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
+        """A peer lists the VIEW-CHANGEs that it holds."""
+        self.acks.on_ack(sender, ack)
+        self._undecided = True
+
+    def acknowledge(self) -> None:
+        """During a view change, tell the peers about the VIEW-CHANGEs that have arrived."""
+        self.acks.acknowledge(self._votes_for_current_view())
+
+    def _votes_for_current_view(self) -> list[Authenticated[ViewChange]]:
+        return [vote for vote in self._votes.values() if vote.message.view == self._current.view]
 
     def _reject_reason(self, message: ViewChange, known: Authenticated[ViewChange] | None) -> Rejection | None:
         """Why the VIEW-CHANGE does not count, when ``known`` is the latest of the same replica."""
@@ -140,15 +156,17 @@ class ViewChanges:
     # --- entering
 
     def make_new_view(self, has_body: Callable[[Seq, Digest], bool]) -> Authenticated[NewView] | None:
-        """As primary of the next view, the NEW-VIEW once a quorum of VIEW-CHANGEs and the bodies are there.
+        """As primary of the next view, the NEW-VIEW once a quorum of acknowledged VIEW-CHANGEs and the bodies are here.
 
         Bodies that are lacking are then in ``missing``.
         """
         view, quorums = self._current.view, self._context.quorums
         if self._current.active or self._context.recovering or quorums.primary(view) != self._context.id:
             return None
-        votes = [v for v in self._votes.values() if v.message.view == view]
-        if len(votes) < quorums.quorum or not self._undecided:
+        if not self._undecided:
+            return None
+        votes = self.acks.held_by_quorum(self._votes_for_current_view())
+        if len(votes) < quorums.quorum:
             return None
         choice = new_view.choose(
             votes, quorums.quorum, lambda seq, digest: (seq, digest) in self.fetched or has_body(seq, digest)
@@ -203,6 +221,7 @@ class ViewChanges:
         view = entered.message.view
         self._current.view, self._current.active = view, True
         self.own = None
+        self.acks.clear()
         self.entered = entered
         for sender in [s for s, v in self._votes.items() if v.message.view <= view]:
             del self._votes[sender]

@@ -7,7 +7,7 @@ wastes.
 from typing import Final
 
 from bft.codec import Limits, MessageType
-from bft.codec.auth import VERIFIED_BYTES_MAX
+from bft.codec.auth import VerifiedStatements
 from bft.core.equivocation import NEW_VIEWS_MAX, VIEW_CHANGES_MAX
 from bft.core.held_batches import REQUEST_ID
 from bft.core.memory import answer_bytes_max, early_proposal_bytes_max, sizes_max, step_bytes_max
@@ -50,7 +50,7 @@ def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int
         "clients and strangers": clients_bytes_max(frames),
         "peers": peers_bytes_max(frames),
         "batches": limits.batch_memory_bytes_max + _evicted_bytes(limits),
-        "votes": _votes_bytes(limits) + VERIFIED_BYTES_MAX,
+        "votes": _votes_bytes(limits) + VerifiedStatements(limits).memory_bytes_max,
         "early proposals": (limits.n - 1) * early_bytes,
         # The primary has relays, and a backup the proposals that wait for the clock.
         "requests": sizes["pending_bytes"] + in_flight + max(sizes["relayed_bytes"], early_bytes),
@@ -72,8 +72,8 @@ def _votes_bytes(limits: Parameters) -> int:
     n, window = limits.n, limits.window
     in_log = 6 * n * window + n * sizes_max(limits)["archived"]
     remembered = (n - 1) * (2 * limits.held_messages_max + 18 * window)
-    # Of each replica the latest, one in each recent NEW-VIEW, and those for evidence; two in each proof.
-    view_changes = n * (1 + NEW_VIEWS_MAX) + (n - 1) * 2 * VIEW_CHANGES_MAX + 2 * ((n - 1) // 3)
+    # Of each replica the latest, the acknowledged, one in each recent NEW-VIEW, and those for evidence; two in a proof.
+    view_changes = n * (2 + NEW_VIEWS_MAX) + (n - 1) * 2 * VIEW_CHANGES_MAX + 2 * ((n - 1) // 3)
     return (in_log + remembered) * footprint.STATEMENT_BYTES + view_changes * footprint.of_view_change_max(limits)
 
 

@@ -142,7 +142,7 @@ class Node:
         code = code or load_code(config)
         self._state = _new_state(cluster, code, make_state) if handoff is None else handoff.state
         self.executor: Final = BatchExecutor(cluster.parameters, CertifiedMemberKeys(cluster), self._state)
-        verified = VerifiedStatements()
+        verified = VerifiedStatements(cluster.parameters)
         self.data, recovered = _open_data(config, handoff, limits)
         self.core: Final = make_replica(
             id=config.id,

@@ -10,7 +10,7 @@ Messages are trees, so the garbage collector need not track messages (``gc=False
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Container, Mapping
 from enum import IntEnum
 from hashlib import sha256
 from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar, final
@@ -29,6 +29,8 @@ SessionId: TypeAlias = int
 FirstValues: TypeAlias = tuple[tuple[str, str], ...]  # keys of cluster.toml in order, and their values as text
 FIRST_VALUES_MAX: Final = 80
 FIRST_VALUE_CHARACTERS_MAX: Final = 48  # of a key or a value, in printable ASCII
+_VOTE_BYTES: Final = 110  # on the wire, about: a signed PRE-PREPARE or CHECKPOINT
+_PREPARE_BYTES: Final = 182  # likewise, with the header inside
 
 M_co = TypeVar("M_co", covariant=True)
 T = TypeVar("T")
@@ -276,6 +278,22 @@ class ViewChange(Struct, frozen=True, gc=False):
     prepared: tuple[PreparedCertificate, ...]  # ascending by seq, one each: that of the highest view
     replica: ReplicaId
 
+    @property
+    def size(self) -> int:
+        """About how many bytes the message has on the wire."""
+        prepares = sum([len(certificate.prepares) for certificate in self.prepared])
+        return _VOTE_BYTES * (len(self.stable.checkpoints) + len(self.prepared)) + _PREPARE_BYTES * prepares
+
+
+class ViewChangeAck(Struct, frozen=True, gc=False):
+    """VIEW-CHANGE-ACK: the sender is changing to ``view``, and holds these VIEW-CHANGEs for it. TOCS'02 §3.2.4
+
+    Not signed, because nobody shows it to a third party.
+    """
+
+    view: View
+    digests: tuple[Digest, ...]  # ``Authenticated.digest`` of each
+
 
 class NewView(Struct, frozen=True, gc=False):
     """NEW-VIEW: the primary of ``view`` justifies the new view and lists the re-proposals. OSDI'99 §4.4"""
@@ -284,6 +302,35 @@ class NewView(Struct, frozen=True, gc=False):
     view_changes: tuple[Authenticated[ViewChange], ...]  # a quorum, distinct senders, ascending by sender
     pre_prepares: tuple[Authenticated[PrePrepare], ...]  # every backup recomputes the list: min_s + 1 .. max_s
     replica: ReplicaId  # view mod n
+
+
+class ShortNewView(Struct, frozen=True, gc=False):
+    """A signed NEW-VIEW in transit, without the VIEW-CHANGEs that the receiver has acknowledged.
+
+    The core never sees this form: the receiver rebuilds the NEW-VIEW first, and then verifies the signature.
+    """
+
+    view: View
+    digests: tuple[Digest, ...]  # of all the NEW-VIEW's VIEW-CHANGEs, in order
+    view_changes: tuple[Authenticated[ViewChange], ...]  # those that were not left out
+    pre_prepares: tuple[Authenticated[PrePrepare], ...]
+    replica: ReplicaId
+    signature: bytes  # of the whole NEW-VIEW
+
+    @classmethod
+    def of(cls, signed: Authenticated[NewView], omitted: Container[Digest]) -> ShortNewView:
+        """Leave out the VIEW-CHANGEs whose digests are in ``omitted``."""
+        whole = signed.message
+        digests = tuple([vote.digest for vote in whole.view_changes])
+        included = tuple([vote for vote in whole.view_changes if vote.digest not in omitted])
+        return cls(whole.view, digests, included, whole.pre_prepares, whole.replica, signed.signature)
+
+    def rebuild(self, held: Mapping[Digest, Authenticated[ViewChange]]) -> NewView | None:
+        """The whole NEW-VIEW, not yet verified; None if an omitted VIEW-CHANGE is not in ``held``."""
+        known = {vote.digest: vote for vote in self.view_changes} | dict(held)
+        if not all(digest in known for digest in self.digests):
+            return None
+        return NewView(self.view, tuple([known[digest] for digest in self.digests]), self.pre_prepares, self.replica)
 
 
 Statement: TypeAlias = PrePrepare | Prepare | Commit | Checkpoint | ViewChange
@@ -507,4 +554,5 @@ PeerMessage: TypeAlias = (
     | QueryStable
     | ReplyStable
     | Complaint
+    | ViewChangeAck
 )

@@ -8,8 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
-from bft.codec import Limits, MessageType
-from bft.codec.versions import INTRODUCED_IN
+from bft.codec import FIRST_WIRE_VERSION, Limits
 from bft.core.effects import Rejection
 from bft.core.events import ClientGone, Connected, Event
 from bft.governance.ports import RevokedCertificates
@@ -82,8 +81,8 @@ class Connections:
         if connection := self.accounts.open(transport):
             side[peer] = self._open[transport] = connection
         if self.is_connected(peer):
-            can_complain = self.inbound[peer].transport.wire_version >= INTRODUCED_IN[MessageType.COMPLAINT]
-            self._post(Connected(peer, can_complain))
+            is_old_release = self.inbound[peer].transport.wire_version == FIRST_WIRE_VERSION
+            self._post(Connected(peer, is_old_release))
 
     def on_readable(self, transport: Transport) -> None:
         if connection := self._open.get(transport):

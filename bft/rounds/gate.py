@@ -109,7 +109,7 @@ class Gate:
         self._large: WeakValueDictionary[tuple[ClientKey, int], Authenticated[Request]] = WeakValueDictionary()
         self.invalid: Counter[str] = Counter()  # frames that were refused, by type
         self.received: Counter[str] = Counter()  # frames that came, by type
-        self.redundant = 0  # votes after the quorum was complete, and answers to no question
+        self.redundant = 0  # votes after the quorum, answers to no question, NEW-VIEWs that cannot be rebuilt
 
     def open(
         self, connection: AccountedConnection, frame: Frame
@@ -135,6 +135,8 @@ class Gate:
             return JournalFrame(sender, self._opener.open_question(frame.type, frame.body))
         if frame.type in _VOTES:
             message = self._opener.open_vote(sender, frame.type, frame.body, self._core.is_redundant)
+        elif frame.type == MessageType.SHORT_NEW_VIEW:
+            message = self._opener.open_short_new_view(frame.body, self._core.acknowledged_view_changes)
         elif frame.type in _ANSWERS and not self._core.expects(sender, _ANSWERS[frame.type]):
             message = None
         else:

@@ -1,6 +1,6 @@
 """What the rounds ask of their surroundings: clocks, connections and a disk.  `bft.node` and `bft.sim` provide them."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -14,11 +14,14 @@ from bft.protocol.messages import (
     CheckpointCertificate,
     ClientKey,
     Commit,
+    Digest,
+    NewView,
     PeerMessage,
     Prepare,
     ReplicaId,
     Request,
     Seq,
+    ViewChange,
 )
 from bft.scheduling.disk_guard import DiskUse
 from bft.state.snapshot import Snapshot
@@ -101,6 +104,10 @@ class Opener(Protocol):
     def open_vote(
         self, sender: ReplicaId, frame_type: int, body: bytes, is_redundant: Callable[[Prepare | Commit], bool]
     ) -> PeerMessage | None: ...
+
+    def open_short_new_view(
+        self, body: bytes, held: Mapping[Digest, Authenticated[ViewChange]]
+    ) -> Authenticated[NewView] | None: ...
 
     def open_request(self, client_key: ClientKey, body: bytes) -> Authenticated[Request]: ...
 

@@ -10,14 +10,14 @@
 from collections.abc import Iterable
 from typing import Final, cast
 
-from bft.codec import Limits, MessageType
+from bft.codec import FrameMessage, Limits, MessageType
 from bft.core import effects as fx
 from bft.core.effects import Effect, Record, Rejection
 from bft.core.events import ClientRequest, Event, Instant, Received, Start, StateDamaged, Throttled, Tick
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.governance.releases import IsApproved, subject_of
-from bft.protocol.messages import Authenticated, CheckpointCertificate, Request, RequestKind
+from bft.protocol.messages import Authenticated, CheckpointCertificate, NewView, Request, RequestKind, ShortNewView
 from bft.protocol.parameters import MS, Parameters
 from bft.rounds.accounts import AccountedConnection, Frame
 from bft.rounds.answers import Answers
@@ -255,8 +255,8 @@ class Rounds:
                         self.saves.on_stable(record.certificate)
                 case fx.Broadcast(message):
                     outgoing.send(self.accounts.peers, message)
-                case fx.Send(to, message):
-                    outgoing.send((to,), message)
+                case fx.Send(to):
+                    outgoing.send((to,), _wire_form(effect))
                 case fx.Proposed(costs):
                     self._charge(costs)
                 case fx.Executed():
@@ -277,3 +277,9 @@ class Rounds:
             together[tenant] = together.get(tenant, 0) + cost
         for tenant, cost in together.items():
             self.shares.charge(tenant, cost * UNIT_NS, now_ns=self._now.monotonic_ns)
+
+
+def _wire_form(send: fx.Send) -> FrameMessage:
+    if send.omitted:
+        return ShortNewView.of(cast("Authenticated[NewView]", send.message), send.omitted)
+    return send.message

@@ -317,6 +317,12 @@ class SimulatedClient:
             self._transmit(self.index, replica, signed)
         self._scheduler.after(self._retry_ns, self._retry, request.session, request.number, self._retry_ns)
 
+    def on_primary_disconnected(self) -> None:
+        """Send all unanswered requests to all replicas, as the SDK does when the primary's connection breaks."""
+        for entry in self._collecting.values():
+            for replica in range(self._options.n):
+                self._transmit(self.index, replica, entry.signed)
+
     def _retry(self, session: int, number: int, waited_ns: int) -> None:
         """Send to all replicas.  In a timely run the pauses double, as the pauses of the SDK do."""
         entry = self._collecting.get((session, number))

@@ -26,13 +26,14 @@ _AT_THE_START = 0.15  # the fraction of a dense run's faults that strike before 
 _AT_AN_OCCASION = 0.35
 _RARE = (Occasion.CATCH_UP, Occasion.RESTART)  # in most runs these provoke a volley of the liar
 _UNTIL_AN_OCCASION = 0.25  # the fraction that end only then
+_NEW_VIEWS = (MessageType.NEW_VIEW, MessageType.SHORT_NEW_VIEW)
 _KINDS = (  # for each part of the protocol, the groups of messages that are held back together
     ((MessageType.REQUEST,), (MessageType.PROPOSAL,), (MessageType.PROPOSAL, MessageType.PREPARE)),
     ((MessageType.PREPARE,), (MessageType.PREPARE, MessageType.COMMIT)),
     ((MessageType.COMMIT,), (MessageType.COMMIT, MessageType.BATCHES)),
     ((MessageType.CHECKPOINT,), (MessageType.CHECKPOINT, MessageType.STABLE_CHECKPOINT)),
-    ((MessageType.VIEW_CHANGE,), (MessageType.NEW_VIEW,), (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW)),
-    ((MessageType.NEW_VIEW,), (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW, MessageType.EVIDENCE)),
+    ((MessageType.VIEW_CHANGE,), (MessageType.VIEW_CHANGE_ACK,), _NEW_VIEWS, (MessageType.VIEW_CHANGE, *_NEW_VIEWS)),
+    (_NEW_VIEWS, (MessageType.VIEW_CHANGE, *_NEW_VIEWS, MessageType.EVIDENCE)),
     (
         (MessageType.BATCHES, MessageType.BODIES, MessageType.STATE_CHUNK),
         (MessageType.FETCH_BATCHES, MessageType.FETCH_BODIES, MessageType.FETCH_STATE),

@@ -46,10 +46,12 @@ from bft.protocol.messages import (
     ReplyStable,
     Request,
     Seq,
+    ShortNewView,
     StableCheckpoint,
     Status,
     View,
     ViewChange,
+    ViewChangeAck,
 )
 from bft.rules.limits import CLOCK_ERROR_NS
 from bft.sim.behaviours.base import Behaviour, receivers
@@ -103,7 +105,9 @@ class Liar:
             "vote": self._vote,
             "propose": self._propose,
             "leave": self._leave_view,
+            "acknowledge": self._acknowledge,
             "begin": self._begin_view,
+            "shorten": self._shorten,
             "serve": self._serve,
             "certify": self._certify,
             "accuse": self._accuse,
@@ -134,10 +138,20 @@ class Liar:
                 self._bodies[batch.digest] = batch
             case NewView():
                 self._headers.update((header.message, header) for header in inner.pre_prepares)
+            case ShortNewView():
+                self._see_whole(sender, inner)
             case Status(clock_ns=clock_ns) if clock_ns and sender not in self._own:
                 self._clock_offset_ns = clock_ns - self._scheduler.now_ns
             case QueryStable(nonce) if nonce and sender is not None:
                 self._nonces[sender] = nonce
+
+    def _see_whole(self, sender: ReplicaId | None, short: ShortNewView) -> None:
+        """The liar has seen every VIEW-CHANGE, so it can rebuild each genuine NEW-VIEW."""
+        held = {vote.digest: vote for vote in self._seen[ViewChange]}
+        with suppress(InvalidMessage):
+            whole = self._registry.opener(self._own[0]).open_short_new_view(self._registry.seal(short), held)
+            if whole is not None and whole not in self._seen[NewView]:
+                self.see(sender, whole)
 
     def _note_vote(self, subject: tuple[Any, ...], vote: Authenticated[Any]) -> None:
         if vote.message.replica not in self._own:
@@ -375,6 +389,22 @@ class Liar:
         votes = [vote for header in proposed for vote in self._votes_for(header)]
         return [self._sign(NewView(view, changes, proposed, self._quorums.primary(view))), *votes]
 
+    def _acknowledge(self, target: Replica) -> list[Any]:
+        """Claim to hold any of the VIEW-CHANGEs, so that a primary chooses one that few correct replicas have."""
+        votes = [vote for vote in self._seen[ViewChange] if vote.message.view == target.view]
+        if not votes:
+            raise _Impossible
+        count = self._random.randint(1, min(len(votes), self._quorums.n))
+        return [ViewChangeAck(target.view, tuple([vote.digest for vote in self._random.sample(votes, count)]))]
+
+    def _shorten(self, target: Replica) -> list[Any]:
+        """A NEW-VIEW without some VIEW-CHANGEs, whether or not the target holds them."""
+        new_view, *votes = self._begin_view(target)
+        omitted = {vote.digest for vote in new_view.message.view_changes if self._random.random() < 0.5}
+        if self._random.random() < 0.7:
+            omitted &= target.acknowledged_view_changes.keys()
+        return [ShortNewView.of(new_view, omitted), *votes]
+
     # --- proofs
 
     def _serve(self, target: Replica) -> list[Any]:
@@ -456,7 +486,7 @@ class LiarsReplica(Behaviour):
         for receiver in receivers(effect, context):
             luck = context.random.random()
             if luck >= self._withheld + self._altered:
-                sends.append(Send(receiver, effect.message))
+                sends.append(effect if isinstance(effect, Send) else Send(receiver, effect.message))
             elif luck >= self._withheld and self._liar.is_encodable(changed := self._liar.altered(effect.message)):
                 sends.append(Send(receiver, changed))
         return sends

@@ -64,6 +64,8 @@ def _scenario(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
             return base, 0
         case MeasuredRole.NEW_PRIMARY:
             return replace(base, cut_off=((0, 1 * SECOND, 4 * SECOND),), fault_phase_ns=5 * SECOND), 1
+        case MeasuredRole.NEW_BACKUP:
+            return replace(base, cut_off=((0, 1 * SECOND, 4 * SECOND),), fault_phase_ns=5 * SECOND), 2
         case MeasuredRole.SOURCE:
             return replace(base, cut_off=((1, 1 * SECOND, 5 * SECOND),), fault_phase_ns=6 * SECOND), n - 1
         case MeasuredRole.BACKUP:

@@ -171,6 +171,8 @@ class SimOptions:
     liars_stop: bool = False  # then, so that the correct replicas have to do without their votes
     timely: bool = False  # production parameters, and the promises of `bft.sim.checkers.delay` are demanded
     link_mbit_per_s: int = 0  # of each link in each direction; 0: messages take no time to send
+    shared_uplink: bool = False  # all links from one machine send one message after the other, at that rate
+    measured_costs: bool = False  # messages and signatures take CPU time: see `bft.sim.machine.processor`
     execution_ns_per_byte: int = 0  # of requests and of work; 0: execution takes no time
     tenants: tuple[tuple[RequestStream, ...], ...] = ()  # hostile, active to the end
     sabotage: Sabotage | None = None  # of the Byzantine replicas, active to the end

@@ -30,10 +30,12 @@ from bft.protocol.messages import (
     QueryStable,
     ReplyStable,
     Request,
+    ShortNewView,
     StableCheckpoint,
     StateChunk,
     Status,
     ViewChange,
+    ViewChangeAck,
 )
 from bft.sim.scheduler import MS
 
@@ -159,6 +161,8 @@ _WORDS: dict[type, Callable[[Any], str]] = {
     BatchResult: _root,
     ViewChange: _view_change,
     NewView: _new_view,
+    ShortNewView: lambda m: f"short-new-view view={m.view} includes={[v.message.replica for v in m.view_changes]}",
+    ViewChangeAck: lambda m: f"view-change-ack view={m.view} {[_short(d) for d in m.digests]}",
     Proposal: lambda m: f"{describe(m.header)} requests={len(m.batch.requests)}",
     Batch: lambda m: f"batch {_short(m.digest)} requests={len(m.requests)}",
     Evidence: lambda m: f"evidence against={m.accused}: {describe(m.first)} / {describe(m.second)}",

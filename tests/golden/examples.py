@@ -181,6 +181,8 @@ def _wire(h: History) -> Named:
         m.FetchState(64, (name,)),
         m.StateChunk(64, ((name, b"block"),)),
         m.Complaint(view=5),
+        m.ViewChangeAck(6, (s.view_changes[0].digest, s.view_changes[1].digest)),
+        m.ShortNewView.of(s.new_view, (s.view_changes[0].digest, s.view_changes[1].digest)),
         m.QueryStable(nonce=9, until=128, above=5),
         m.ReplyStable(9, 6, h.certificate, (s.prepares[0], s.commits[0]), s.view_changes[:1]),
         codec.Replies((reply,)),

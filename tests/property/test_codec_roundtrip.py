@@ -81,10 +81,12 @@ from bft.protocol.messages import (
     ReplyStatus,
     Request,
     RequestKind,
+    ShortNewView,
     StableCheckpoint,
     StateChunk,
     Status,
     ViewChange,
+    ViewChangeAck,
 )
 from bft.protocol.parameters import Parameters
 from bft.state.nodes import NAME_BYTES
@@ -196,6 +198,10 @@ FRAMES = {
     "stable-checkpoint": st.builds(StableCheckpoint, stables),
     "fetch-state": st.builds(FetchState, numbers, some(block_names, least=1)),
     "state-chunk": st.builds(StateChunk, numbers, some(st.tuples(block_names, st.binary(max_size=300)))),
+    "view-change-ack": st.builds(ViewChangeAck, numbers, st.lists(digests, min_size=1, max_size=N).map(tuple)),
+    "short new-view": signed(new_views)
+    .filter(lambda signed: signed.message.view_changes)
+    .map(lambda signed: ShortNewView.of(signed, {signed.message.view_changes[0].digest})),
     "complaint": st.builds(Complaint, numbers),
     "query-stable": st.builds(QueryStable, numbers, numbers, numbers),
     "reply-stable": st.builds(

@@ -34,11 +34,11 @@ class Complaints:
         self._views: dict[ReplicaId, View] = {}  # by replica, this one included
         self._old_peers: set[ReplicaId] = set()  # that run release 0.1
 
-    def on_connected(self, peer: ReplicaId, *, can_complain: bool) -> None:
-        if can_complain:
-            self._old_peers.discard(peer)
-        else:
+    def on_connected(self, peer: ReplicaId, *, is_old_release: bool) -> None:
+        if is_old_release:
             self._old_peers.add(peer)
+        else:
+            self._old_peers.discard(peer)
 
     def on_complaint(self, sender: ReplicaId, complaint: Complaint) -> None:
         if complaint.view < self._current.view:

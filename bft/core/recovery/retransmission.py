@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from bft.core.checkpoints import Checkpoints
 from bft.core.context import CurrentView, ReplicaContext
+from bft.core.effects import Send
 from bft.core.execution import Execution
 from bft.core.memory import step_bytes_max
 from bft.core.message_log import Slot
@@ -24,27 +25,33 @@ from bft.protocol.messages import (
     DiskRoom,
     FetchBatches,
     FetchBodies,
+    NewView,
     Proposal,
     ReplicaId,
     StableCheckpoint,
     Status,
     View,
+    ViewChange,
+    ViewChangeAck,
 )
 from bft.protocol.parameters import SECOND
 
 _DOUBLINGS = 4  # of the time between two retransmissions, beginning with one status interval
-_NS_FOR_A_BYTE = 1_000  # of a large batch that may still be in transit: 8 Mbit/s
+_NS_FOR_A_BYTE = 1_000  # of a large message that may still be in transit: 8 Mbit/s
+_LINKS_AN_UPLINK = 3  # a broadcast to more peers takes longer, because the links share a slow uplink of 24 Mbit/s
+_WAIT_PART = 8  # of the view-change timeout: so long a primary waits for a peer to acknowledge more VIEW-CHANGEs
 _COPY_WAIT_MAX_NS = 30 * SECOND
 _COPIES_REMEMBERED = 256
 
 
 @dataclass(slots=True)
-class LastResend:
-    """The last VIEW-CHANGE or NEW-VIEW that was repeated to a peer; times monotonic."""
+class Delivery:
+    """A VIEW-CHANGE or NEW-VIEW that a peer seems to lack; times monotonic."""
 
     digest: Digest
-    next_ns: int
-    interval_ns: int
+    since_ns: int  # when that was first noticed
+    interval_ns: int = 0  # between the last copy and the next; 0: no copy was sent yet
+    next_ns: int = 0
 
 
 @dataclass(slots=True)
@@ -57,30 +64,33 @@ class PeerPosition:
 
 
 class ViewChangeBackoff:
-    """When to repeat a VIEW-CHANGE or NEW-VIEW to a peer that seems to lack the message: exponential backoff.
+    """When to send a VIEW-CHANGE or NEW-VIEW to a peer that seems to lack it: exponential backoff.
 
-    No replica acknowledges such messages, and a peer that holds the message may have good reason to stay in its view. A
-    peer that restarted, moved, or is heard again after a silence may have lost the message, and gets a copy at once.
+    A peer that holds the message may have good reason to stay in its view.  For a peer that restarted, moved, or is
+    heard again after a silence, the backoff begins again, because the peer may have lost the message.
     """
 
     def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         self._first_ns = context.parameters.status_interval_ns
         self._silence_ns = 2 * context.parameters.idle_status_interval_ns
-        self._last: dict[ReplicaId, LastResend] = {}
+        self._last: dict[ReplicaId, Delivery] = {}
         self._positions: dict[ReplicaId, PeerPosition] = {}
 
-    def is_due(self, peer: ReplicaId, message: Authenticated[object]) -> bool:
-        """Whether to send the message now; if so, the message counts as sent."""
+    def is_due(self, peer: ReplicaId, digest: Digest, *, wait_ns: int, transit_ns: int) -> bool:
+        """Whether to send the message now; if so, it counts as sent.
+
+        The first copy waits for ``wait_ns`` from the first call.  No copy follows another within ``transit_ns``.
+        """
         now_ns = self._context.now_ns
         last = self._last.get(peer)
-        if last is None or last.digest != message.digest:
-            self._last[peer] = LastResend(message.digest, now_ns + self._first_ns, self._first_ns)
-            return True
-        if now_ns < last.next_ns:
+        if last is None or last.digest != digest:
+            last = self._last[peer] = Delivery(digest, now_ns)
+        due_ns = last.next_ns if last.interval_ns else last.since_ns + wait_ns
+        if now_ns < due_ns:
             return False
-        last.interval_ns = min(2 * last.interval_ns, self._first_ns << _DOUBLINGS)
-        last.next_ns = now_ns + last.interval_ns
+        last.interval_ns = min(max(2 * last.interval_ns, self._first_ns), self._first_ns << _DOUBLINGS)
+        last.next_ns = now_ns + max(last.interval_ns, transit_ns)
         return True
 
     def on_status(self, peer: ReplicaId, status: Status) -> None:
@@ -178,9 +188,10 @@ class Retransmission:
         self._answered_ns[sender] = now_ns
         view = self._current.view
         waiting = status.view < view or (status.view == view and not status.active)
-        known = self._view_changes.entered if self._current.active else self._view_changes.own
-        if waiting and known is not None and self._backoff.is_due(sender, known):
-            self._context.send(sender, known)
+        if waiting and self._view_changes.entered is not None:
+            self._send_new_view(sender, self._view_changes.entered)
+        elif waiting and self._view_changes.own is not None:
+            self._repeat_view_change(sender, self._view_changes.own)
         if status.stable < self._checkpoints.stable.seq:
             self._context.send(sender, StableCheckpoint(self._checkpoints.stable))
         # A single proof at a time: a proof may be large, and a liar may claim to lack all proofs.
@@ -191,6 +202,56 @@ class Retransmission:
         """A restarted peer asks for its earlier statements."""
         self._backoff.forget(peer)
         self._large_backoff.forget(peer)
+
+    # --- VIEW-CHANGE and NEW-VIEW
+
+    def announce(self, new_view: Authenticated[NewView]) -> None:
+        """As the new primary, send the NEW-VIEW to all peers, except those for which it has to wait a moment."""
+        if not self._view_changes.acks.acknowledging_peers:
+            self._context.broadcast(new_view)
+            return
+        for peer in range(self._context.quorums.n):
+            if peer != self._context.id:
+                self._send_new_view(peer, new_view)
+
+    def on_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
+        """As primary, send the NEW-VIEW to a peer that may now have received the VIEW-CHANGEs that it lacked."""
+        entered = self._view_changes.entered
+        if entered is not None and entered.message.view == ack.view and self._ordering.is_primary:
+            self._send_new_view(sender, entered)
+
+    def _send_new_view(self, peer: ReplicaId, new_view: Authenticated[NewView]) -> None:
+        """Send the NEW-VIEW without the VIEW-CHANGEs that the peer holds, if a copy is due.
+
+        If the rest is large, the primary waits briefly, because those VIEW-CHANGEs are probably on their way from their
+        senders.  The backups take turns after the primary, so that the peer does not get a large copy from each.
+        """
+        message, acks = new_view.message, self._view_changes.acks
+        held = acks.held_by(peer, message.view)
+        transit_ns = self._transit_ns(
+            sum([vote.message.size for vote in message.view_changes if vote.digest not in held])
+        )
+        if not self._ordering.is_primary:
+            wait_ns = transit_ns * ((self._context.id - message.replica) % self._context.quorums.n)
+        elif peer in acks.acknowledging_peers:
+            wait_ns = min(transit_ns, self._context.parameters.view_change_timeout_ns // _WAIT_PART)
+        else:
+            wait_ns = 0
+        if self._backoff.is_due(peer, new_view.digest, wait_ns=wait_ns, transit_ns=transit_ns):
+            self._context.note(Send(peer, new_view, held))
+
+    def _repeat_view_change(self, peer: ReplicaId, own: Authenticated[ViewChange]) -> None:
+        """Send the replica's VIEW-CHANGE again, unless the peer holds it or it may still be in transit."""
+        if own.digest in self._view_changes.acks.held_by(peer, own.message.view):
+            return
+        copies = max(1, (self._context.quorums.n - 1) // _LINKS_AN_UPLINK)
+        transit_ns = copies * self._transit_ns(own.message.size)
+        if self._backoff.is_due(peer, own.digest, wait_ns=transit_ns, transit_ns=transit_ns):
+            self._context.send(peer, own)
+
+    def _transit_ns(self, size: int) -> int:
+        """How long so many bytes may be in transit on a slow link; 0 if they are few enough to send without waiting."""
+        return size * _NS_FOR_A_BYTE if size > self._thresholds.large_batch_bytes else 0
 
     # --- retransmitting
 
@@ -218,8 +279,7 @@ class Retransmission:
             self._context.broadcast(checkpoint)
         if (own := self._view_changes.own) is not None:
             for peer in peers:
-                if self._backoff.is_due(peer, own):
-                    self._context.send(peer, own)
+                self._repeat_view_change(peer, own)
         self.fetch_bodies()
 
     def _propose_again(self, slot: Slot, peers: list[ReplicaId]) -> int:

@@ -16,6 +16,7 @@ class MeasuredRole(StrEnum):
 
     PRIMARY = "primary"
     NEW_PRIMARY = "primary of the next view"
+    NEW_BACKUP = "backup in a view change"
     BACKUP = "backup"
     SOURCE = "source of a state transfer"
 
@@ -59,6 +60,7 @@ class CatalogueEntry:
 
 _PROVEN, _POSSIBLE = ExpectedEvidence.PROVEN, ExpectedEvidence.POSSIBLE
 _P, _N, _B, _S = MeasuredRole.PRIMARY, MeasuredRole.NEW_PRIMARY, MeasuredRole.BACKUP, MeasuredRole.SOURCE
+_W = MeasuredRole.NEW_BACKUP
 
 CATALOGUE: tuple[CatalogueEntry, ...] = (
     # --- the primary's proposals
@@ -211,6 +213,16 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         "lying_view_change",
         view_change.LyingViewChange,
         *(_N, "VIEW-CHANGEs claim batches for which only the sender voted", 2, 0.5, _POSSIBLE),
+    ),
+    CatalogueEntry(
+        "withhold_view_change",
+        lambda others=0: view_change.WithholdViewChange(others),
+        *(_W, "shows its VIEW-CHANGE only to the next primary and `others` more replicas", 2, 0.5),
+    ),
+    CatalogueEntry(
+        "split_view_change",
+        view_change.SplitViewChange,
+        *(_W, "sends the next primary one VIEW-CHANGE, and all other replicas another", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "denying_new_view",

@@ -25,7 +25,7 @@ from bft.protocol.messages import (
     View,
     ViewChange,
 )
-from bft.sim.behaviours.base import Behaviour, Periodic, own_statement, receivers
+from bft.sim.behaviours.base import Behaviour, Periodic, own_statement, receivers, send_each
 from bft.sim.behaviours.context import BehaviourContext
 from bft_crypto.digests import tagged
 
@@ -80,6 +80,33 @@ class LyingViewChange(Behaviour):
             return (effect,)
         lie = context.signer.sign(_forged_claims(view_change, context))
         return [Send(target, lie) for target in receivers(effect, context)]
+
+
+class WithholdViewChange(Behaviour):
+    """Shows its VIEW-CHANGE only to the next primary, and to the `others` replicas that follow the primary."""
+
+    def __init__(self, others: int) -> None:
+        self._others = others
+
+    def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
+        view_change: ViewChange | None = own_statement(effect.message, context, ViewChange)
+        if view_change is None:
+            return (effect,)
+        primary = view_change.view % context.n
+        shown = {(primary + distance) % context.n for distance in range(self._others + 1)}
+        return [Send(target, effect.message) for target in receivers(effect, context) if target in shown]
+
+
+class SplitViewChange(Behaviour):
+    """Sends the next primary its true VIEW-CHANGE, and all other replicas one that denies its prepared batches."""
+
+    def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
+        view_change: ViewChange | None = own_statement(effect.message, context, ViewChange)
+        if view_change is None:
+            return (effect,)
+        other = context.signer.sign(replace(view_change, prepared=()))
+        primary = view_change.view % context.n
+        return send_each(effect, lambda target: effect.message if target == primary else other, context)
 
 
 class ViewChangeSpam(Periodic):

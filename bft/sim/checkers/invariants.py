@@ -50,6 +50,7 @@ from bft.protocol.messages import (
     Complaint,
     Digest,
     Evidence,
+    NewView,
     Outcome,
     Prepare,
     PrePrepare,
@@ -61,6 +62,7 @@ from bft.protocol.messages import (
     RequestId,
     RequestKind,
     Seq,
+    ShortNewView,
 )
 from bft.protocol.parameters import Beginning
 from bft.sim.checkers.certificates import Certificates
@@ -113,6 +115,7 @@ class Checker(HostObserver):
         self._members = members
         self._became_stable = [0] * n  # the latest checkpoint that became stable in each replica's present life
         self._truncated = [0] * n
+        self._new_views: dict[bytes, Authenticated[NewView]] = {}  # by signature
         self._complained = [-1] * n  # the highest view of each replica's COMPLAINTs
         self.accused: set[ReplicaId] = set()  # by evidence in an executed batch
         self._executed: dict[Seq, Digest] = {}  # the one history
@@ -272,6 +275,8 @@ class Checker(HostObserver):
         if type(message) is Complaint:
             self._complained[host.id] = max(self._complained[host.id], message.view)
         statement = message.header if isinstance(message, Proposal) else message
+        if type(message) is ShortNewView and message.replica == host.id:
+            statement = self._new_views[message.signature]
         if (
             isinstance(statement, Authenticated)
             and not isinstance(statement.message, Request)
@@ -540,6 +545,8 @@ class Checker(HostObserver):
 
     def _on_signed(self, replica: ReplicaId, statement: Authenticated[Any]) -> None:
         message = statement.message
+        if isinstance(message, NewView):
+            self._new_views[statement.signature] = statement
         if replica in self._byzantine or not isinstance(message, (PrePrepare, Prepare, Commit)):
             return
         if message.view < self._said.left_view[replica]:

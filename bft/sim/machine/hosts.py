@@ -11,6 +11,7 @@ from typing import Any
 from bft.codec import Begin, Examine, Limits
 from bft.core.effects import Accepted, CannotRepair, Effect, Executed, Persist, Record
 from bft.core.events import Event, Start, StateDamaged, TransferLeadership
+from bft.core.ports import Signer
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.governance.pending_commands import PendingCommand
@@ -31,6 +32,7 @@ from bft.sim.machine.disk import Saved, SimulatedDisk
 from bft.sim.machine.journal import journal_ports
 from bft.sim.machine.network import Address
 from bft.sim.machine.observed_state import ObservedState
+from bft.sim.machine.processor import SENDING_NS, Processor
 from bft.sim.machine.transport import SimulatedTransport
 from bft.sim.members import Members
 from bft.sim.options import SimOptions
@@ -209,22 +211,26 @@ class Host:
                 ByzantineReplica, behaviour=self.behaviour, chance=self._behaviour_random, conspiracy=self._conspiracy
             )
         self.executor = BatchExecutor(self.parameters, self._member_keys, self.state)
+        opener = self._registry.opener(self.id)
+        signer: Signer = self._signer
+        self.processor: Processor | None = None
+        if self._options.measured_costs:
+            opener = signer = self.processor = Processor(opener, signer, self.parameters, self._work)
         core = self.core = make(
             id=self.id,
             parameters=self.parameters,
-            signer=self._signer,
+            signer=signer,
             executor=self.executor,
             state=self.state,
             wal=self.disk,
         )
-        opener, seal = self._registry.opener(self.id), self._registry.seal
         files = self.disk.journal
         files.on_sealed, files.lies = (
             partial(self._observer.on_sealed, self),
             None if self.correct else self._journal_random,
         )
         journal = journal_ports(files, self.id, self.parameters.n, partial(self._observer.on_journal_signed, self))
-        ports = Ports(process=self, clock=self, disk=self, journal=journal, opener=opener, encode=seal)
+        ports = Ports(process=self, clock=self, disk=self, journal=journal, opener=opener, encode=self._registry.seal)
         self.rounds = Rounds(core, self.executor, self.parameters, ports)
 
     def leave(self, succession: Succession) -> None:
@@ -519,6 +525,8 @@ class Host:
             self._work(_FRAME_NS + len(frame))
 
     def _on_flush(self, transport: SimulatedTransport, frames: list[Sealed]) -> None:
+        if self.processor is not None:
+            self._work(SENDING_NS * len(frames))
         if self._scheduler.now_ns < self._busy_until_ns:
             self._later(0, self._send, transport, frames)
         else:

@@ -43,7 +43,7 @@ class SimulatedNetwork:
         self._holds: list[Hold] = []
         self._last_arrival: dict[Link, int] = {}  # on each directed link
         self._options = options
-        self._busy_until_ns: dict[Link, int] = {}  # each directed link sends one message after the other
+        self._busy_until_ns: dict[Link | Address, int] = {}  # of each queue, which sends one message after the other
         self.sent = 0
         if not options.prologue:
             self.begin_faults()
@@ -60,8 +60,11 @@ class SimulatedNetwork:
 
     def sent_ns(self, source: Address, target: Address, size: int) -> int:
         """When the link would have sent a further message of this size."""
-        free_ns = max(self._scheduler.now_ns, self._busy_until_ns.get((source, target), 0))
+        free_ns = max(self._scheduler.now_ns, self._busy_until_ns.get(self._queue(source, target), 0))
         return free_ns + self._options.sending_ns(size)
+
+    def _queue(self, source: Address, target: Address) -> Link | Address:
+        return source if self._options.shared_uplink else (source, target)
 
     def transmit(
         self, source: Address, target: Address, deliver: Call, *args: Any, size: int = 0, kind: int = 0
@@ -85,7 +88,7 @@ class SimulatedNetwork:
                 return
             sent_ns += hold.delay_ns
         if self._options.link_mbit_per_s and size:
-            sent_ns = self._busy_until_ns[link] = self.sent_ns(source, target, size)
+            sent_ns = self._busy_until_ns[self._queue(source, target)] = self.sent_ns(source, target, size)
         if self._duplicate and chance() < self._duplicate:
             self._scheduler.at(self._arrival_ns(link, sent_ns), deliver, *args)
         self._scheduler.at(self._arrival_ns(link, sent_ns), deliver, *args)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import cache
 from typing import Any, Self, TypeVar, cast
@@ -37,6 +37,7 @@ from bft.protocol.messages import (
     ReplyStable,
     Request,
     Seq,
+    ShortNewView,
     SignedMessage,
     StableCheckpoint,
     StateChunk,
@@ -52,6 +53,7 @@ from bft_crypto.names import OWNER, prefix_of
 S = TypeVar("S", bound=SignedMessage)
 OnSigned = Callable[[ReplicaId, Authenticated[Any]], None]
 _STATEMENT_BYTES = 120  # a signature, and the fields of a vote
+_PREPARE_BYTES = 70  # besides the header inside
 
 
 class Padded(bytes):
@@ -172,6 +174,18 @@ class Registry:
         self, sender: ReplicaId, frame_type: int, body: Any, is_redundant: Callable[[Prepare | Commit], bool]
     ) -> PeerMessage | None:
         return None if is_redundant(body.message.message) else self.open_peer(sender, frame_type, body)
+
+    def open_short_new_view(
+        self, body: Any, held: Mapping[Digest, Authenticated[ViewChange]]
+    ) -> Authenticated[NewView] | None:
+        short: ShortNewView = body.message
+        new_view = short.rebuild(held)
+        if new_view is None:
+            return None
+        signed = self._minted.get(new_view)
+        if signed is None or signed.signature != short.signature or not self.accepts(signed):
+            raise InvalidMessage("not authentic")
+        return signed
 
     def open_request(self, client_key: ClientKey, body: Any) -> Authenticated[Request]:
         """Also takes a request of another client, which a process would refuse."""
@@ -349,13 +363,15 @@ class SymbolicMemberKeys:
         return keys, Quorums.of(self._n).quorum if keys else 0
 
 
-def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:
+def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:  # noqa: PLR0911 (one case a type)
     """The signed statements that a peer message consists of, the outermost level."""
     match message:
         case Authenticated():
             return (message,)
         case Proposal():
             return (message.header, *_in_batch(message.batch))
+        case ShortNewView():
+            return (*message.view_changes, *message.pre_prepares)
         case Evidence():
             return (message.first, message.second)
         case Batches():
@@ -377,7 +393,8 @@ def wire_bytes(message: FrameMessage) -> int:
 
 
 def _statement_bytes(statement: Authenticated[Any]) -> int:
-    return _STATEMENT_BYTES + len(statement.payload) + sum([_statement_bytes(s) for s in nested(statement.message)])
+    own_bytes = _PREPARE_BYTES if isinstance(statement.message, Prepare) else _STATEMENT_BYTES
+    return own_bytes + len(statement.payload) + sum([_statement_bytes(s) for s in nested(statement.message)])
 
 
 def _in_batch(batch: Batch) -> Iterable[Authenticated[Any]]:

@@ -1,12 +1,13 @@
 """The gate lets a message through only if every signature that the message depends on holds."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
+from msgspec.structs import replace
 
 from bft.codec import MessageType, encode_body, encode_payload, message_type
-from bft.codec.auth import Authenticator, KeySigner, VerifiedStatements
+from bft.codec.auth import Authenticator, KeySigner, RecentKeys, VerifiedStatements
 from bft.errors import InvalidMessage
 from bft.protocol.messages import (
     Authenticated,
@@ -25,6 +26,7 @@ from bft.protocol.messages import (
     Proposal,
     Request,
     RequestKind,
+    ShortNewView,
     StableCheckpoint,
     Status,
     ViewChange,
@@ -165,9 +167,11 @@ class TestForgeries:
         assert "did not sign" in refusal(NESTED_FORGERIES[name](), authenticator)
 
     def test_a_forged_statement_inside_a_message_does_not_become_known(self):
-        verified = VerifiedStatements()
+        verified = VerifiedStatements(LIMITS.parameters)
         refusal(NESTED_FORGERIES["view-change of a new-view"](), gate(verified=verified))
-        assert not verified.knows(VerifiedStatements.key(MessageType.VIEW_CHANGE, forged(VIEW_CHANGES[2])))
+        assert not verified.table(MessageType.VIEW_CHANGE).knows(
+            VerifiedStatements.key(MessageType.VIEW_CHANGE, forged(VIEW_CHANGES[2]))
+        )
 
     def test_a_refused_message_is_refused_every_time(self):
         authenticator = gate()
@@ -266,7 +270,7 @@ class TestVotes:
             gate().open_vote(0, *encode_body(forged(COMMITS[0])), lambda vote: False)
 
     def test_a_redundant_vote_is_neither_verified_nor_let_through(self):
-        verified = VerifiedStatements()
+        verified = VerifiedStatements(LIMITS.parameters)
         assert gate(verified=verified).open_vote(0, *encode_body(forged(PREPARES[0])), lambda vote: True) is None
         assert len(verified) == 0
 
@@ -291,7 +295,7 @@ class TestWhatIsKnown:
         assert (verified_before, len(authenticator._verified)) == (2, 3)
 
     def test_what_the_replica_signed_itself_is_known(self):
-        verified = VerifiedStatements()
+        verified = VerifiedStatements(LIMITS.parameters)
         own = KeySigner(KEYS[0], DOMAIN, verified).sign(COMMITS[0].message)
         stranger, signer = gate(), gate(verified=verified)
         assert open_at(stranger, own) == open_at(signer, own)
@@ -311,7 +315,7 @@ class TestWhatIsKnown:
         assert len({VerifiedStatements.key(kind, COMMITS[0]) for kind in range(1, 9)}) == 8
 
     def test_the_oldest_are_forgotten_and_use_keeps_young(self):
-        verified = VerifiedStatements(capacity=4)
+        verified = RecentKeys(4)
         a, b, c, d, e = (bytes([i]) for i in range(5))
         for key in (a, b, c):
             verified.add(key)
@@ -322,19 +326,80 @@ class TestWhatIsKnown:
         assert verified.knows(a)
 
     @pytest.mark.parametrize("earlier", [0, 20_000, 50_000])
-    def test_a_full_table_of_pending_requests_and_as_many_votes_are_remembered(self, earlier):
-        verified = VerifiedStatements()
-        keys = [b"%d" % number for number in range(earlier + 2 * Parameters(n=4).pending_bytes_max // ENTRY_BYTES)]
+    def test_a_full_table_of_pending_requests_is_remembered(self, earlier):
+        table = VerifiedStatements(Parameters(n=4)).table(MessageType.REQUEST)
+        keys = [b"%d" % number for number in range(earlier + Parameters(n=4).pending_bytes_max // ENTRY_BYTES)]
         for key in keys:
-            verified.add(key)
-        assert all(map(verified.knows, keys[earlier:]))
+            table.add(key)
+        assert all(map(table.knows, keys[earlier:]))
+
+    def test_no_number_of_requests_makes_a_view_change_verify_a_vote_again(self):
+        verified = VerifiedStatements(LIMITS.parameters)
+        authenticator = gate(verified=verified)
+        for vote in PREPARES:
+            open_at(authenticator, vote)
+        open_at(authenticator, StableCheckpoint(STABLE))
+        for number in range(100_000):
+            verified.table(MessageType.REQUEST).add(b"%d" % number)
+        before = authenticator.verifications
+        open_at(authenticator, VIEW_CHANGES[0])
+        assert authenticator.verifications == before + 1
 
     def test_memory_is_bounded(self):
-        verified = VerifiedStatements(capacity=10)
-        authenticator = gate(verified=verified)
+        table = RecentKeys(10)
         for number in range(1, 30):
-            open_at(authenticator, request(number))
-            assert min(number, 5) <= len(verified) <= 10
+            table.add(b"%d" % number)
+            assert min(number, 5) <= len(table) <= 10
+
+
+class TestShortNewView:
+    HELD: ClassVar = {vote.digest: vote for vote in VIEW_CHANGES}
+
+    @staticmethod
+    def body(new_view=NEW_VIEW, omitted=HELD, **changes):
+        return encode_body(replace(ShortNewView.of(new_view, omitted), **changes))[1]
+
+    @pytest.mark.parametrize("count", [1, 2, 3])
+    def test_the_receiver_rebuilds_the_signed_new_view_byte_for_byte(self, count):
+        omitted = list(self.HELD)[:count]
+        assert gate().open_short_new_view(self.body(omitted=omitted), self.HELD) == NEW_VIEW
+
+    def test_only_the_primarys_new_signatures_are_verified(self):
+        authenticator = gate()
+        for vote in VIEW_CHANGES:
+            open_at(authenticator, vote)
+        before = authenticator.verifications
+        authenticator.open_short_new_view(self.body(), self.HELD)
+        assert authenticator.verifications - before == 1 + len(NEW_VIEW.message.pre_prepares)
+
+    def test_without_an_omitted_view_change_nothing_is_verified_or_let_through(self):
+        authenticator = gate()
+        assert authenticator.open_short_new_view(self.body(), dict(list(self.HELD.items())[1:])) is None
+        assert authenticator.verifications == 0
+
+    def test_a_wrong_signature_is_refused(self):
+        with pytest.raises(InvalidMessage, match="NewView that replica"):
+            gate().open_short_new_view(self.body(forged(NEW_VIEW)), self.HELD)
+
+    def test_a_forged_view_change_that_travels_along_is_refused(self):
+        votes = (*VIEW_CHANGES[:2], forged(VIEW_CHANGES[2]))
+        message = replace(NEW_VIEW.message, view_changes=votes)
+        signed = KeySigner(KEYS[message.replica], DOMAIN).sign(message)
+        with pytest.raises(InvalidMessage, match="ViewChange that replica"):
+            gate().open_short_new_view(self.body(signed), self.HELD)
+
+    def test_one_view_change_cannot_be_named_three_times(self):
+        with pytest.raises(InvalidMessage, match="does not follow"):
+            gate().open_short_new_view(self.body(digests=(VIEW_CHANGES[0].digest,) * 3), self.HELD)
+
+    def test_a_view_change_that_the_new_view_does_not_name_cannot_travel_along(self):
+        body = self.body(digests=tuple(self.HELD)[:2], view_changes=(VIEW_CHANGES[2],))
+        with pytest.raises(InvalidMessage, match="not part of"):
+            gate().open_short_new_view(body, self.HELD)
+
+    def test_the_short_form_never_reaches_the_core(self):
+        with pytest.raises(InvalidMessage, match="no place"):
+            gate().open_peer(0, MessageType.SHORT_NEW_VIEW, self.body())
 
 
 class TestSigner:

@@ -209,7 +209,7 @@ class TestTypes:
     def test_nesting_without_end_is_refused(self):
         assert body_refusal(MessageType.PROPOSAL, b"\x91" * 100_000)
 
-    @pytest.mark.parametrize("kind", [0, 2, 8, 9, 15, 29, 47, 255])
+    @pytest.mark.parametrize("kind", [0, 2, 8, 9, 15, 31, 47, 255])
     def test_an_unknown_type_of_frame_is_refused(self, kind):
         assert "type" in body_refusal(kind, b"\x92\xc4\x00\xc4\x00")
 

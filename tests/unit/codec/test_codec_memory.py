@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bft.codec import Limits, MessageType, decode_body, encode_body, encode_payload
-from bft.codec.auth import VERIFIED_BYTES_MAX, VERIFIED_MAX, VerifiedStatements
+from bft.codec.auth import VerifiedStatements
 from bft.codec.limits import PREPARE
 from bft.core.memory import answer_bytes_max
 from bft.errors import InvalidMessage
@@ -73,10 +73,12 @@ def test_a_cached_outcome_takes_at_most_its_footprint() -> None:
 
 def test_the_verified_statements_take_at_most_their_bound() -> None:
     with traced() as memory:
-        verified = VerifiedStatements()
-        for number in range(VERIFIED_MAX):
-            verified.add(number.to_bytes(1 + 64 + PREPARE))
-    assert memory.kept <= VERIFIED_BYTES_MAX
+        verified = VerifiedStatements(Parameters(n=4))
+        for kind, length in ((MessageType.REQUEST, 32), (MessageType.PREPARE, 1 + 64 + PREPARE)):
+            table = verified.table(kind)
+            for number in range(table.capacity):
+                table.add(number.to_bytes(length))
+    assert memory.kept <= verified.memory_bytes_max
 
 
 def test_an_answer_is_one_batch_or_several_small_ones() -> None:

@@ -96,7 +96,7 @@ def test_a_primary_cannot_advance_the_clock_faster_than_time_passes(backup: Back
     backup.pass_time(2 * SECOND)
     assert backup.accepts(backup.reading_ns)
     batch = Batch(backup.now.wall_ns, (backup.request(2),), (), backup.reading_ns + 9 * SECOND)
-    assert rejections(backup.receive(0, backup.proposal(seq=2, batch=batch))) == [Rejection.CLOCK]
+    assert rejections(backup.receive(0, backup.proposal(seq=2, batch=batch))) == [Rejection.AHEAD]
 
 
 def test_a_proposal_that_is_a_little_ahead_waits_here_instead_of_being_sent_again(backup: Backup) -> None:

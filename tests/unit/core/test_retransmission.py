@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from bft.core.recovery.retransmission import ViewChangeBackoff
-from bft.protocol.messages import Authenticated, Status
+from bft.protocol.messages import Status
 from bft.protocol.parameters import MS, SECOND
 from tests.unit.core.parts import new_context, set_time
 
@@ -21,7 +21,7 @@ class Replica0:
 
     def sends(self, what: str, *, now_ns: int) -> bool:
         set_time(self._context, now_ns)
-        return self.reminders.is_due(PEER, Authenticated(what, what.encode(), b""))
+        return self.reminders.is_due(PEER, what.encode(), wait_ns=0, transit_ns=0)
 
     def hear(self, status: Status, *, now_ns: int) -> None:
         set_time(self._context, now_ns)

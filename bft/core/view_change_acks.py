@@ -1,0 +1,92 @@
+"""Tracks which replica holds which VIEW-CHANGE, so that a NEW-VIEW need not carry them again (TOCS'02 §3.2.4).
+
+A whole NEW-VIEW contains a quorum of VIEW-CHANGEs, each with a quorum of votes for every batch, and goes to every peer.
+That grows with n³, although each peer has already received nearly all of it.  So:
+
+1. During a view change, a replica tells all peers the digests of the VIEW-CHANGEs that it holds for the new view.  It
+   keeps those VIEW-CHANGEs until the view change ends.
+2. The new primary uses only VIEW-CHANGEs that a quorum holds.  All correct replicas' VIEW-CHANGEs come to qualify.  One
+   that a faulty replica has shown to few peers does not, so the primary never has to forward it to many.
+3. A NEW-VIEW is sent without the VIEW-CHANGEs that the receiver has acknowledged.  The receiver puts them back, and
+   verifies the primary's signature over the whole.
+
+Safety depends on none of this, because any quorum of VIEW-CHANGEs will do and the signed NEW-VIEW is unchanged.  A
+replica that acknowledges too much only fails to rebuild its own copy.
+
+Release 0.1 sends no acknowledgements.  Its replicas get the whole NEW-VIEW, so they count as holders in rule 2.
+
+Deviation (§3.2.4): the paper needs the acknowledgements as proof, because its VIEW-CHANGEs are not signed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from bft.core.context import CurrentView, ReplicaContext
+from bft.protocol.messages import Authenticated, Digest, ReplicaId, Status, View, ViewChange, ViewChangeAck
+
+
+class ViewChangeAcks:
+    """The VIEW-CHANGEs that this replica has acknowledged, and the latest acknowledgement of each peer."""
+
+    def __init__(self, context: ReplicaContext, current: CurrentView) -> None:
+        self._context = context
+        self._current = current
+        self.held: dict[Digest, Authenticated[ViewChange]] = {}  # for the current view; at most one of each replica
+        self.acknowledging_peers: set[ReplicaId] = set()  # whose wire version is known to have VIEW-CHANGE-ACK
+        self._acks: dict[ReplicaId, ViewChangeAck] = {}
+
+    # --- this replica's acknowledgements
+
+    def acknowledge(self, votes: Iterable[Authenticated[ViewChange]]) -> None:
+        """Keep these VIEW-CHANGEs for the current view, and tell the peers if any of them is new."""
+        count = len(self.held)
+        for vote in votes:
+            self.held[vote.digest] = vote
+        if len(self.held) > count:
+            self.repeat()
+
+    def repeat(self) -> None:
+        """Send the acknowledgement, if a view change is under way."""
+        if self.held:
+            ack = ViewChangeAck(self._current.view, tuple(self.held))
+            for peer in sorted(self.acknowledging_peers):
+                self._context.send(peer, ack)
+
+    def clear(self) -> None:
+        """The view change has ended, or another one begins."""
+        self.held = {}
+
+    # --- the peers' acknowledgements
+
+    def on_connected(self, peer: ReplicaId, *, is_old_release: bool) -> None:
+        """The peer may have restarted, and lost what it had acknowledged."""
+        self._acks.pop(peer, None)
+        if is_old_release:
+            self.acknowledging_peers.discard(peer)
+        else:
+            self.acknowledging_peers.add(peer)
+
+    def on_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
+        self._acks[sender] = ack
+
+    def on_status(self, sender: ReplicaId, status: Status) -> None:
+        """An acknowledgement is valid only while its sender is changing to that view."""
+        ack = self._acks.get(sender)
+        if ack is not None and (status.active or status.view != ack.view):
+            del self._acks[sender]
+
+    def held_by(self, peer: ReplicaId, view: View) -> frozenset[Digest]:
+        """The digests of the VIEW-CHANGEs for ``view`` that the peer claims to hold."""
+        ack = self._acks.get(peer)
+        if ack is None or ack.view != view:
+            return frozenset()
+        return frozenset(ack.digests)
+
+    def held_by_quorum(self, votes: Iterable[Authenticated[ViewChange]]) -> list[Authenticated[ViewChange]]:
+        """Those of the VIEW-CHANGEs for the current view that at most n - quorum peers would have to be sent."""
+        quorums = self._context.quorums
+        holdings = [self.held_by(peer, self._current.view) for peer in self.acknowledging_peers]
+        return [
+            vote for vote in votes if sum(vote.digest not in held for held in holdings) <= quorums.n - quorums.quorum
+        ]

@@ -1,0 +1,122 @@
+"""The primary of a large, busy cluster is killed when its log is full.  Each replica has a core and an uplink.
+
+`python -m tests.sim.sixteen` prints the table of docs/internals/performance.md.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any
+
+from bft.core.effects import Broadcast, Effect, Send
+from bft.protocol.messages import Commit, Prepare
+from bft.protocol.parameters import MS, SECOND, Parameters
+from bft.sim.behaviours.base import Behaviour, own_statement
+from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.machine.hosts import Host
+from bft.sim.options import SimOptions
+from bft.sim.simulation import Simulation
+
+TIMEOUT_NS = Parameters(n=4).request_timeout_ns
+FULL = 120  # batches since the last checkpoint
+_STEP_NS = 5 * MS
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What the loss of the primary has cost."""
+
+    view: int  # the highest of any correct replica, afterwards
+    pause_ns: int  # the longest time without a result for any client
+    primary_bytes: int  # that the new primary sent to its peers, apart from proposals
+    verified_twice: int  # signatures, at all correct replicas together
+
+
+class NoVotes(Behaviour):
+    """Sends neither PREPAREs nor COMMITs."""
+
+    def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
+        is_vote = own_statement(effect.message, context, Prepare) or own_statement(effect.message, context, Commit)
+        return () if is_vote else (effect,)
+
+
+def kill_primary(n: int, *, seed: int = 1, liars: dict[int, str] | None = None) -> Outcome:
+    """Run the scene over links of 20 ms and uplinks of 100 Mbit/s.  `liars` are behaviours by replica."""
+    options = SimOptions(
+        seed=seed,
+        n=n,
+        timely=True,
+        request_timeout_ns=TIMEOUT_NS,
+        clients=4,
+        in_flight=8,
+        requests=100_000,
+        operations=1,
+        think_ns=10 * MS,
+        delay_ns=30 * MS,  # most messages take between a third of that and all of it
+        link_mbit_per_s=100,
+        shared_uplink=True,
+        measured_costs=True,
+        execution_ns_per_byte=5,
+        sync_ns=2 * MS,
+        round_events_max=128,
+        fault_phase_ns=0,
+        byzantine=tuple(sorted(({0: "no_replies"} | (liars or {})).items())),
+    )
+    world = Simulation(options)
+    world.watch(0)
+    scheduler = world.scheduler
+    while world.hosts[1].executor.last_executed < FULL:
+        scheduler.run_until(scheduler.now_ns + _STEP_NS)
+    world.hosts[0].stop()
+    for client in world.clients:
+        scheduler.after(options.delay_ns, client.on_primary_disconnected)
+    sent = _count_bytes(world, world.hosts[1])
+
+    killed_ns = scheduler.now_ns
+    results_ns = [killed_ns]
+    accepted = 0
+    while results_ns[-1] < killed_ns + TIMEOUT_NS or scheduler.now_ns < _first_after_pause(results_ns) + SECOND // 2:
+        scheduler.run_until(scheduler.now_ns + _STEP_NS)
+        if sum(client.accepted for client in world.clients) > accepted:
+            accepted = sum(client.accepted for client in world.clients)
+            results_ns.append(scheduler.now_ns)
+
+    correct = [host for host in world.hosts if host.correct]
+    return Outcome(
+        view=max(host.core.view for host in correct if host.core is not None),
+        pause_ns=max(later - earlier for earlier, later in pairwise(results_ns)),
+        primary_bytes=sent.total() - sent["Proposal"],
+        verified_twice=sum(map(_verified_twice, correct)),
+    )
+
+
+def _first_after_pause(results_ns: list[int]) -> int:
+    return max(pairwise(results_ns), key=lambda gap: gap[1] - gap[0])[1]
+
+
+def _count_bytes(world: Simulation, host: Host) -> Counter[str]:
+    """The bytes that the replica sends to its peers from now on, by the type of the message."""
+    sent: Counter[str] = Counter()
+    transmit = world.network.transmit
+
+    def counting(source: int, target: int, deliver: Any, *arguments: Any, size: int = 0, kind: int = 0) -> None:
+        if source == host.address and size:
+            message = arguments[-1].message
+            sent[type(getattr(message, "message", message)).__name__] += size
+        transmit(source, target, deliver, *arguments, size=size, kind=kind)
+
+    world.network.transmit = counting  # type: ignore[method-assign]
+    return sent
+
+
+def _verified_twice(host: Host) -> int:
+    assert host.processor is not None
+    verified = host.processor.verifications
+    return len(verified) - len(set(map(id, verified)))
+
+
+if __name__ == "__main__":
+    for size in (4, 7, 10, 13, 16):
+        found = kill_primary(size)
+        print(f"| {size} | {found.view} | {found.pause_ns / SECOND:.2f} | {found.primary_bytes / 1e6:.1f} |")  # noqa: T201

@@ -1,0 +1,51 @@
+"""A killed primary costs a large cluster one view and little more than one timeout, whatever f replicas withhold."""
+
+from functools import cache
+
+import pytest
+
+from bft.core.view_change_acks import ViewChangeAcks
+from tests.sim.sixteen import TIMEOUT_NS, Outcome, kill_primary
+
+pytestmark = pytest.mark.sim
+
+SIZES = [pytest.param(7, marks=pytest.mark.campaign), pytest.param(16, marks=pytest.mark.slow)]
+
+
+@cache
+def undisturbed(n: int) -> Outcome:
+    return kill_primary(n)
+
+
+@pytest.mark.parametrize("n", SIZES)
+def test_a_killed_primary_costs_one_view_and_less_than_one_and_a_half_timeouts(n: int) -> None:
+    assert undisturbed(n).view == 1
+    assert undisturbed(n).pause_ns < 1.5 * TIMEOUT_NS
+
+
+@pytest.mark.parametrize("n", SIZES)
+def test_no_signature_is_verified_twice(n: int) -> None:
+    assert undisturbed(n).verified_twice == 0
+
+
+@pytest.mark.slow
+def test_the_new_primary_of_thirteen_sends_a_fifth_of_what_whole_new_views_take(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    short = kill_primary(13)
+    monkeypatch.setattr(ViewChangeAcks, "on_connected", lambda *_, **__: None)  # as if all peers ran release 0.1
+    assert short.primary_bytes < 0.2 * kill_primary(13).primary_bytes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "lie",
+    [
+        "withhold_view_change",
+        "split_view_change",
+        # Exactly a quorum holds the liars' VIEW-CHANGEs, and the view needs the four replicas that lack them.
+        "withhold_view_change(others=10)+in_view(1..9,tests.sim.sixteen:NoVotes)",
+    ],
+)
+def test_faulty_replicas_that_show_their_view_changes_selectively_do_not_stall_a_correct_primary(lie: str) -> None:
+    assert kill_primary(16, liars=dict.fromkeys((2, 3, 4, 5), lie)).view == 1

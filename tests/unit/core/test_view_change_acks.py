@@ -1,0 +1,178 @@
+"""A NEW-VIEW travels without the VIEW-CHANGEs that its receiver has acknowledged."""
+
+from typing import Any
+
+from bft.core.effects import Broadcast, Send
+from bft.core.events import Connected
+from bft.protocol.messages import Authenticated, NewView, Status, ViewChange, ViewChangeAck
+from bft.protocol.parameters import MS, SECOND, Thresholds
+from tests.paper.stage import Stage, sent
+
+Vote = Authenticated[ViewChange]
+ALL_ARE_LARGE = Thresholds(large_batch_bytes=0)
+
+
+class ViewChangeScene:
+    """Replica `me` of seven has joined the change to view 1, and holds the VIEW-CHANGEs of replicas 1 to 5."""
+
+    def __init__(self, me: int, *, old: tuple[int, ...] = (), slots: int = 0, **settings: Any) -> None:
+        self.stage = stage = Stage(n=7, me=me, checkpoint_interval=128, **settings)
+        for peer in set(range(7)) - {me}:
+            stage.step(Connected(peer, is_old_release=peer in old))
+        for seq in range(1, slots + 1):
+            stage.commit_batch(seq)
+        prepared = stage.replica._ordering.prepared_certificates()
+        self.votes: dict[int, Vote] = {peer: stage.view_change(peer, view=1, prepared=prepared) for peer in range(7)}
+        for peer in set(range(1, 6)) - {me}:
+            stage.receive(peer, self.votes[peer])
+
+    def digests(self, *of: int) -> frozenset[bytes]:
+        return frozenset(self.votes[replica].digest for replica in of)
+
+    def ack(self, sender: int, *of: int, view: int = 1) -> list[Any]:
+        return self.stage.receive(sender, ViewChangeAck(view, tuple(sorted(self.digests(*of)))))
+
+    def ack_all(self, *senders: int) -> list[Any]:
+        return [effect for sender in senders for effect in self.ack(sender, 1, 2, 3, 4, 5)]
+
+    def status(self, sender: int, *, view: int = 1, active: bool = False) -> list[Any]:
+        return self.stage.receive(sender, Status(view, active, 0, 0, 1))
+
+
+def new_views(happened: list[Any]) -> dict[int, frozenset[bytes]]:
+    """For each receiver of a NEW-VIEW, the omitted VIEW-CHANGEs."""
+    assert not any(isinstance(effect, Broadcast) and sent([effect], NewView) for effect in happened)
+    return {effect.to: effect.omitted for effect in happened if isinstance(effect, Send) and sent([effect], NewView)}
+
+
+# --- acknowledging
+
+
+def test_a_replica_acknowledges_the_view_changes_for_its_view() -> None:
+    scene = ViewChangeScene(me=2)
+    scene.stage.receive(6, scene.stage.view_change(6, view=2))
+    latest = sent(scene.stage.effects, ViewChangeAck)[-1]
+    assert (latest.view, frozenset(latest.digests)) == (1, scene.digests(1, 2, 3, 4, 5))
+
+
+def test_an_acknowledgement_is_repeated_until_the_view_begins() -> None:
+    scene = ViewChangeScene(me=2)
+    stage = scene.stage
+    assert sent(stage.wait(300 * MS), ViewChangeAck)
+    stage.receive(1, stage.new_view(1, [scene.votes[peer] for peer in range(1, 6)]))
+    assert not sent(stage.wait(2 * SECOND), ViewChangeAck)
+    assert not stage.replica.acknowledged_view_changes
+
+
+def test_a_faulty_replica_cannot_take_an_acknowledged_view_change_back_with_a_later_one() -> None:
+    scene = ViewChangeScene(me=2)
+    scene.stage.receive(5, scene.stage.view_change(5, view=9))
+    assert scene.votes[5].digest in scene.stage.replica.acknowledged_view_changes
+
+
+def test_a_replica_of_the_old_release_gets_no_acknowledgement() -> None:
+    effects = ViewChangeScene(me=2, old=(3,)).stage.effects
+    assert {effect.to for effect in effects if sent([effect], ViewChangeAck)} == {0, 1, 4, 5, 6}
+
+
+def test_a_view_change_is_repeated_only_to_peers_that_have_not_acknowledged_it() -> None:
+    scene = ViewChangeScene(me=2)
+    scene.ack(3, 2, 3)
+    scene.ack(4, 4)
+    assert {effect.to for effect in scene.stage.wait(SECOND) if sent([effect], ViewChange)} == {0, 1, 4, 5, 6}
+
+
+def test_a_large_view_change_is_not_repeated_while_it_may_be_in_transit() -> None:
+    stage = ViewChangeScene(me=2, slots=120, view_change_timeout_ns=10 * SECOND).stage
+    assert not sent(stage.wait(300 * MS), ViewChange)
+    assert sent(stage.wait(SECOND), ViewChange)
+
+
+# --- the primary's choice
+
+
+def test_the_primary_begins_the_view_once_a_quorum_holds_the_view_changes() -> None:
+    scene = ViewChangeScene(me=1)
+    scene.ack_all(2, 3, 4)
+    assert not scene.stage.replica.active
+    scene.ack_all(5)
+    assert scene.stage.replica.active
+
+
+def test_the_primary_leaves_out_a_view_change_that_only_it_was_shown() -> None:
+    scene = ViewChangeScene(me=1)
+    scene.stage.receive(0, scene.votes[0])
+    scene.ack(0, 0, 1, 2, 3, 4, 5)
+    new_view = sent(scene.ack_all(2, 3, 4, 5), NewView)[0]
+    assert [vote.message.replica for vote in new_view.view_changes] == [1, 2, 3, 4, 5]
+
+
+def test_an_acknowledgement_for_another_view_does_not_count() -> None:
+    scene = ViewChangeScene(me=1)
+    scene.ack_all(2, 3, 4)
+    scene.ack(5, 1, 2, 3, 4, 5, view=8)
+    assert not scene.stage.replica.active
+
+
+def test_replicas_of_the_old_release_need_not_acknowledge_and_get_the_whole_new_view_immediately() -> None:
+    scene = ViewChangeScene(me=1, old=(4, 5), slots=3, thresholds=ALL_ARE_LARGE)
+    omitted = scene.digests(1, 2, 3, 4, 5)
+    assert new_views(scene.ack_all(2, 3)) == {2: omitted, 3: omitted, 4: frozenset(), 5: frozenset()}
+
+
+# --- sending the NEW-VIEW
+
+
+def begun(**settings: Any) -> ViewChangeScene:
+    """Replica 1 has begun view 1.  Replica 6 has acknowledged only two of the five VIEW-CHANGEs."""
+    scene = ViewChangeScene(me=1, **settings)
+    scene.ack(6, 1, 2)
+    scene.ack_all(2, 3, 4, 5)
+    return scene
+
+
+def test_small_view_changes_that_a_peer_lacks_are_sent_along_immediately() -> None:
+    scene = begun()
+    assert new_views(scene.stage.effects)[6] == scene.digests(1, 2)
+
+
+def test_the_primary_waits_for_a_peer_to_receive_large_view_changes_from_their_senders() -> None:
+    scene = begun(slots=120)
+    assert set(new_views(scene.stage.effects)) == {2, 3, 4, 5}
+    assert new_views(scene.ack_all(6)) == {6: scene.digests(1, 2, 3, 4, 5)}
+
+
+def test_a_peer_that_never_receives_them_gets_them_from_the_primary_after_an_eighth_of_the_timeout() -> None:
+    scene = begun(slots=120)
+    assert not new_views(scene.status(6))
+    scene.stage.wait(scene.stage.parameters.view_change_timeout_ns // 8)
+    assert new_views(scene.status(6)) == {6: scene.digests(1, 2)}
+
+
+def test_a_peer_that_is_back_in_an_earlier_view_gets_the_whole_new_view() -> None:
+    """It has lost its disk, and with it the VIEW-CHANGEs that it acknowledged."""
+    assert new_views(begun().status(2, view=0, active=True)) == {2: frozenset()}
+
+
+def test_a_reconnected_peer_gets_the_whole_new_view() -> None:
+    scene = begun()
+    scene.stage.step(Connected(2))
+    assert new_views(scene.status(2)) == {2: frozenset()}
+
+
+def test_a_flood_of_acknowledgements_gets_one_copy() -> None:
+    scene = begun(slots=120)
+    assert len(sent([effect for _ in range(50) for effect in scene.ack_all(6)], NewView)) == 1
+
+
+def test_backups_take_turns_to_send_a_large_new_view_to_a_lagging_peer() -> None:
+    def first_copy_ms(me: int) -> int:
+        scene = ViewChangeScene(me=me, slots=120)
+        scene.stage.receive(1, scene.stage.new_view(1, [scene.votes[peer] for peer in range(1, 6)]))
+        waited_ms = 0
+        while not new_views(scene.status(6, view=0, active=True)):
+            scene.stage.wait(200 * MS)
+            waited_ms += 200
+        return waited_ms
+
+    assert 0 < first_copy_ms(2) < first_copy_ms(3) < first_copy_ms(4)

@@ -281,7 +281,9 @@ class FastReader:
         self._timer.set(min([self._earliest_until, *[flight.due for flight in self._flights]]), loop)
 
     def _outstanding(self) -> list[_Read]:
-        return [*[read for flight in self._flights for read in flight.undecided], *self._waiting]
+        """Includes reads that their flight has decided, but whose result was not accepted."""
+        sent = [read for flight in self._flights for read in flight.reads if not read.agreed.done()]
+        return [*sent, *self._waiting]
 
     def _give_up(self, reads: Iterable[_Read]) -> None:
         for read in reads:

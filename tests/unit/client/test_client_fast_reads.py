@@ -228,3 +228,11 @@ async def test_answers_of_the_old_epoch_decide_no_read_in_the_next():
     await asyncio.sleep(0)
     replicas.reader.enter_epoch(Quorums.of(4))
     assert await reading is None
+
+
+async def test_a_read_that_reveals_a_rolled_back_cluster_does_not_wait_for_ever():
+    """The answer that showed the rollback also decided the read, so it was neither accepted nor given up."""
+    replicas = Replicas()
+    replicas.seen.on_accepted(33)
+    assert await replicas.results(b"a") == [None]
+    assert replicas.rollbacks == [(33, 5)]

@@ -278,6 +278,7 @@ class Replica:
             case Connected(peer, is_old_release):
                 self._complaints.on_connected(peer, is_old_release=is_old_release)
                 self._view_changes.acks.on_connected(peer, is_old_release=is_old_release)
+                self._retransmission.on_connected(peer)
                 self._amnesia.on_connected(peer)
             case Start(nonce, amnesiac):
                 self._amnesia.begin(nonce, amnesiac=amnesiac)
@@ -670,7 +671,7 @@ class Replica:
 
     def _on_view_change_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
         self._view_changes.on_ack(sender, ack)
-        self._retransmission.on_ack(sender, ack)
+        self._retransmission.on_ack(sender)
 
     def _on_new_view(self, sender: ReplicaId, new_view: Authenticated[NewView]) -> None:
         if self._view_changes.accepts_new_view(sender, new_view):
@@ -983,6 +984,7 @@ class Replica:
             empty_batch_ns=self._schedule_empty_batch(),
             ahead_ns=self._ahead_due_ns,
             execute_ns=self._context.now_ns if self._step_room_bytes < 0 and self._next_committed() else None,
+            acks_ns=self._retransmission.due_ns if self.active else self._view_changes.acks.due_ns,
         )
 
     def _on_tick(self, backlog_ns: int) -> None:
@@ -1002,6 +1004,9 @@ class Replica:
             self._retarget()
         if self._deadlines.due(TimerKind.AHEAD, now_ns):
             self._release_ahead()
+        if self._deadlines.due(TimerKind.ACKS, now_ns):
+            self._view_changes.reconsider()
+            self._retransmission.on_timeout()
         if self._deadlines.due(TimerKind.STATUS, now_ns):
             self._on_status_timeout()
 

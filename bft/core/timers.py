@@ -16,6 +16,7 @@ class TimerKind(IntEnum):
     EMPTY_BATCH = 5  # the service has work that is due
     AHEAD = 6  # the reading of a waiting proposal may have become acceptable
     EXECUTE = 7  # committed batches are left over from the last step
+    ACKS = 8  # the new primary stops waiting for VIEW-CHANGE-ACKs
 
 
 class Deadlines:
@@ -36,9 +37,20 @@ class Deadlines:
         empty_batch_ns: int | None,
         ahead_ns: int | None,
         execute_ns: int | None,
+        acks_ns: int | None,
     ) -> None:
         """Arm or re-arm each; None disarms."""
-        self._at = (request_ns, new_view_ns, status_ns, transfer_ns, schedule_ns, empty_batch_ns, ahead_ns, execute_ns)
+        self._at = (
+            request_ns,
+            new_view_ns,
+            status_ns,
+            transfer_ns,
+            schedule_ns,
+            empty_batch_ns,
+            ahead_ns,
+            execute_ns,
+            acks_ns,
+        )
         self.earliest_ns = min((at_ns for at_ns in self._at if at_ns is not None), default=None)
 
     def due(self, timer: TimerKind, now_ns: int) -> bool:

@@ -36,6 +36,7 @@ class ViewChanges:
         self._votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # by sender: the vote for the highest view
         self.acks = ViewChangeAcks(context, current)
         self.own: Authenticated[ViewChange] | None = None  # resent verbatim until the NEW-VIEW comes
+        self.left_ns: int | None = None  # when `own` was broadcast, monotonic; None: before the last start
         self.entered: Authenticated[NewView] | None = None  # began the current view; None in view 0
         self.missing: tuple[tuple[Seq, Digest], ...] = ()  # bodies that the primary needs before beginning the view
         self.fetched: dict[tuple[Seq, Digest], HeldBatch] = {}  # the missing bodies that came
@@ -67,6 +68,7 @@ class ViewChanges:
         self._votes[self._context.id] = self.own
         self._context.persist(effects.LeftView(self.own))
         self._context.broadcast(self.own)
+        self.left_ns = self._context.now_ns
         self._context.note(effects.ViewChangeStarted(view, cause))
 
     def on_view_change(self, sender: ReplicaId, vote: Authenticated[ViewChange]) -> None:
@@ -165,7 +167,7 @@ class ViewChanges:
             return None
         if not self._undecided:
             return None
-        votes = self.acks.held_by_quorum(self._votes_for_current_view())
+        votes = self.acks.usable(self._votes_for_current_view())
         if len(votes) < quorums.quorum:
             return None
         choice = new_view.choose(
@@ -200,7 +202,7 @@ class ViewChanges:
         return fetched
 
     def reconsider(self) -> None:
-        """Time has passed: missing bodies may have come in another way."""
+        """Time has passed: missing bodies may have come in another way, and more VIEW-CHANGEs may be usable."""
         self._undecided = True
 
     def _forget_bodies(self) -> None:

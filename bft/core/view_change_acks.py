@@ -7,7 +7,9 @@ That grows with n³, although each peer has already received nearly all of it.  
    keeps those VIEW-CHANGEs until the view change ends.
 2. The new primary uses only VIEW-CHANGEs that a quorum holds.  All correct replicas' VIEW-CHANGEs come to qualify.  One
    that a faulty replica has shown to few peers does not, so the primary never has to forward it to many.
-3. A NEW-VIEW is sent without the VIEW-CHANGEs that the receiver has acknowledged.  The receiver puts them back, and
+3. With their own acknowledgements, faulty replicas can still make it forward theirs to f peers.  So for a moment the
+   primary also leaves out VIEW-CHANGEs that are much larger than a correct replica's.
+4. A NEW-VIEW is sent without the VIEW-CHANGEs that the receiver has acknowledged.  The receiver puts them back, and
    verifies the primary's signature over the whole.
 
 Safety depends on none of this, because any quorum of VIEW-CHANGEs will do and the signed NEW-VIEW is unchanged.  A
@@ -25,6 +27,8 @@ from collections.abc import Iterable
 from bft.core.context import CurrentView, ReplicaContext
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Status, View, ViewChange, ViewChangeAck
 
+_PATIENCE_PART = 8  # of the view-change timeout
+
 
 class ViewChangeAcks:
     """The VIEW-CHANGEs that this replica has acknowledged, and the latest acknowledgement of each peer."""
@@ -35,6 +39,7 @@ class ViewChangeAcks:
         self.held: dict[Digest, Authenticated[ViewChange]] = {}  # for the current view; at most one of each replica
         self.acknowledging_peers: set[ReplicaId] = set()  # whose wire version is known to have VIEW-CHANGE-ACK
         self._acks: dict[ReplicaId, ViewChangeAck] = {}
+        self._patient_until_ns: int | None = None  # as the next primary, once a quorum of VIEW-CHANGEs is widely held
 
     # --- this replica's acknowledgements
 
@@ -56,6 +61,7 @@ class ViewChangeAcks:
     def clear(self) -> None:
         """The view change has ended, or another one begins."""
         self.held = {}
+        self._patient_until_ns = None
 
     # --- the peers' acknowledgements
 
@@ -83,10 +89,32 @@ class ViewChangeAcks:
             return frozenset()
         return frozenset(ack.digests)
 
-    def held_by_quorum(self, votes: Iterable[Authenticated[ViewChange]]) -> list[Authenticated[ViewChange]]:
-        """Those of the VIEW-CHANGEs for the current view that at most n - quorum peers would have to be sent."""
-        quorums = self._context.quorums
+    # --- the new primary's choice
+
+    @property
+    def patience_ns(self) -> int:
+        """How long the primary waits for further acknowledgements, when that can save it from sending large copies."""
+        return self._context.parameters.view_change_timeout_ns // _PATIENCE_PART
+
+    def usable(self, votes: Iterable[Authenticated[ViewChange]]) -> list[Authenticated[ViewChange]]:
+        """Those of the VIEW-CHANGEs for the current view with which the primary may begin it now (rules 2 and 3)."""
+        quorums, now_ns = self._context.quorums, self._context.now_ns
         holdings = [self.held_by(peer, self._current.view) for peer in self.acknowledging_peers]
-        return [
-            vote for vote in votes if sum(vote.digest not in held for held in holdings) <= quorums.n - quorums.quorum
-        ]
+        lacking_max = quorums.n - quorums.quorum
+        widely_held = [vote for vote in votes if sum(vote.digest not in held for held in holdings) <= lacking_max]
+        if len(widely_held) < quorums.quorum or not holdings:
+            return widely_held
+        if self._patient_until_ns is None:
+            self._patient_until_ns = now_ns + self.patience_ns
+        if now_ns >= self._patient_until_ns:
+            return widely_held
+        # At least one correct replica's VIEW-CHANGE is as large as the (f + 1)-th largest.
+        usual_size = sorted([vote.message.size for vote in widely_held])[-quorums.weak]
+        size_max = usual_size + self._context.parameters.thresholds.large_batch_bytes
+        return [vote for vote in widely_held if vote.message.size <= size_max]
+
+    @property
+    def due_ns(self) -> int | None:
+        """When `usable` will stop leaving out oversized VIEW-CHANGEs, monotonic; None if it does not."""
+        until_ns = self._patient_until_ns
+        return until_ns if until_ns is not None and until_ns > self._context.now_ns else None

@@ -192,7 +192,7 @@ MUTANTS = (
     Mutant(
         "short new view: the primary uses a VIEW-CHANGE that only it holds",
         "bft/core/view_change.py",
-        "self.acks.held_by_quorum(self._votes_for_current_view())",
+        "self.acks.usable(self._votes_for_current_view())",
         "self._votes_for_current_view()",
     ),
     Mutant(

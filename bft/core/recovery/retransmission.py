@@ -32,14 +32,12 @@ from bft.protocol.messages import (
     Status,
     View,
     ViewChange,
-    ViewChangeAck,
 )
 from bft.protocol.parameters import SECOND
 
 _DOUBLINGS = 4  # of the time between two retransmissions, beginning with one status interval
 _NS_FOR_A_BYTE = 1_000  # of a large message that may still be in transit: 8 Mbit/s
 _LINKS_AN_UPLINK = 3  # a broadcast to more peers takes longer, because the links share a slow uplink of 24 Mbit/s
-_WAIT_PART = 8  # of the view-change timeout: so long a primary waits for a peer to acknowledge more VIEW-CHANGEs
 _COPY_WAIT_MAX_NS = 30 * SECOND
 _COPIES_REMEMBERED = 256
 
@@ -52,6 +50,7 @@ class Delivery:
     since_ns: int  # when that was first noticed
     interval_ns: int = 0  # between the last copy and the next; 0: no copy was sent yet
     next_ns: int = 0
+    arrived_ns: int = 0  # until then the last copy may be in transit
 
 
 @dataclass(slots=True)
@@ -67,7 +66,8 @@ class ViewChangeBackoff:
     """When to send a VIEW-CHANGE or NEW-VIEW to a peer that seems to lack it: exponential backoff.
 
     A peer that holds the message may have good reason to stay in its view.  For a peer that restarted, moved, or is
-    heard again after a silence, the backoff begins again, because the peer may have lost the message.
+    heard again after a silence, the backoff begins again, because the peer may have lost the message.  But on one
+    connection, no copy follows another that may still be in transit.
     """
 
     def __init__(self, context: ReplicaContext) -> None:
@@ -87,10 +87,11 @@ class ViewChangeBackoff:
         if last is None or last.digest != digest:
             last = self._last[peer] = Delivery(digest, now_ns)
         due_ns = last.next_ns if last.interval_ns else last.since_ns + wait_ns
-        if now_ns < due_ns:
+        if now_ns < max(due_ns, last.arrived_ns):
             return False
         last.interval_ns = min(max(2 * last.interval_ns, self._first_ns), self._first_ns << _DOUBLINGS)
-        last.next_ns = now_ns + max(last.interval_ns, transit_ns)
+        last.next_ns = now_ns + last.interval_ns
+        last.arrived_ns = now_ns + transit_ns
         return True
 
     def on_status(self, peer: ReplicaId, status: Status) -> None:
@@ -100,10 +101,15 @@ class ViewChangeBackoff:
         self._positions[peer] = PeerPosition(status.view, status.active, now_ns)
         moved = before is not None and (before.view, before.active) != (status.view, status.active)
         if moved or before is None or now_ns - before.heard_ns > self._silence_ns:
-            self.forget(peer)
+            self.begin_again(peer)
 
-    def forget(self, peer: ReplicaId) -> None:
-        """The peer restarted, and may have lost the messages sent so far."""
+    def begin_again(self, peer: ReplicaId) -> None:
+        """The peer may have lost the copies sent so far."""
+        if peer in self._last:
+            self._last[peer].interval_ns = 0
+
+    def on_connected(self, peer: ReplicaId) -> None:
+        """Nothing is in transit on a new connection."""
         self._last.pop(peer, None)
 
 
@@ -162,6 +168,9 @@ class Retransmission:
         self._backoff = ViewChangeBackoff(context)
         self._large_backoff = LargeMessageBackoff(context)
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's STATUS was last answered, monotonic
+        self._connected_ns: dict[ReplicaId, int] = {}  # when each peer last connected, likewise
+        self._announced_ns: int | None = None  # when this replica last began a view as primary, likewise
+        self._held_back: dict[ReplicaId, int] = {}  # until when each peer's first copy of that NEW-VIEW waits
 
     # --- STATUS
 
@@ -198,47 +207,70 @@ class Retransmission:
         if (proof := self._context.guilty.first_besides(status.accused)) is not None:
             self._context.send(sender, proof)
 
+    def on_connected(self, peer: ReplicaId) -> None:
+        self._connected_ns[peer] = self._context.now_ns
+        self._backoff.on_connected(peer)
+
     def on_restart(self, peer: ReplicaId) -> None:
         """A restarted peer asks for its earlier statements."""
-        self._backoff.forget(peer)
+        self._backoff.begin_again(peer)
         self._large_backoff.forget(peer)
 
     # --- VIEW-CHANGE and NEW-VIEW
 
     def announce(self, new_view: Authenticated[NewView]) -> None:
-        """As the new primary, send the NEW-VIEW to all peers, except those for which it has to wait a moment."""
+        """As the new primary, send the NEW-VIEW to all peers, the short copies first; a large copy may have to wait."""
+        self._announced_ns = self._context.now_ns
+        self._held_back = {}
         if not self._view_changes.acks.acknowledging_peers:
             self._context.broadcast(new_view)
             return
-        for peer in range(self._context.quorums.n):
-            if peer != self._context.id:
-                self._send_new_view(peer, new_view)
+        peers = [peer for peer in range(self._context.quorums.n) if peer != self._context.id]
+        for peer in sorted(peers, key=lambda peer: self._lacking_bytes(peer, new_view.message)):
+            self._send_new_view(peer, new_view)
 
-    def on_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
-        """As primary, send the NEW-VIEW to a peer that may now have received the VIEW-CHANGEs that it lacked."""
+    def on_ack(self, sender: ReplicaId) -> None:
+        """The peer may have received the VIEW-CHANGEs for which its copy of the NEW-VIEW waits."""
+        if self._held_back.pop(sender, None) is not None:
+            self._send_held_back(sender)
+
+    @property
+    def due_ns(self) -> int | None:
+        """When the next copy of the NEW-VIEW has waited long enough, monotonic."""
+        return min(self._held_back.values(), default=None)
+
+    def on_timeout(self) -> None:
+        """Send the copies of the NEW-VIEW that have waited long enough."""
+        for peer in [peer for peer, due_ns in self._held_back.items() if due_ns <= self._context.now_ns]:
+            del self._held_back[peer]
+            self._send_held_back(peer)
+
+    def _send_held_back(self, peer: ReplicaId) -> None:
+        """A peer that has acknowledged nothing may be down, and gets its copy in answer to a STATUS."""
         entered = self._view_changes.entered
-        if entered is not None and entered.message.view == ack.view and self._ordering.is_primary:
-            self._send_new_view(sender, entered)
+        if entered is not None and self._view_changes.acks.held_by(peer, entered.message.view):
+            self._send_new_view(peer, entered)
 
     def _send_new_view(self, peer: ReplicaId, new_view: Authenticated[NewView]) -> None:
         """Send the NEW-VIEW without the VIEW-CHANGEs that the peer holds, if a copy is due.
 
-        If the rest is large, the primary waits briefly, because those VIEW-CHANGEs are probably on their way from their
-        senders.  The backups take turns after the primary, so that the peer does not get a large copy from each.
+        If the rest is large, a new primary waits briefly, because those VIEW-CHANGEs are probably on their way from
+        their senders.  The backups take turns after the primary, so that not each sends a large copy.
         """
         message, acks = new_view.message, self._view_changes.acks
-        held = acks.held_by(peer, message.view)
-        transit_ns = self._transit_ns(
-            sum([vote.message.size for vote in message.view_changes if vote.digest not in held])
-        )
-        if not self._ordering.is_primary:
-            wait_ns = transit_ns * ((self._context.id - message.replica) % self._context.quorums.n)
-        elif peer in acks.acknowledging_peers:
-            wait_ns = min(transit_ns, self._context.parameters.view_change_timeout_ns // _WAIT_PART)
-        else:
-            wait_ns = 0
-        if self._backoff.is_due(peer, new_view.digest, wait_ns=wait_ns, transit_ns=transit_ns):
-            self._context.note(Send(peer, new_view, held))
+        transit_ns = self._transit_ns(self._lacking_bytes(peer, message))
+        turn = (self._context.id - message.replica) % self._context.quorums.n
+        if turn == 0 and peer in acks.acknowledging_peers and self._announced_ns is not None:
+            due_ns = self._announced_ns + min(transit_ns, acks.patience_ns)
+            if self._context.now_ns < due_ns:
+                self._held_back[peer] = due_ns
+                return
+        if self._backoff.is_due(peer, new_view.digest, wait_ns=turn * transit_ns, transit_ns=transit_ns):
+            self._context.note(Send(peer, new_view, acks.held_by(peer, message.view)))
+
+    def _lacking_bytes(self, peer: ReplicaId, new_view: NewView) -> int:
+        held = self._view_changes.acks.held_by(peer, new_view.view)
+        return sum([vote.message.size for vote in new_view.view_changes if vote.digest not in held])
 
     def _repeat_view_change(self, peer: ReplicaId, own: Authenticated[ViewChange]) -> None:
         """Send the replica's VIEW-CHANGE again, unless the peer holds it or it may still be in transit."""
@@ -246,7 +278,12 @@ class Retransmission:
             return
         copies = max(1, (self._context.quorums.n - 1) // _LINKS_AN_UPLINK)
         transit_ns = copies * self._transit_ns(own.message.size)
-        if self._backoff.is_due(peer, own.digest, wait_ns=transit_ns, transit_ns=transit_ns):
+        left_ns = self._view_changes.left_ns
+        if left_ns is not None:
+            has_reconnected = self._connected_ns.get(peer, left_ns) > left_ns  # and so has missed the broadcast
+            if not has_reconnected and self._context.now_ns < left_ns + transit_ns:
+                return
+        if self._backoff.is_due(peer, own.digest, wait_ns=0, transit_ns=transit_ns):
             self._context.send(peer, own)
 
     def _transit_ns(self, size: int) -> int:

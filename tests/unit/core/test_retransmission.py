@@ -62,7 +62,7 @@ def test_a_new_message_is_sent_at_once(replica: Replica0) -> None:
 def test_a_peer_that_restarted_gets_the_message_at_once(replica: Replica0) -> None:
     replica.sent_ms("view-change", 10, status=at(3))
     assert not replica.sends("view-change", now_ns=10 * SECOND)
-    replica.reminders.forget(PEER)
+    replica.reminders.begin_again(PEER)
     assert replica.sends("view-change", now_ns=10 * SECOND)
 
 

@@ -4,7 +4,7 @@ from typing import Any
 
 from bft.core.effects import Broadcast, Send
 from bft.core.events import Connected
-from bft.protocol.messages import Authenticated, NewView, Status, ViewChange, ViewChangeAck
+from bft.protocol.messages import NULL_DIGEST, Authenticated, NewView, Status, ViewChange, ViewChangeAck
 from bft.protocol.parameters import MS, SECOND, Thresholds
 from tests.paper.stage import Stage, sent
 
@@ -88,6 +88,13 @@ def test_a_large_view_change_is_not_repeated_while_it_may_be_in_transit() -> Non
     assert sent(stage.wait(SECOND), ViewChange)
 
 
+def test_a_peer_that_has_reconnected_gets_a_large_view_change_without_that_wait() -> None:
+    scene = ViewChangeScene(me=2, slots=120)
+    scene.stage.wait(MS)
+    scene.stage.step(Connected(1))
+    assert sent(scene.status(1), ViewChange)
+
+
 # --- the primary's choice
 
 
@@ -105,6 +112,30 @@ def test_the_primary_leaves_out_a_view_change_that_only_it_was_shown() -> None:
     scene.ack(0, 0, 1, 2, 3, 4, 5)
     new_view = sent(scene.ack_all(2, 3, 4, 5), NewView)[0]
     assert [vote.message.replica for vote in new_view.view_changes] == [1, 2, 3, 4, 5]
+
+
+def with_padded_vote() -> ViewChangeScene:
+    """Replica 0's VIEW-CHANGE has 200 certificates, and a quorum holds it and four others, which have none."""
+    scene = ViewChangeScene(me=1)
+    stage = scene.stage
+    padding = tuple(stage.prepared(view=0, seq=seq, digest=NULL_DIGEST) for seq in range(1, 201))
+    scene.votes[0] = stage.view_change(0, view=1, prepared=padding)
+    stage.receive(0, scene.votes[0])
+    for sender in (0, 2, 3, 4):
+        scene.ack(sender, 0, 1, 2, 3, 4)
+    return scene
+
+
+def test_the_primary_waits_a_moment_for_an_alternative_to_an_oversized_view_change() -> None:
+    scene = with_padded_vote()
+    new_view = sent(scene.ack_all(2, 3, 4, 5), NewView)[0]
+    assert [vote.message.replica for vote in new_view.view_changes] == [1, 2, 3, 4, 5]
+
+
+def test_without_an_alternative_the_primary_uses_it_after_an_eighth_of_the_timeout() -> None:
+    stage = with_padded_vote().stage
+    assert not sent(stage.wait(249 * MS), NewView)
+    assert sent(stage.wait(MS), NewView)
 
 
 def test_an_acknowledgement_for_another_view_does_not_count() -> None:
@@ -144,9 +175,8 @@ def test_the_primary_waits_for_a_peer_to_receive_large_view_changes_from_their_s
 
 def test_a_peer_that_never_receives_them_gets_them_from_the_primary_after_an_eighth_of_the_timeout() -> None:
     scene = begun(slots=120)
-    assert not new_views(scene.status(6))
-    scene.stage.wait(scene.stage.parameters.view_change_timeout_ns // 8)
-    assert new_views(scene.status(6)) == {6: scene.digests(1, 2)}
+    assert not new_views(scene.stage.wait(200 * MS) + scene.status(6))
+    assert new_views(scene.stage.wait(50 * MS)) == {6: scene.digests(1, 2)}
 
 
 def test_a_peer_that_is_back_in_an_earlier_view_gets_the_whole_new_view() -> None:
@@ -160,9 +190,29 @@ def test_a_reconnected_peer_gets_the_whole_new_view() -> None:
     assert new_views(scene.status(2)) == {2: frozenset()}
 
 
-def test_a_flood_of_acknowledgements_gets_one_copy() -> None:
+def test_a_flood_of_acknowledgements_and_changing_positions_gets_one_copy() -> None:
     scene = begun(slots=120)
-    assert len(sent([effect for _ in range(50) for effect in scene.ack_all(6)], NewView)) == 1
+    scene.status(6)
+    happened = [effect for view in range(50) for effect in scene.status(6, view=view % 2) + scene.ack_all(6)]
+    assert len(sent(happened, NewView)) == 1
+
+
+def test_a_peer_that_changes_its_position_gets_no_large_copy_while_another_is_in_transit() -> None:
+    scene = begun(slots=120, old=(0,))
+    for view in range(3):
+        scene.stage.wait(100 * MS)
+        assert 0 not in new_views(scene.status(0, view=view % 2))
+
+
+def test_a_new_view_that_found_no_connection_is_sent_once_there_is_one() -> None:
+    scene = begun(slots=120, old=(0,))
+    scene.stage.step(Connected(0, is_old_release=True))
+    assert 0 in new_views(scene.status(0))
+
+
+def test_the_short_copies_leave_before_the_whole_ones() -> None:
+    scene = ViewChangeScene(me=1, old=(0,), slots=120)
+    assert list(new_views(scene.ack_all(2, 3, 4))) == [2, 3, 4, 0]
 
 
 def test_backups_take_turns_to_send_a_large_new_view_to_a_lagging_peer() -> None:

@@ -360,8 +360,8 @@ MUTANTS = (
     Mutant(
         "VIEW-CHANGE is sent once",
         _RETRANSMISSION,
-        "                    self._context.send(peer, own)\n",
-        "                    pass\n",
+        "self._context.send(peer, own)",
+        "pass",
     ),
     Mutant(
         "VIEW-CHANGE is never repeated",
@@ -426,7 +426,12 @@ MUTANTS = (
         "self._context.send(peer, proposal)",
         "pass",
     ),
-    Mutant("NEW-VIEW is sent once", _RETRANSMISSION, "self._context.send(sender, known)", "pass"),
+    Mutant(
+        "NEW-VIEW is not sent",
+        _RETRANSMISSION,
+        "self._context.note(Send(peer, new_view, acks.held_by(peer, message.view)))",
+        "pass",
+    ),
     Mutant(
         "the VIEW-CHANGE is not persisted",
         _VIEW_CHANGE,
@@ -963,7 +968,7 @@ MUTANTS = (
     Mutant(
         "a VIEW-CHANGE is repeated all the time",
         _RETRANSMISSION,
-        "last.interval_ns = min(2 * last.interval_ns, self._first_ns << _DOUBLINGS)",
+        "last.interval_ns = min(max(2 * last.interval_ns, self._first_ns), self._first_ns << _DOUBLINGS)",
         "last.interval_ns = self._first_ns",
     ),
     Mutant(

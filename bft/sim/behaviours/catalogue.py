@@ -222,7 +222,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "split_view_change",
         view_change.SplitViewChange,
-        *(_W, "sends the next primary one VIEW-CHANGE, and all other replicas another", 2, 0.5, _POSSIBLE),
+        *(_W, "sends the next primary one VIEW-CHANGE, and all other replicas another", 3, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "denying_new_view",

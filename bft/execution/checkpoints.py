@@ -1,6 +1,7 @@
 """The checkpoints of the replicated state: taken, held for peers and proofs, saved, and adopted."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from bft.state.blocks import BlockStore
@@ -23,6 +24,8 @@ class HeldCheckpoints:
         self._store: Final = store
         self._record_position: Final = record_position
         self._adopt: Final = adopt
+        self._is_replaying = False
+        self._batches_left: int | None = None  # until the next checkpoint, after the last batch
 
     def take(self, seq: int) -> bytes:
         """Return the root of the state now; the state stays readable as checkpoint `seq` until released.
@@ -35,8 +38,21 @@ class HeldCheckpoints:
 
     def hash_ahead(self, batches_left: int) -> None:
         """Do a batch's share of the work for the next checkpoint, which is `batches_left` batches away."""
-        self._store.hash_ahead(batches_left)
+        if not self._is_replaying:
+            self._store.hash_ahead(batches_left)
+        self._batches_left = batches_left
         self.collect_garbage()
+
+    @contextmanager
+    def replaying(self) -> Iterator[None]:
+        """Hash ahead only at the end of the block.  No client waits for a batch, and so no node is hashed twice."""
+        self._is_replaying = True
+        try:
+            yield
+        finally:
+            self._is_replaying = False
+        if self._batches_left is not None:
+            self._store.hash_ahead(self._batches_left)
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
         """Forget the checkpoints before `seq`, except the checkpoints in `keep`."""

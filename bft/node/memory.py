@@ -23,7 +23,7 @@ from bft.scheduling.admission import TENANTS
 from bft.service import OPERATION_WORK_MAX
 from bft.state.blocks import CACHE_BYTES_MAX
 from bft.state.garbage import WAITING_BYTES_MAX
-from bft.state.working_tree import CHANGED_BYTES_MAX, HOT_BYTES_MAX
+from bft.state.working_tree import HOT_BYTES_MAX
 from bft.storage.block_file import COMMIT_BYTES
 from bft.storage.wal import SEGMENT_BYTES
 
@@ -55,7 +55,7 @@ def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int
         # The primary has relays, and a backup the proposals that wait for the clock.
         "requests": sizes["pending_bytes"] + in_flight + max(sizes["relayed_bytes"], early_bytes),
         "sessions": sizes["result_bytes"] + limits.sessions_max * session_bytes_max(limits),
-        "state": CACHE_BYTES_MAX + CHANGED_BYTES_MAX + HOT_BYTES_MAX + WAITING_BYTES_MAX,
+        "state": CACHE_BYTES_MAX + HOT_BYTES_MAX + WAITING_BYTES_MAX,
         "unwritten": 2 * COMMIT_BYTES + LATE_BYTES_MAX + (SYNCS_MAX + 1) * 2 * frames.peer[MessageType.PROPOSAL],
         "one step": _step_bytes(limits, tenants),
     }

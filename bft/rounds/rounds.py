@@ -97,7 +97,8 @@ class Rounds:
         self.saves.on_recovered(saved)
         if is_salvaged and not is_lost:
             self.saves.want(saved.seq)  # the save ends the healing
-        self._core.recover(records, saved, is_lost=is_lost)
+        with self._state.checkpoints.replaying():
+            self._core.recover(records, saved, is_lost=is_lost)
 
     def start(self, start: Start) -> None:
         """The first round, before any connection is open."""

@@ -12,7 +12,7 @@ from typing import Final, NoReturn, Protocol
 from bft.state.nodes import TreeNode, decode_node
 
 REMNANTS: Final = b"remnants"  # the name of a row that is no block: `bft.state.remnants`
-CACHE_BYTES_MAX: Final = 32 << 20
+CACHE_BYTES_MAX: Final = 88 << 20  # of memory, for all decoded nodes, the changed ones included
 
 
 class StateDamage(BaseException):
@@ -72,7 +72,7 @@ class MemoryBlockStore:
 
 
 class Blocks:
-    """The blocks of all states of one replica, with a bounded cache of the nodes that were read last."""
+    """The blocks of all states of one replica, with a bounded cache of the nodes that were used last."""
 
     def __init__(self, store: BlockStore | None = None) -> None:
         self.store: BlockStore = MemoryBlockStore() if store is None else store
@@ -80,6 +80,7 @@ class Blocks:
         self.is_spared: Callable[[bytes], bool] = lambda _: False  # is asked before each deletion
         self._cache: Final[OrderedDict[bytes, TreeNode]] = OrderedDict()
         self._cached_bytes = 0
+        self._lent_bytes = 0
 
     def read(self, name: bytes) -> bytes:
         """A block that a state refers to.  Raises StateDamage."""
@@ -100,9 +101,23 @@ class Blocks:
             return cached
         node = cache[name] = self._decoded(name, self.read(name))
         self._cached_bytes += node.memory_bytes
-        while self._cached_bytes > CACHE_BYTES_MAX:
-            self._cached_bytes -= cache.popitem(last=False)[1].memory_bytes
+        self._evict()
         return node
+
+    def keep_node(self, name: bytes, node: TreeNode) -> None:
+        """Cache a node that was just written, and that the caller no longer changes.  `lend_memory` has to follow."""
+        if name not in self._cache:
+            self._cache[name] = node
+            self._cached_bytes += node.memory_bytes
+
+    def lend_memory(self, size: int) -> None:
+        """From now on, keep `size` bytes of the cache's memory free for the working tree's changed nodes."""
+        self._lent_bytes = size
+        self._evict()
+
+    def _evict(self) -> None:
+        while self._cached_bytes + self._lent_bytes > CACHE_BYTES_MAX and self._cache:
+            self._cached_bytes -= self._cache.popitem(last=False)[1].memory_bytes
 
     def take_node(self, name: bytes) -> TreeNode:
         """As `node`, for a caller that changes the node."""

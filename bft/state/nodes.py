@@ -53,7 +53,7 @@ class TreeNode(Struct, eq=False, gc=False):
     values: list[Any]  # of a leaf: a short value, or the generation of the record's block
     counts: list[int]  # of an inner node: the records below each child
     links: list[Any]  # the records' hashes or the children's names; `WorkingTree` has other things here meanwhile
-    memory_bytes: int = 0  # about what the node takes; of a changed node, a function of its keys and values alone
+    memory_bytes: int = 0  # about what the node takes; decides on splits, so it follows from keys and values alone
 
     @property
     def disk_bytes(self) -> int:
@@ -64,6 +64,15 @@ class TreeNode(Struct, eq=False, gc=False):
     def count(self) -> int:
         """The number of records below the node."""
         return sum(self.counts) if self.height else len(self.keys)
+
+
+def entry_memory_bytes(keys: list[bytes], values: list[Any]) -> int:
+    """The memory that these entries of a node count as.  Every decoded node comes here, so it avoids Python loops."""
+    try:
+        value_bytes = sum(map(len, values))
+    except TypeError:  # a long value, of which the leaf has only the generation
+        value_bytes = sum([len(value) for value in values if type(value) is bytes])
+    return ENTRY_MEMORY_BYTES * len(keys) + sum(map(len, keys)) + value_bytes
 
 
 # --- names
@@ -142,7 +151,7 @@ def decode_node(block: bytes) -> TreeNode:
     if end != _LENGTH_BYTES + 1 + width * len(keys):
         raise ValueError("a node has more or fewer links than keys")
     links = list(_links_layout(width, len(keys)).unpack_from(block, _LENGTH_BYTES + 1))
-    memory_bytes = NODE_MEMORY_BYTES + len(block) + (ENTRY_MEMORY_BYTES - HASH_BYTES) * len(keys)
+    memory_bytes = NODE_MEMORY_BYTES + entry_memory_bytes(keys, values)
     return TreeNode(generation, height, keys, sizes, values, counts, links, memory_bytes)
 
 

@@ -21,8 +21,8 @@ _APPLICATION_PREFIX: Final = b"a"
 _EVENT_PREFIX: Final = b"e"
 _SYSTEM_PREFIX: Final = b"s"
 # A changed node waits as long as it can, because the node may change again.  But the checkpoint must not stall the
-# clients, so only as many nodes wait as the remaining batches can hash at this rate.
-_HASHED_A_BATCH: Final = 256
+# clients, so only as many nodes wait as the remaining batches can hash at this rate, besides their own changes.
+_HASHED_A_BATCH: Final = 640
 
 
 def application_key(key: bytes) -> bytes:
@@ -117,7 +117,7 @@ class Store:
 
     def hash_ahead(self, batches_left: int) -> None:
         """Hash the changes that cannot wait for the checkpoint, which is `batches_left` batches away."""
-        self._tree.store_nodes(_HASHED_A_BATCH * (batches_left + 1))
+        self._tree.store_nodes(_HASHED_A_BATCH * batches_left)
 
     def commit_system(self) -> None:
         """Give the system records to the tree.  Later roots depend on the call, as on `checkpoint`."""

@@ -12,8 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from hashlib import sha256
-from itertools import chain
-from typing import Any, Final
+from typing import Final
 
 from bft.rules.limits import (
     CHILD_ENTRY_BYTES,
@@ -33,6 +32,7 @@ from bft.state.nodes import (
     TreeNode,
     encode_node,
     encode_record,
+    entry_memory_bytes,
     generation_of,
     name_of,
     record_outline,
@@ -40,7 +40,12 @@ from bft.state.nodes import (
 from bft.state.snapshot import Snapshot
 from bft.state.tree import Tree, child_for
 
-CHANGED_BYTES_MAX: Final = 32 << 20  # of memory, for the changed nodes
+CHANGED_BYTES_MAX: Final = 72 << 20  # of memory, for the changed nodes, which borrow it from the cache of nodes
+CHANGED_NODES_MAX: Final = 10_240  # about; so many full leaves fit that memory, and a status hashes them all at once
+_USUAL_NODE_BYTES: Final = 8 << 10  # of memory, for a full leaf with values of 100 bytes
+_BORROWED_AHEAD_BYTES: Final = 1 << 20
+_NEARLY_FULL: Final = 0.95  # of either limit on the changed nodes
+_ADMITTED_ONE_IN: Final = 32  # of the leaves that are written while the changed nodes are nearly at their limit
 _HOT_KEYS_MAX: Final = 16_384
 HOT_BYTES_MAX: Final = _HOT_KEYS_MAX * (INLINE_VALUE_BYTES_MAX + 200)  # of memory; the key is the leaf's
 
@@ -49,7 +54,8 @@ class WorkingTree(Tree):
     """The latest snapshot with all later writes.  After StateDamage or a storage error the tree is of no further use.
 
     A *changed* node is in memory only, and so are its ancestors.  The parent links to the node itself.  In a changed
-    leaf, the link of a new short value is None.
+    leaf, the link of a new short value is None.  A node stays changed for as long as memory and the next checkpoint
+    allow, so that it is encoded, hashed and written once for many writes.
 
     A *hot* key has a short value in a changed leaf.  Another value of the same length and size changes neither the
     shape nor any generation.  So such a value waits in a map until the leaf is stored, and the key is read and written
@@ -64,11 +70,13 @@ class WorkingTree(Tree):
         top = TreeNode(self.generation, 0, [], [], [], [], [], NODE_MEMORY_BYTES) if base is None else base.name
         super().__init__(blocks, top)
         self._on_drop: Final = on_drop
-        # Each changed node with its parent; the node that has been unchanged for longest comes first.
+        # Each changed node with its parent; the leaf that has been unchanged for longest comes first.
         self._changed: Final[OrderedDict[TreeNode, TreeNode | None]] = OrderedDict(
             {top: None} if isinstance(top, TreeNode) else {}
         )
         self.changed_bytes = NODE_MEMORY_BYTES * len(self._changed)  # of memory
+        self._borrowed_bytes = 0  # from the cache, for the changed nodes
+        self._applicants = 0  # leaves that were opened while the changed nodes were nearly at their limit
         self._hot: Final[dict[bytes, tuple[bytes, int]]] = {}  # value and size
         self.long_keys = 0  # how many the tree has; the owner keeps the number with each snapshot
         self.grown = 0  # bytes of the records, since the base
@@ -84,7 +92,8 @@ class WorkingTree(Tree):
     @property
     def unstored_bytes(self) -> int:
         """About the space that the changed nodes will take."""
-        return len(self._changed) * PAGE_BYTES * (1 if self.long_keys <= EVEN_LONG_KEYS_MAX else 2 * PART_ENTRIES_MIN)
+        pages = len(self._changed) * (1 if self.long_keys <= EVEN_LONG_KEYS_MAX else 2 * PART_ENTRIES_MIN)
+        return min(pages * PAGE_BYTES, self.changed_bytes)  # a block is always smaller than its decoded node
 
     def foresee(self, writes: Mapping[bytes, bytes | None]) -> tuple[int, int]:
         """About how much these writes (None: a delete) would add to `grown`, and at most to `replaced`."""
@@ -130,31 +139,50 @@ class WorkingTree(Tree):
         if is_same and leaf.sizes[at] == size:
             return
         is_as_long = not is_new and type(leaf.values[at]) is bytes and len(leaf.values[at]) == len(value)
-        is_cold = leaf.generation != self.generation
-        if leaf not in self._changed:
+        stays_changed = leaf in self._changed
+        if not stays_changed:
+            stays_changed = self._admit_leaf()
             leaf = self._open_path(key)
         if is_new:
-            leaf.keys.insert(at, key)
-            leaf.sizes.insert(at, 0)
-            leaf.values.insert(at, b"")
-            leaf.links.insert(at, None)
-            self._grow(leaf, ENTRY_MEMORY_BYTES + len(key))
-            self.grown += LEAF_ENTRY_BYTES + len(key)
-            if len(key) > LONG_KEY_BYTES:
-                self.long_keys += 1
+            self._insert_key(leaf, at, key)
         if not is_same:
             self._replace_value(leaf, at, value, link)
-        grown, leaf.sizes[at] = size - leaf.sizes[at], size
-        self._note_change(leaf, key, grown, is_new)
+        self._changed.move_to_end(leaf)
+        if is_new or size != leaf.sizes[at]:
+            self._note_change(leaf, key, size - leaf.sizes[at], is_new)
+            leaf.sizes[at] = size
         if not is_as_long:
             self._split_if_large(leaf, at)
-        # Most leaves of a large tree do not change again soon, and a node that waits drops out of the CPU's cache.
-        if is_cold:
-            self._store_node(leaf)
+        if not stays_changed:
+            self._write_node(leaf)
         elif is_as_long and not is_same and len(hot) < _HOT_KEYS_MAX:
             hot[leaf.keys[at]] = value, size
-        if self.changed_bytes > CHANGED_BYTES_MAX:
-            self.store_nodes(len(self._changed))
+        if self.changed_bytes > self._borrowed_bytes:
+            self.store_nodes(CHANGED_NODES_MAX)
+
+    def _admit_leaf(self) -> bool:
+        """Decide whether a leaf that a write has just changed stays in memory, or is stored immediately.
+
+        If more leaves are written than fit, each new one would evict an old one, which has left the processor's cache
+        by then.  Storing the new one is cheaper.  A few are admitted all the same, so that a leaf that is written often
+        soon stays (bimodal insertion: Qureshi and others, "Adaptive insertion policies", ISCA'07).
+        """
+        fill = max(len(self._changed) / CHANGED_NODES_MAX, self.changed_bytes / CHANGED_BYTES_MAX)
+        if fill < _NEARLY_FULL:
+            return True
+        self._applicants += 1
+        return self._applicants % _ADMITTED_ONE_IN == 0
+
+    def _insert_key(self, leaf: TreeNode, at: int, key: bytes) -> None:
+        """Add an entry with an empty value and the size 0."""
+        leaf.keys.insert(at, key)
+        leaf.sizes.insert(at, 0)
+        leaf.values.insert(at, b"")
+        leaf.links.insert(at, None)
+        self._grow(leaf, ENTRY_MEMORY_BYTES + len(key))
+        self.grown += LEAF_ENTRY_BYTES + len(key)
+        if len(key) > LONG_KEY_BYTES:
+            self.long_keys += 1
 
     def _replace_value(self, leaf: TreeNode, at: int, value: bytes, link: bytes | None) -> None:
         """`link` is the hash of a record with a long value, otherwise None."""
@@ -185,6 +213,7 @@ class WorkingTree(Tree):
         node = self._open_path(key)
         old = node.values[at]
         self.grown -= LEAF_ENTRY_BYTES + len(key) + (self._drop_long_value(node, at) if type(old) is int else len(old))
+        self._changed.move_to_end(node)
         self._note_change(node, key, -node.sizes[at], -1)
         self._remove_entries(node, slice(at, at + 1))
         while not node.keys and (parent := self._changed[node]) is not None:
@@ -197,7 +226,7 @@ class WorkingTree(Tree):
             self._forget(top)
             child = self._top = top.links[0] if isinstance(top.links[0], TreeNode) else self._open(top.links[0], None)
             self._changed[child] = None
-        self.store_nodes(len(self._changed))
+        self.store_nodes(CHANGED_NODES_MAX)
 
     def _open_path(self, key: bytes) -> TreeNode:
         """Make all nodes from the top to the leaf for `key` changed nodes, and return the leaf."""
@@ -215,7 +244,6 @@ class WorkingTree(Tree):
             self.replaced += node.disk_bytes if self.long_keys else PAGE_BYTES
         node.generation = self.generation
         self._changed[node] = parent
-        node.memory_bytes = NODE_MEMORY_BYTES + _entry_memory_bytes(node.keys, node.values)
         self.changed_bytes += node.memory_bytes
         self._on_drop(name, self.generation)
         return node
@@ -231,24 +259,21 @@ class WorkingTree(Tree):
 
     def _remove_entries(self, node: TreeNode, places: slice) -> int:
         """Returns the memory that the entries took."""
-        memory_bytes = _entry_memory_bytes(node.keys[places], node.values[places])
+        memory_bytes = entry_memory_bytes(node.keys[places], node.values[places])
         self._grow(node, -memory_bytes)
         del node.keys[places], node.sizes[places], node.values[places], node.counts[places], node.links[places]
         return memory_bytes
 
     def _note_change(self, node: TreeNode, key: bytes, grown: int, added: int) -> None:
         """A record of a leaf has `grown` bytes more, and the leaf has `added` records more: tell the ancestors."""
-        changed = self._changed
-        changed.move_to_end(node)
-        while (parent := changed[node]) is not None:
-            if grown or added:
-                at = child_for(parent, key)
-                parent.sizes[at] += grown
-                parent.counts[at] += added
-                if key < parent.keys[at]:
-                    self._grow(parent, len(key) - len(parent.keys[at]))
-                    parent.keys[at] = key
-            changed.move_to_end(node := parent)
+        while (parent := self._changed[node]) is not None:
+            at = child_for(parent, key)
+            parent.sizes[at] += grown
+            parent.counts[at] += added
+            if key < parent.keys[at]:
+                self._grow(parent, len(key) - len(parent.keys[at]))
+                parent.keys[at] = key
+            node = parent
 
     def _shorten_separators(self, node: TreeNode, deleted: bytes) -> None:
         """A node has lost its first key: make the separators before the node prefixes of the next key.
@@ -291,13 +316,29 @@ class WorkingTree(Tree):
     # --- hashing
 
     def store_nodes(self, left: int) -> None:
-        """Hash and store the nodes that are unchanged for longest, until at most `left` remain and fit in memory."""
-        while len(self._changed) > left or self.changed_bytes > CHANGED_BYTES_MAX:
-            self._store_node(next(iter(self._changed)))
+        """Hash and store the nodes that are unchanged for longest, until at most `left` remain and fit in memory.
+
+        A leaf of many small records takes longer to hash, so it counts as several nodes, by its memory.
+        """
+        bytes_left = min(left * _USUAL_NODE_BYTES, CHANGED_BYTES_MAX)
+        while len(self._changed) > left or self.changed_bytes > bytes_left:
+            oldest = next(iter(self._changed))
+            if oldest.height and TreeNode in map(type, oldest.links):  # an inner node waits for its changed children
+                self._changed.move_to_end(oldest)
+            else:
+                self._store_node(oldest)
+        self._borrow_memory()
 
     def top_name(self) -> bytes:
         """Hash and store all changed nodes, and return the name of the top node."""
-        return self._store_node(self._top) if isinstance(self._top, TreeNode) else self._top
+        name = self._store_node(self._top) if isinstance(self._top, TreeNode) else self._top
+        self._borrow_memory()
+        return name
+
+    def _borrow_memory(self) -> None:
+        """Make the cache leave room for the changed nodes, and for the next few."""
+        self._borrowed_bytes = min(self.changed_bytes + _BORROWED_AHEAD_BYTES, CHANGED_BYTES_MAX)
+        self.blocks.lend_memory(self._borrowed_bytes)
 
     def snapshot(self) -> Snapshot:
         """Return the tree as it is now.  If anything has changed since the last snapshot, a new generation begins."""
@@ -306,6 +347,13 @@ class WorkingTree(Tree):
         return Snapshot(self.blocks, name)
 
     def _store_node(self, node: TreeNode) -> bytes:
+        """Write a changed node, keep it in the cache of nodes, and return its name."""
+        name = self._write_node(node)
+        self.blocks.keep_node(name, node)
+        return name
+
+    def _write_node(self, node: TreeNode) -> bytes:
+        """Hash a changed node, after its changed descendants, write its block, and return its name."""
         links, at = node.links, -1
         if node.height:
             for child in [link for link in links if type(link) is TreeNode]:
@@ -330,11 +378,6 @@ def _length_at(leaf: TreeNode, at: int) -> int:
     """The length of a value; of a long value, the length that it counts as."""
     value = leaf.values[at]
     return len(value) if type(value) is bytes else leaf.sizes[at] - len(leaf.keys[at])
-
-
-def _entry_memory_bytes(keys: list[bytes], values: list[Any]) -> int:
-    """Without a loop in Python, because the first write to each leaf comes here."""
-    return ENTRY_MEMORY_BYTES * len(keys) + sum(map(len, chain(keys, filter(bytes.__instancecheck__, values))))
 
 
 def _bytes_of(node: TreeNode) -> int:

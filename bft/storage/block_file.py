@@ -42,7 +42,7 @@ from bft.storage.disk_space import DiskFull, DiskSpace, is_disk_full
 from bft.storage.gaps import SPACE, Gaps, Space
 from bft.storage.scratch import scratch_directory
 
-COMMIT_BYTES: Final = 48 << 20  # of memory for a commit, with all copies: so many unsaved writes begin a commit
+COMMIT_BYTES: Final = 36 << 20  # of memory for a commit, with all copies: so many unsaved writes begin a commit
 _SCRATCH_COMMIT_BYTES: Final = 12 << 20
 _ROW_BYTES: Final = 3 * PAGE_BYTES  # of that memory: LMDB copies a page for a block's row, and two for a gap's rows
 _COPIES: Final = 3  # of a block in that memory: the block, its packed bytes, and the run that those are written in

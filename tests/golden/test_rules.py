@@ -54,7 +54,10 @@ NOT_RULES = {
     "state/scrub.py": "_NAMES_AT_A_TIME _VISIT_BYTES",
     "state/store.py": "_HASHED_A_BATCH",
     "state/transfer.py": "_SEARCHED_BYTES_MAX _VISIT_BYTES",
-    "state/working_tree.py": "CHANGED_BYTES_MAX _HOT_KEYS_MAX HOT_BYTES_MAX",
+    "state/working_tree.py": (
+        "CHANGED_BYTES_MAX CHANGED_NODES_MAX _USUAL_NODE_BYTES _BORROWED_AHEAD_BYTES _NEARLY_FULL "
+        "_ADMITTED_ONE_IN _HOT_KEYS_MAX HOT_BYTES_MAX"
+    ),
 }
 # No request reaches these refusals: an earlier check comes first, or only the SDK or a waiting watch meets them.
 UNREACHED = {

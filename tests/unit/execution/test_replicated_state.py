@@ -755,3 +755,12 @@ def test_few_keys_that_change_all_the_time_wait_for_the_checkpoint(bench, monkey
             bench.put(b"%d" % number, b"%d" % batch)
         bench.state.checkpoints.hash_ahead(33 - batch)
     assert not written
+
+
+def test_a_replay_hashes_nothing_ahead_until_it_ends(bench, monkeypatch):
+    written = written_blocks(bench.state, monkeypatch)
+    with bench.state.checkpoints.replaying():
+        bench.put(b"key", b"value")
+        bench.state.checkpoints.hash_ahead(0)
+        assert not written
+    assert written

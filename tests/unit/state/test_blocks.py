@@ -1,10 +1,14 @@
 """The cache of nodes, and failures that are not forgotten."""
 
+import random
+
 import pytest
 
 from bft.state import blocks as blocks_module
+from bft.state import working_tree
 from bft.state.blocks import Blocks, MemoryBlockStore, StateDamage
-from tests.unit.state.trees import CountingStore, content_of, names_of_kind, snapshot_of
+from bft.state.working_tree import WorkingTree
+from tests.unit.state.trees import CountingStore, content_of, key, names_of_kind, snapshot_of
 
 
 def test_a_missing_block_is_damage_that_no_handler_of_exceptions_catches_and_that_is_remembered():
@@ -31,6 +35,7 @@ def test_a_full_cache_evicts_the_node_that_was_read_longest_ago(monkeypatch):
     blocks = Blocks(counted := CountingStore())
     hot, *others = names_of_kind(snapshot_of(content_of(100), blocks), "leaf")
     blocks.clear_cache()
+    blocks.lend_memory(0)
     counted.reads = 0
     for name in others * 2:
         blocks.node(hot)
@@ -65,3 +70,28 @@ def test_a_block_that_is_no_node_where_a_node_is_due_is_damage():
     blocks.write(b"name", b"changed before the checksum was made")
     with pytest.raises(StateDamage, match="is no node"):
         blocks.node(b"name")
+
+
+def test_the_cache_and_the_changed_nodes_share_one_budget(monkeypatch):
+    base = snapshot_of({key(number): bytes(100) for number in range(20_000)})
+    monkeypatch.setattr(blocks_module, "CACHE_BYTES_MAX", 4 << 20)
+    monkeypatch.setattr(working_tree, "CHANGED_BYTES_MAX", 3 << 20)
+    tree = WorkingTree(base.blocks, base)
+    for number in random.Random(1).sample(range(20_000), 3000):
+        tree.put(key(number), b"x" * 100)
+        tree.get(key(19_999 - number))
+        assert tree.changed_bytes + base.blocks._cached_bytes <= 4 << 20
+    assert tree.changed_bytes > 2 << 20
+
+
+def test_a_leaf_that_is_overwritten_many_times_is_read_and_written_once_for_each_snapshot():
+    base = snapshot_of({key(number): bytes(100) for number in range(2000)}, Blocks(counted := CountingStore()))
+    blocks = len(list(base.export()))
+    base.blocks.clear_cache()
+    tree = WorkingTree(base.blocks, base)
+    counted.reads = counted.writes = 0
+    for value in (b"x", b"y"):
+        for number in random.Random(1).sample(range(2000), 2000):
+            tree.put(key(number), value * 100)
+        tree.snapshot()
+    assert (counted.reads, counted.writes) == (blocks, 2 * blocks)

@@ -27,7 +27,7 @@ def test_exactly_the_blocks_of_the_kept_snapshots_remain(seed):
             values = chance.choice(([None], [None, b"1", b"2", LONG, LONG + b"2"]))
             start = chance.randrange(80)
             operate(store, {key(i): chance.choice(values) for i in range(start, start + chance.choice((1, 40)))})
-            store.hash_ahead(chance.choice((-1, 9)))
+            store.hash_ahead(chance.choice((0, 9)))
             store.collect_garbage()
         store.pinned[seq] = latest = store.checkpoint()
         if chance.random() < 0.2:

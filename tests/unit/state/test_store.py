@@ -56,7 +56,7 @@ def test_the_root_does_not_depend_on_operations_that_were_rolled_back():
 
 @pytest.mark.parametrize(
     "upkeep",
-    [Store.digest, Store.collect_garbage, lambda store: store.hash_ahead(-1), lambda s: s.scrub().advance(1 << 30)],
+    [Store.digest, Store.collect_garbage, lambda store: store.hash_ahead(0), lambda s: s.scrub().advance(1 << 30)],
     ids=["digest", "garbage", "hashing ahead", "scrub"],
 )
 def test_the_root_does_not_depend_on_upkeep(upkeep):

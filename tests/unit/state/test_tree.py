@@ -49,6 +49,7 @@ def test_counting_a_range_reads_two_paths_and_not_the_range():
 @pytest.mark.parametrize("reverse", [False, True])
 def test_the_beginning_of_a_range_reads_one_path(reverse):
     snapshot = snapshot_of(content_of(300), Blocks(counted := CountingStore()))
+    snapshot.blocks.clear_cache()
     counted.reads = 0
     next(snapshot.runs(key(100), key(500), reverse=reverse))
     assert counted.reads == height_of(snapshot) + 1

@@ -8,7 +8,7 @@ import pytest
 
 from bft.state import working_tree
 from bft.state.blocks import Blocks
-from bft.state.nodes import NODE_MEMORY_BYTES, is_record
+from bft.state.nodes import NODE_MEMORY_BYTES, entry_memory_bytes, is_record
 from bft.state.snapshot import Snapshot
 from bft.state.working_tree import WorkingTree
 from tests.seeds import some_of
@@ -218,7 +218,7 @@ def test_the_size_that_decides_on_splits_follows_from_a_nodes_entries_whatever_w
         else:
             tree.put(chance.choice(keys), chance.randbytes(chance.choice((0, 9, 9, 600))))
         for node in tree._changed:
-            assert node.memory_bytes == NODE_MEMORY_BYTES + working_tree._entry_memory_bytes(node.keys, node.values)
+            assert node.memory_bytes == NODE_MEMORY_BYTES + entry_memory_bytes(node.keys, node.values)
         if chance.random() < 0.01:
             tree.snapshot()
 
@@ -300,3 +300,73 @@ def test_a_key_that_is_written_again_and_again_gives_the_root_of_a_tree_that_sto
             assert tree.get(b"hot") == dict(tree.items()).get(b"hot") == value
         roots.append(tree.snapshot().root)
     assert roots[0] == roots[1]
+
+
+def tree_of_tiny_leaves(count: int) -> WorkingTree:
+    """A tree with long keys elsewhere, and about so many changed leaves of one short record each."""
+    tree = WorkingTree(Blocks())
+    write(tree, {b"z%d" % number + bytes(600): b"" for number in range(300)})
+    write(tree, {key(number): bytes(500) for number in range(4 * count)})
+    write(tree, {key(number): None for number in range(4 * count) if number % 4})
+    tree.snapshot()
+    write(tree, {key(number): b"" for number in range(0, 4 * count, 4)})
+    return tree
+
+
+def test_tiny_changed_leaves_count_for_little_disk_space():
+    """They counted 32 KiB each, so a tenant could make all replicas trim their journals."""
+    assert tree_of_tiny_leaves(500).unstored_bytes < 500 * 4096
+
+
+def test_the_number_of_changed_nodes_is_bounded_however_small_they_are(monkeypatch):
+    monkeypatch.setattr(working_tree, "CHANGED_NODES_MAX", 100)
+    monkeypatch.setattr(working_tree, "_BORROWED_AHEAD_BYTES", 10_000)
+    assert len(tree_of_tiny_leaves(500)._changed) <= 110
+
+
+def test_a_leaf_of_many_small_records_counts_as_several_nodes_to_hash():
+    tree = WorkingTree(Blocks())
+    write(tree, {b"%04d" % number: b"" for number in range(5000)})
+    tree.store_nodes(len(tree._changed))
+    assert tree.changed_bytes < 0.6 * 5000 * 220
+
+
+def tree_with_full_memory(monkeypatch) -> WorkingTree:
+    """A tree of several hundred leaves, of which as many are changed as its memory allows."""
+    monkeypatch.setattr(working_tree, "CHANGED_NODES_MAX", 100)
+    tree = WorkingTree(Blocks())
+    write(tree, {key(number): bytes(500) for number in range(4000)})
+    tree.snapshot()
+    write(tree, {key(number): b"a" * 500 for number in range(0, 2000, 4)})
+    return tree
+
+
+def test_a_leaf_that_finds_the_memory_full_is_stored_and_evicts_no_other(monkeypatch):
+    tree = tree_with_full_memory(monkeypatch)
+    before = [node for node in tree._changed if not node.height]
+    write(tree, {key(number): b"b" * 500 for number in range(3000, 3200, 10)})
+    after = [node for node in tree._changed if not node.height]
+    assert len(set(after) - set(before)) <= 1
+
+
+def test_a_leaf_that_is_written_often_stays_in_memory_although_the_memory_is_full(monkeypatch):
+    tree = tree_with_full_memory(monkeypatch)
+    for number in range(40):
+        tree.put(key(3000), b"%500d" % number)
+    assert tree._leaf_for(key(3000)) in tree._changed
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_root_does_not_depend_on_which_leaves_stay_in_memory(seed, monkeypatch):
+    roots = []
+    for nodes_max in (3, 20, 10_000):
+        monkeypatch.setattr(working_tree, "CHANGED_NODES_MAX", nodes_max)
+        chance = random.Random(seed)
+        tree = WorkingTree(Blocks())
+        for _ in range(3000):
+            value = chance.choice((None, *(chance.randbytes(length) for length in (0, 200, 200, 200, 600))))
+            write(tree, {key(chance.randrange(600)): value})
+            if chance.random() < 0.002:
+                tree.snapshot()
+        roots.append(tree.snapshot().root)
+    assert len(set(roots)) == 1

@@ -870,6 +870,7 @@ class Replica:
         self._retarget()
 
     def _retarget(self) -> None:
+        self._catch_up.follow_checkpoints(self.stable, until=self._amnesia.until)
         self._catch_up.retarget(self.stable, executed=self.last_executed)
         self._finish_transfer()
 

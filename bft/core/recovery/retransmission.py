@@ -279,9 +279,11 @@ class Retransmission:
         copies = max(1, (self._context.quorums.n - 1) // _LINKS_AN_UPLINK)
         transit_ns = copies * self._transit_ns(own.message.size)
         left_ns = self._view_changes.left_ns
-        if left_ns is not None:
+        if transit_ns and left_ns is not None:
             has_reconnected = self._connected_ns.get(peer, left_ns) > left_ns  # and so has missed the broadcast
-            if not has_reconnected and self._context.now_ns < left_ns + transit_ns:
+            # A connection loses nothing, and a busy peer acknowledges late.
+            wait_ns = max(transit_ns, self._context.parameters.view_change_timeout_ns // 2)
+            if not has_reconnected and self._context.now_ns < left_ns + wait_ns:
                 return
         if self._backoff.is_due(peer, own.digest, wait_ns=0, transit_ns=transit_ns):
             self._context.send(peer, own)

@@ -282,6 +282,15 @@ class CatchUp:
         if certificate.seq % milestones(self._context.parameters) == 0:
             self._milestone = certificate
 
+    def follow_checkpoints(self, newest: CheckpointCertificate, *, until: Seq) -> None:
+        """Switch to each newer checkpoint until the target is at ``until``, which the replica has to reach anyway.
+
+        An amnesiac's peers order batches up to H immediately, and the changed blocks cost less than executing the
+        batches.  H is two windows ahead, so there are only a few such turns.
+        """
+        if self._target is not None and self._target.seq < min(until, newest.seq):
+            self.begin(newest)
+
     def retarget(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
         """Switch to a newer checkpoint once so few useful sources are left that all may be faulty.
 

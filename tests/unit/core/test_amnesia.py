@@ -15,6 +15,7 @@ from bft.protocol.messages import (
     Checkpoint,
     CheckpointCertificate,
     Commit,
+    FetchState,
     NewView,
     Proposal,
     QueryStable,
@@ -461,3 +462,23 @@ def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its
     for peer in (0, 2):
         new = stage.receive(peer, stage.checkpoint(peer, seq=vote.seq, root=vote.root))
     assert [checkpoint.seq for checkpoint in sent(new, Checkpoint)] == [4 + L]
+
+
+@pytest.mark.parametrize("is_beyond_the_bound", [False, True])
+def test_an_amnesiacs_state_transfer_turns_to_newer_checkpoints_only_until_its_bound(stage, is_beyond_the_bound):
+    """Beyond H a busy cluster's checkpoints could otherwise keep the transfer from ever ending."""
+    parameters = stage.parameters
+    first = parameters.checkpoint_interval
+    bound = first + 2 * parameters.window
+    stage.again(records=[], amnesiac=True)
+    for peer in (0, 2, 3):
+        stage.answer(peer, stable=first)
+    stage.wait(WAITED)
+    newest = bound + parameters.checkpoint_interval if is_beyond_the_bound else bound
+    targets = []
+    for seq in (bound, newest):
+        happened = stage.receive(0, StableCheckpoint(stage.certificate(seq))) + stage.wait(
+            parameters.status_interval_ns
+        )
+        targets += [query.seq for query in sent(happened, FetchState)]
+    assert targets[-1] == bound

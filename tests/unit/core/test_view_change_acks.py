@@ -84,8 +84,8 @@ def test_a_view_change_is_repeated_only_to_peers_that_have_not_acknowledged_it()
 
 def test_a_large_view_change_is_not_repeated_while_it_may_be_in_transit() -> None:
     stage = ViewChangeScene(me=2, slots=120, view_change_timeout_ns=10 * SECOND).stage
-    assert not sent(stage.wait(300 * MS), ViewChange)
-    assert sent(stage.wait(SECOND), ViewChange)
+    assert not sent(stage.wait(4 * SECOND), ViewChange)
+    assert sent(stage.wait(2 * SECOND), ViewChange)
 
 
 def test_a_peer_that_has_reconnected_gets_a_large_view_change_without_that_wait() -> None:

@@ -13,7 +13,7 @@ import ssl
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import Any, Final, cast
@@ -103,6 +103,7 @@ def activated_address() -> str | None:
     return str(Address(*name[:2]))
 
 
+@lru_cache(maxsize=16)  # every call asks, mostly with the same header
 def _names_loopback(host: bytes) -> bool:
     try:
         name = urlsplit(f"//{host.decode()}").hostname or ""

@@ -1,6 +1,7 @@
 """The beginning and the end of a gateway's process."""
 
 import asyncio
+import gc
 import logging
 import signal
 from time import monotonic
@@ -14,6 +15,9 @@ from bft.net.tcp import allow_open_files
 GRACE_S: Final = 10.0  # for calls in flight at shutdown
 POSITIONS_S: Final = 3.0  # before that, for telling the watchers and subscribers where to resume
 _OPEN_FILES: Final = 65_536
+# Reference counts free a call's objects when it ends.  With the default of 700, the garbage collector looks at those of
+# every call in progress several times.
+_YOUNG_OBJECTS_MAX: Final = 20_000
 _LINES_MAX: Final = 20  # of one kind, in a minute
 
 
@@ -44,6 +48,8 @@ def begin(cluster: Client, credentials: GatewayCredentials | None) -> asyncio.Ev
     log.addFilter(_Rationed())
     logging.basicConfig(format="%(message)s", handlers=[log])
     allow_open_files(_OPEN_FILES)
+    gc.freeze()  # the modules are permanent
+    gc.set_threshold(_YOUNG_OBJECTS_MAX)
     if credentials is not None:
         credentials.authorities = lambda: cluster.cluster.authorities
     stop = asyncio.Event()

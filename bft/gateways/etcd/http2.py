@@ -114,6 +114,9 @@ class Http2Stream:
 
     def _queue(self, data: bytes, *, is_last: bool) -> None:
         if (session := self._connection.sending(self._id)) is not None:
+            if self.queued <= OWN_BYTES < self.queued + len(data):  # a short response starves nobody
+                with suppress(ngh2.NGH2Error):  # the client has cancelled the call already
+                    session.set_stream_priority(self._id, _IN_TURNS, ignore_client_signal=True)
             self.queued += len(data)
             session.send_data(self._id, data, end_stream=is_last)
 
@@ -269,8 +272,6 @@ class Http2Connection(asyncio.Protocol):
         except Exhausted:
             self._reset(request.stream_id, ngh2.ErrorCode.REFUSED_STREAM)
             return
-        with suppress(ngh2.NGH2Error):  # the client has cancelled the call already
-            self._session.set_stream_priority(request.stream_id, _IN_TURNS, ignore_client_signal=True)
         task = self._loop.create_task(self._run(stream))
         self._streams[request.stream_id] = stream, task
         self._tasks.add(task)

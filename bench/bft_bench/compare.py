@@ -30,6 +30,7 @@ _DECIDING: Final = {
 }
 _SECONDARY: Final = {
     "CPU time of the busiest server": "busiest_cpu_us_per_operation",
+    "CPU time of the busiest thread": "thread_cpu_us_per_operation",
     "p50": "p50_ms",
     "p99": "p99_ms",
     "memory after start": "start_mb",

@@ -108,6 +108,7 @@ def of(
         "since_fault": speed(work, fault_s, end_s) if fault_s > begin_s else None,
         "cpu_us_per_operation": round(sum(cores) * seconds * 1e6 / operations, 1) if known else None,
         "busiest_cpu_us_per_operation": round(max(cores) * seconds * 1e6 / operations, 1) if known else None,
+        "thread_cpu_us_per_operation": round(used.busiest_thread_s * 1e6 / operations, 1) if known else None,
         "phase_us": primaries[-1]["phase_us"] if primaries else {},
         "replicas": replicas,
         "load_cores": [round(load_s / used.seconds, 2) for load_s in used.load_s],

@@ -1,5 +1,6 @@
 """The machine of a run, and the CPU time and memory of processes."""
 
+import contextlib
 import os
 import platform
 import subprocess
@@ -34,6 +35,15 @@ def cpu_s(pid: int | None) -> float | None:
         return None if pid is None else time.clock_gettime((~pid << 3) | 2)  # as in clock_getcpuclockid(3)
     except OSError:
         return None
+
+
+def threads_cpu_s(pid: int | None) -> dict[int, float]:
+    """CPU time in seconds that each thread of a process used so far, by its id; empty when the process does not run."""
+    found = {}
+    for thread in Path(f"/proc/{pid}/task").glob("*"):
+        with contextlib.suppress(OSError):  # the thread has ended
+            found[int(thread.name)] = int((thread / "schedstat").read_text().split()[0]) / 1e9
+    return found
 
 
 def resident_mb(pid: int | None) -> float | None:

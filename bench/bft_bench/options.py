@@ -40,6 +40,7 @@ class BenchOptions:
     full_history_mib: int | None = None  # the history's limit, which the load reaches first; None: the default limit
     duration_s: float = 10.0
     warmup_s: float = 2.0
+    timeout_ms: int | None = None  # of requests and of view changes; None: the default
     durability: str = "fsync"
     faults: tuple[Fault, ...] = ()
     network: Profile | None = None  # delay and bandwidth of each link to a replica; None: no proxies

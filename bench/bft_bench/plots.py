@@ -1,4 +1,4 @@
-"""The plot of a run. Only this module loads matplotlib."""
+"""The plots of a run, and of cost against the number of replicas. Only this module loads matplotlib."""
 
 import io
 import textwrap
@@ -16,6 +16,12 @@ _BLUE, _GREEN, _GREY, _RED, _INK = "#2563eb", "#059669", "#94a3b8", "#dc2626", "
 _PAPER: Final = {"facecolor": "white", "edgecolor": "none", "alpha": 0.8, "pad": 1.5}  # behind words on lines
 _PLOTS_INCHES, _LINE_INCHES = 5.6, 0.2
 _LINE_CHARACTERS: Final = 140
+_GROWTH_PANELS: Final = (  # title, unit, and the label of each figure
+    ("A put: CPU time of the busiest thread", "us", {"lone_thread_us": "alone", "loaded_thread_us": "under load"}),
+    ("A lone put: bytes that the primary sends", "kB", {"lone_primary_kb": ""}),
+    ("A view change: CPU time of the busiest thread", "ms", {"change_thread_ms": ""}),
+    ("A view change: bytes that the new primary sends", "kB", {"change_primary_kb": ""}),
+)
 
 
 def png(document: Mapping[str, Any], headline: str) -> bytes:
@@ -62,6 +68,28 @@ def png(document: Mapping[str, Any], headline: str) -> bytes:
         _style(axes)
         _mark(axes, figures, words=axes is top)
         axes.set_xlim(0, figures["seconds"])
+    stream = io.BytesIO()
+    FigureCanvasAgg(figure).print_png(stream)  # type: ignore[no-untyped-call]
+    return stream.getvalue()
+
+
+def growth_png(document: Mapping[str, Any]) -> bytes:
+    """CPU time and bytes against the number of replicas, for a put and for a view change, from a growth.json."""
+    figures = document["figures"]
+    sizes = [found["replicas"] for found in figures]
+    figure = Figure(figsize=(10, 6.4), dpi=110, layout="constrained")
+    for axes, (title, unit, lines) in zip(figure.subplots(2, 2, sharex=True).flat, _GROWTH_PANELS, strict=True):
+        for (name, label), color in zip(lines.items(), (_BLUE, _GREEN), strict=False):
+            axes.plot(sizes, [found[name] for found in figures], color=color, marker="o", label=label)
+        if len(lines) > 1:
+            axes.legend(frameon=False, fontsize=9)
+        axes.set_title(title, loc="left", color=_INK, fontsize=10)
+        axes.set_ylabel(unit)
+        axes.set_ylim(bottom=0)
+        axes.set_xticks(sizes)
+        axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,g}"))
+        _style(axes)
+    figure.supxlabel("replicas", fontsize=10)
     stream = io.BytesIO()
     FigureCanvasAgg(figure).print_png(stream)  # type: ignore[no-untyped-call]
     return stream.getvalue()

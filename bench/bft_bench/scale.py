@@ -5,11 +5,10 @@ import contextlib
 import random
 import statistics
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import asdict, dataclass
-from itertools import pairwise
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from bft.errors import ConfigurationError, VerificationFailed
 from bft_bench import machine
@@ -18,6 +17,7 @@ from bft_bench.janitor import workplace
 from bft_bench.options import ETCD, PBFT
 from bft_bench.systems import find
 from bft_bench.systems.base import BUNDLE, BulkSession, ManagedSystem
+from bft_bench.usage import ResourceUse
 
 SYSTEMS: Final = (PBFT, ETCD)
 WRITERS: Final = 8  # each with one bundle in flight
@@ -32,9 +32,11 @@ ROWS: Final = {
     "disk_mb": "a member's files, MiB",
     "load_per_s": "new keys a second",
     "overwrites_per_s": "random overwrites a second",
+    "overwrite_server_us": "CPU time of the busiest server for an overwrite, us",
+    "overwrite_thread_us": "CPU time of the busiest thread for an overwrite, us",
     "pause_ms": "longest pause under load, ms",
     "leader_changes": "view changes or elections under load",
-    "restart_s": "restart after kill -9, s",
+    "restart_s": "restart after kill -9 just before a checkpoint, s",
     "rejoin_s": "a wiped member is back, s",
     "backup_s": "backup, s",
     "backup_mb": "memory of backup, MiB",
@@ -83,7 +85,12 @@ async def _measure(
     found: dict[str, float] = {}
     leaders = await system.leader_changes()
     async with _peak_memory(system.pids) as peak:
-        checked = await _load(session, options, step, found)
+        load = _Load(system, session, options)
+        step(f"writing {options.keys:,} keys")
+        found["load_per_s"] = await load.fill()
+        step("overwriting random keys")
+        found |= await load.overwrite()
+        found["pause_ms"] = 1000 * load.longest_pause_s
         await asyncio.sleep(_REST_S)
         found["leader_changes"] = await system.leader_changes() - leaders
         found["memory_mb"] = statistics.median(filter(None, map(machine.anonymous_mb, system.pids())))
@@ -98,43 +105,84 @@ async def _measure(
             found[f"{name}_mb"] = await _memory_of(command)
             found[f"{name}_s"] = time.monotonic() - began
     found["memory_peak_mb"] = max(peak)
-    for key, value in checked.items():
+    for key, value in load.checked.items():
         if await session.get(key) != value:
             raise VerificationFailed(f"{key.decode()} does not hold what was written, so the run has no figures")
     return found
 
 
-async def _load(session: BulkSession, options: ScaleOptions, step: Step, found: dict[str, float]) -> dict[bytes, bytes]:
-    """Write all keys, then overwrite random keys; return the last values of some keys.
+class _Moment(NamedTuple):
+    """The work of a load up to some answer."""
 
-    No two writers have a key in common, so each key's last value is known.
-    """
-    checked: dict[bytes, bytes] = {}
-    bundles = range(0, options.keys, BUNDLE)
+    written: int  # keys
+    used: ResourceUse
 
-    def in_order(writer: int) -> Iterator[Sequence[int]]:
-        return (range(first, min(first + BUNDLE, options.keys)) for first in bundles[writer::WRITERS])
 
-    def at_random(writer: int) -> Iterator[Sequence[int]]:
-        own, until = range(writer, options.keys, WRITERS), time.monotonic() + options.duration_s
-        while time.monotonic() < until:
-            yield random.sample(own, min(BUNDLE, len(own)))
+class _Load:
+    """Writes all keys, and then random keys.  No two writers have a key in common, so each last value is known."""
 
-    async def write(numbers: Iterator[Sequence[int]], answers: list[tuple[float, int]]) -> None:
-        for bundle in numbers:
-            values = {number: random.randbytes(options.value_size) for number in bundle}
-            await session.put_all([(_key(number), value) for number, value in values.items()])
-            answers.append((time.monotonic(), len(values)))
-            checked.update({_key(number): value for number, value in values.items() if number % _CHECKED_EVERY == 0})
+    def __init__(self, system: ManagedSystem, session: BulkSession, options: ScaleOptions) -> None:
+        self._system = system
+        self._session = session
+        self._options = options
+        self._written = 0
+        self._answered_s = 0.0
+        self.longest_pause_s = 0.0
+        self.checked: dict[bytes, bytes] = {}  # the last values of some keys
 
-    for name, numbers in (("load_per_s", in_order), ("overwrites_per_s", at_random)):
-        step(f"writing {options.keys:,} keys" if numbers is in_order else "overwriting random keys")
-        answers = [(time.monotonic(), 0)]
-        await together(*(write(numbers(writer), answers) for writer in range(WRITERS)))
-        found[name] = sum(written for _, written in answers) / (answers[-1][0] - answers[0][0])
-        pause_ms = 1000 * max(later[0] - earlier[0] for earlier, later in pairwise(answers))
-        found["pause_ms"] = max(found.get("pause_ms", 0), pause_ms)
-    return checked
+    async def fill(self) -> float:
+        """Write all keys in order, and return the keys a second."""
+        keys = self._options.keys
+        firsts = iter(range(0, keys, BUNDLE))
+
+        async def write() -> None:
+            for first in firsts:
+                await self._write(range(first, min(first + BUNDLE, keys)))
+
+        began_s = self._answered_s = time.monotonic()
+        await together(*(write() for _ in range(WRITERS)))
+        return keys / (self._answered_s - began_s)
+
+    async def overwrite(self) -> dict[str, float]:
+        """Overwrite random keys, and return the figures.
+
+        A write costs more or less by its place between two checkpoints.  So the measurement begins just before one
+        checkpoint, and ends just before a later one.  That is also the worst moment for a restart.
+        """
+        await self._overwrite_for(0)
+        first = self._now()
+        await self._overwrite_for(self._options.duration_s)
+        last = self._now()
+        written, used = last.written - first.written, last.used.since(first.used)
+        return {
+            "overwrites_per_s": written / used.seconds,
+            "overwrite_server_us": max(filter(None, used.servers_s)) * 1e6 / written,
+            "overwrite_thread_us": used.busiest_thread_s * 1e6 / written,
+        }
+
+    async def _overwrite_for(self, seconds: float) -> None:
+        until_s = time.monotonic() + seconds
+        is_over = False
+
+        async def write(own: range) -> None:
+            nonlocal is_over
+            while not is_over:
+                await self._write(random.sample(own, min(BUNDLE, len(own))))
+                is_over |= time.monotonic() >= until_s and self._session.is_before_checkpoint
+
+        await together(*(write(range(writer, self._options.keys, WRITERS)) for writer in range(WRITERS)))
+
+    async def _write(self, numbers: Sequence[int]) -> None:
+        values = {number: random.randbytes(self._options.value_size) for number in numbers}
+        await self._session.put_all([(_key(number), value) for number, value in values.items()])
+        now_s = time.monotonic()
+        self.longest_pause_s = max(self.longest_pause_s, now_s - self._answered_s)
+        self._answered_s = now_s
+        self._written += len(values)
+        self.checked.update({_key(number): value for number, value in values.items() if number % _CHECKED_EVERY == 0})
+
+    def _now(self) -> _Moment:
+        return _Moment(self._written, ResourceUse.now(self._system, ()))
 
 
 def _key(number: int) -> bytes:

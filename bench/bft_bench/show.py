@@ -51,6 +51,7 @@ def summary(document: Mapping[str, Any]) -> str:
         cores = ", ".join(f"{replica['cores']:.2f}" for replica in figures["replicas"])
         total, busiest = figures["cpu_us_per_operation"], figures["busiest_cpu_us_per_operation"]
         lines.append(f"CPU time    {total:,.0f} us/op, the busiest server {busiest:,.0f}; by server {cores} cores")
+        lines.append(f"            the busiest thread {figures['thread_cpu_us_per_operation']:,.0f} us/op")
     for fault in figures["faults"]:
         until = "the end" if fault["end_s"] is None else f"{fault['end_s']:.1f} s"
         lines.append(f"fault       {fault['name']}, from {fault['begin_s']:.1f} s to {until}")

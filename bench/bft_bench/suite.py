@@ -44,6 +44,7 @@ _GET: Final = {"p50_ms": "linearizable get, p50 ms"}
 _CPU: Final = {
     "replicas_cpu_us_per_operation": "CPU time of all servers, us/op",
     "busiest_cpu_us_per_operation": "CPU time of the busiest server, us/op",
+    "thread_cpu_us_per_operation": "CPU time of the busiest thread, us/op",
 }
 _MANY: Final = BenchOptions(clients=12, identities=12, concurrency=200, bundle=1)
 _WAN: Final = replace(_LONE, network=Profile.parse("wan"))
@@ -56,7 +57,8 @@ CASES: Final = (
         {"operations_per_s": "linearizable gets a second"} | _CPU,
     ),
     Case("concurrency 200, 12 certificates, one put a request", _MANY, _RATE | {"p99_ms": "put, p99 ms"} | _CPU),
-    Case("the same with the history at its limit", replace(_MANY, full_history_mib=4), _RATE | _CPU),
+    Case("the same with 200 clients and certificates", replace(_MANY, clients=200, identities=200), _RATE | _CPU),
+    Case("12 certificates, the history at its limit", replace(_MANY, full_history_mib=4), _RATE | _CPU),
     Case("concurrency 4,096, bundles of 64", BenchOptions(clients=4, concurrency=4096, bundle=64, keys=4096), _RATE),
     Case("concurrency 1, links of 1 ms, syncs 5 ms slower", replace(_LONE, network=Profile(1), disk=SlowDisk(5)), _PUT),
     Case("concurrency 1, links of 20 ms and 100 Mbit/s", _WAN, _PUT),
@@ -76,7 +78,8 @@ CASES: Final = (
     ),
 )
 _LARGE_ROWS: Final = {
-    name: scale.ROWS[name] for name in ("load_per_s", "overwrites_per_s", "memory_mb", "restart_s", "rejoin_s")
+    name: scale.ROWS[name]
+    for name in ("load_per_s", "overwrites_per_s", "overwrite_thread_us", "memory_mb", "restart_s", "rejoin_s")
 }
 
 

@@ -1,7 +1,7 @@
 """The CPU time and memory that the servers, the load and the rest of the machine use."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Self
 
@@ -16,6 +16,7 @@ class ResourceUse:
     seconds: float
     busy_s: float  # CPU time of the whole machine, without the proxies
     servers_s: Sequence[float | None]  # None: the server does not run, or did not all the time
+    threads_s: Mapping[int, float]  # of all servers' threads, by id
     load_s: Sequence[float]
     resident_mb: Sequence[float | None]  # of each server, at the end
 
@@ -26,6 +27,7 @@ class ResourceUse:
             seconds=time.monotonic(),
             busy_s=machine.busy_s() - (machine.cpu_s(proxies) or 0.0),
             servers_s=[machine.cpu_s(pid) for pid in pids],
+            threads_s={thread: cpu_s for pid in pids for thread, cpu_s in machine.threads_cpu_s(pid).items()},
             load_s=[machine.cpu_s(pid) or 0.0 for pid in load_pids],
             resident_mb=[machine.resident_mb(pid) for pid in pids],
         )
@@ -36,9 +38,15 @@ class ResourceUse:
             seconds=self.seconds - first.seconds,
             busy_s=self.busy_s - first.busy_s,
             servers_s=[None if a is None or b is None or b < a else b - a for a, b in servers],  # a restart begins at 0
+            threads_s={thread: cpu_s - first.threads_s.get(thread, 0.0) for thread, cpu_s in self.threads_s.items()},
             load_s=[b - a for a, b in zip(first.load_s, self.load_s, strict=True)],
             resident_mb=self.resident_mb,
         )
+
+    @property
+    def busiest_thread_s(self) -> float:
+        """The most CPU time of any server's thread, which limits a cluster with enough cores."""
+        return max(self.threads_s.values(), default=0.0)
 
     @property
     def others_s(self) -> float:

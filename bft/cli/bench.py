@@ -52,10 +52,10 @@ _OPTIONS: Final = (
     click.option(
         "--cluster", metavar="DIR", type=PATH, help="Measure a cluster that is already running, on any machines."
     ),
-    click.option("--clients", type=click.IntRange(1, 32), help="How many sessions.  [default: 4, or --identities]"),
+    click.option("--clients", type=click.IntRange(1, 256), help="How many sessions.  [default: 4, or --identities]"),
     click.option(
         "--identities",
-        type=click.IntRange(1, 32),
+        type=click.IntRange(1, 256),
         default=1,
         show_default=True,
         help="How many client certificates to use, each for a different tenant.",
@@ -110,7 +110,8 @@ _OPTIONS: Final = (
     click.option(
         "--network",
         metavar="PROFILE",
-        help="Links of the servers and the clients: lan, wan, ms=20 or ms=20,mbit=50 in each direction.",
+        help="Links of the servers and the clients: lan, wan, ms=20 or ms=20,mbit=50. "
+        "All connections of a server share its bandwidth for sending.",
     ),
     click.option("--disk", metavar="ms=N", help="Each sync of a replica or member takes N ms longer."),
 )
@@ -167,6 +168,7 @@ def _options_of(
         "bft bench run --behaviour 0=equivocate_split@4s",
         "bft bench suite",
         "bft bench scale",
+        "bft bench growth",
         "bft bench gateway",
         "bft bench compare ../before .",
     ),
@@ -313,7 +315,9 @@ def compare(
 )
 @click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="How many keys.")
 @click.option("--value-size", type=click.IntRange(1, 16_384), default=100, show_default=True, help="Bytes of a value.")
-@click.option("--duration", type=Real(1, 3600), default=20.0, show_default=True, help="Seconds of random overwrites.")
+@click.option(
+    "--duration", type=Real(1, 3600), default=20.0, show_default=True, help="Seconds of random overwrites, at least."
+)
 @click.option(
     "--system",
     "systems",
@@ -345,6 +349,41 @@ def scale(
     figures = document["figures"]
     rows = [(title, *(rate(found[name]) for found in figures.values())) for name, title in ROWS.items()]
     print_table(("", *(f"{system}#" for system in figures)), rows)
+    click.echo(f"results in {directory}")
+
+
+@bench.command(epilog=examples("bft bench growth", "bft bench growth -n 4 -n 16"))
+@click.option(
+    "--replicas",
+    "-n",
+    "sizes",
+    multiple=True,
+    default=(4, 7, 10, 13, 16),
+    type=click.IntRange(4, 16),
+    help="The size of a cluster; may be repeated.  [default: 4, 7, 10, 13 and 16]",
+)
+@_OUT
+@_JSON
+def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
+    """Measure and plot how the cost of a put and of a view change grows with the number of replicas.
+
+    Starts one cluster after the other on this machine, and kills each one's primary when its log is full. Exits with 8
+    when an answer is wrong.
+    """
+    require_linux()
+    from bft_bench.growth import measure, rows
+
+    with _results(out) as directory:
+        from bft_bench.plots import growth_png
+
+        document = asyncio.run(measure(sorted(set(sizes)), _step))
+        (directory / "growth.json").write_text(json.dumps(document, indent=2) + "\n")
+        (directory / "growth.png").write_bytes(growth_png(document))
+    if as_json:
+        print_json(document)
+        return
+    figures = document["figures"]
+    print_table(("replicas", *(f"{found['replicas']}#" for found in figures)), list(rows(figures)))
     click.echo(f"results in {directory}")
 
 

@@ -223,6 +223,18 @@ def test_scale_measures_every_row_through_a_restart_a_lost_disk_and_a_backup(tmp
 
 
 @pytest.mark.slow
+def test_growth_plots_the_costs_and_a_killed_primary_of_thirteen_costs_one_view(tmp_path: Path, scratch: Path) -> None:
+    with redirected() as printed:
+        ended = main.run(["bench", "growth", "-n", "4", "-n", "13", "--out", str(tmp_path / "out")])
+    assert ended == ExitCode.OK, printed()
+    four, thirteen = json.loads((tmp_path / "out" / "growth.json").read_text())["figures"]
+    assert (four["views"], thirteen["views"]) == (1, 1)
+    assert four["change_primary_kb"] < thirteen["change_primary_kb"] < 0.25 * 18_000  # 18 MB: whole NEW-VIEWs
+    assert (tmp_path / "out" / "growth.png").read_bytes().startswith(b"\x89PNG")
+    assert_nothing_is_left(scratch)
+
+
+@pytest.mark.slow
 @pytest.mark.needs("etcd", "etcdctl")
 def test_the_gateway_is_measured_in_every_row_beside_etcd(tmp_path: Path, scratch: Path) -> None:
     with redirected() as printed:

@@ -230,6 +230,7 @@ def benchmarks(fields: Fields, directory: Path) -> None:
     light = "--warmup", 0, "--duration", 1, "--clients", 1, "--concurrency", 4, "--keys", 50
     fields.run("bench run", *light, "--reads", "0.5", "--out", directory / "run", varying=_MACHINE)
     fields.run("bench scale", "--keys", 1000, "--duration", 1, "--out", directory / "scale", varying=_MACHINE)
+    fields.run("bench growth", "--replicas", 4, "--out", directory / "growth", varying=_MACHINE)
     fields.run("bench gateway", "--keys", 1000, "--turns", 1, "--out", directory / "gateway", varying=_MACHINE)
     checkout = Path(bft.__file__).parents[1]
     fields.run(

@@ -23,7 +23,7 @@ _NAMED: Final = {"lan": "ms=0,mbit=1000", "wan": "ms=20,mbit=100"}  # the proxy 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """Delay and bandwidth of a link, in each direction."""
+    """The delay of a link in each direction, and the bandwidth that all connections of a server share for sending."""
 
     delay_ms: float = 0.0
     mbit: float = 0.0  # a second; 0: no limit

@@ -28,10 +28,29 @@ class _PreciseSelector(selectors.EpollSelector):
         return super().select(timeout)
 
 
-class LinkProxy:
-    """A directed network link, shared by all connections from the sender to the receiver."""
+class Uplink:
+    """The network interface of one machine, which sends the data of all its connections in the order of arrival."""
 
-    def __init__(self, host: str, port: int, *, delay_ms: float = 0.0, mbit: float = 0.0) -> None:
+    def __init__(self) -> None:
+        self.free_s = 0.0  # when everything so far has been sent
+
+
+class LinkProxy:
+    """A directed network link, shared by all connections from the sender to the receiver.
+
+    `uplinks` are those of the machines that dial and that listen.  None gives each connection its own at that end.
+    """
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        *,
+        delay_ms: float = 0.0,
+        mbit: float = 0.0,
+        uplinks: tuple[Uplink | None, Uplink | None] = (None, None),
+    ) -> None:
+        self.uplinks: Final = uplinks
         self.target: Final = (host, port)
         self.delay_s: Final = delay_ms / 1000
         self.s_per_byte: Final = 1 / (mbit * 125_000) if mbit else 0.0
@@ -57,7 +76,8 @@ class _Socket(asyncio.BufferedProtocol):
         self._other = other  # None: the sender's socket, while the receiver is being dialled
         self._loop = asyncio.get_running_loop()
         self._in_flight: deque[tuple[float, bytes]] = deque()  # when each chunk is due; an empty chunk is the end
-        self._free_s = 0.0  # when the link has sent all data read so far
+        dialling, listening = link.uplinks
+        self._uplink = (dialling if other is None else listening) or Uplink()
         self.has_space = asyncio.Event()  # for writes to this socket
         self.has_space.set()
         self._waiting: asyncio.Task[None] | None = None
@@ -79,8 +99,9 @@ class _Socket(asyncio.BufferedProtocol):
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._free_s = max(self._loop.time(), self._free_s) + nbytes * self._link.s_per_byte
-        self._send(self._free_s + self._link.delay_s, bytes(self._buffer[:nbytes]))
+        uplink = self._uplink
+        uplink.free_s = max(self._loop.time(), uplink.free_s) + nbytes * self._link.s_per_byte
+        self._send(uplink.free_s + self._link.delay_s, bytes(self._buffer[:nbytes]))
         if len(self._in_flight) >= _CHUNKS_MAX:
             self.transport.pause_reading()
 
@@ -127,10 +148,14 @@ async def _main() -> None:
     commands = await helper.commands()
     first = json.loads(await commands.readline())
     lines: dict[tuple[int, int], LinkProxy] = {}
+    uplinks = {receiver: Uplink() for _, receiver, _, _ in first["links"]}  # of the servers
     ports = []
     async with contextlib.AsyncExitStack() as stack:
         for sender, receiver, host, port in first["links"]:
-            line = lines[sender, receiver] = LinkProxy(host, port, delay_ms=first["delay_ms"], mbit=first["mbit"])
+            # Each client has a machine of its own.  A link from a server to itself stands for any of its peers.
+            ends = None if sender == receiver else uplinks.get(sender), uplinks[receiver]
+            line = LinkProxy(host, port, delay_ms=first["delay_ms"], mbit=first["mbit"], uplinks=ends)
+            lines[sender, receiver] = line
             server = await line.listen()
             stack.callback(server.close)
             ports.append([sender, receiver, server.sockets[0].getsockname()[1]])

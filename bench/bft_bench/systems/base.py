@@ -31,6 +31,14 @@ class BulkSession(StoreSession, Protocol):
 
     async def put_all(self, items: Sequence[tuple[bytes, bytes]]) -> None: ...
 
+    @property
+    def is_before_checkpoint(self) -> bool:
+        """Whether the last write came just before a checkpoint, when a restart has the most to replay.
+
+        Always true of a system whose work does not come in such intervals.
+        """
+        ...
+
 
 class System(ABC):
     """A key-value store on the local machine.  Methods raise BftError or OSError.

@@ -100,7 +100,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         self._write_files(base)
         async with contextlib.AsyncExitStack() as stack:
             if self.options.network is not None:
-                # All peers dial the one address that a member advertises.  The proxy slows each connection separately.
+                # All peers dial the one address that a member advertises, and it sends on those connections.
                 targets = {(number, number): Address("127.0.0.1", base + _APART + number) for number in range(_MEMBERS)}
                 targets |= {(CLIENTS, number): Address("127.0.0.1", base + number) for number in range(_MEMBERS)}
                 self.links = await stack.enter_async_context(links_to(targets, self.options.network, self.directory))
@@ -294,6 +294,8 @@ class GatewaySystem(_EtcdApiSystem):
 
 class GrpcSession:
     """One client's connection."""
+
+    is_before_checkpoint = True  # a member commits its store several times a second
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._put = channel.unary_unary("/etcdserverpb.KV/Put")

@@ -29,6 +29,7 @@ from bft_bench.systems.base import BUNDLE, PATIENCE_S, POLL_S, ManagedSystem, Sy
 from bft_crypto.certificates import Role
 
 _VICTIM: Final = 2  # no primary, unless the view changes twice
+_BATCHES_SHORT: Final = 10  # of a checkpoint: room for the writes that are still in flight
 _STORE_MIB_MIN: Final = 1024
 _OPEN_S: Final = 30.0
 _STATUS_TIMEOUT_S: Final = 5.0
@@ -76,6 +77,11 @@ class SdkSession:
     def fast_reads(self) -> int:
         """The reads so far that were answered without being ordered."""
         return self._client.status().fast_reads
+
+    @property
+    def is_before_checkpoint(self) -> bool:
+        interval = self._client.cluster.parameters.checkpoint_interval
+        return self._client.status().last_seq % interval >= interval - _BATCHES_SHORT
 
     async def put_all(self, items: Sequence[tuple[bytes, bytes]]) -> None:
         await asyncio.gather(*(self.put(key, value) for key, value in items))
@@ -181,9 +187,14 @@ class PbftSystem(ManagedSystem):
 
     @contextlib.asynccontextmanager
     async def running_at_scale(self) -> AsyncIterator[SdkSession]:
-        settings = ClientSettings(timeout_s=PATIENCE_S, bundles_max=16, bundle_operations_max=BUNDLE)
-        async with self.running(), connect(self.directory, settings=settings) as client:
-            yield SdkSession(client)
+        async with self.running(), self.patient_session() as session:
+            yield session
+
+    def patient_session(self) -> contextlib.AbstractAsyncContextManager[SdkSession]:
+        """Connect a client that sends bundles, and whose calls outlast a restart or a view change."""
+        return self._connect(
+            "default", ClientSettings(timeout_s=PATIENCE_S, bundles_max=16, bundle_operations_max=BUNDLE)
+        )
 
     @property
     def victim_directory(self) -> Path:
@@ -221,6 +232,9 @@ class PbftSystem(ManagedSystem):
         arguments: list[object] = ["--replicas", options.replicas, "--base-port", free_base_port(options.replicas)]
         if self.store_bytes is not None:
             arguments += ["--store-mib", max(_STORE_MIB_MIN, 1 + (self.store_bytes >> 20))]
+        if options.timeout_ms is not None:
+            for name in ("request_timeout_ms", "view_change_timeout_ms"):
+                arguments += ["--protocol", f"{name}={options.timeout_ms}"]
         if options.full_history_mib is not None:
             arguments += ["--service-option", f"history_bytes={options.full_history_mib << 20}"]
         await output_of(await spawn(*BFT, "cluster", "init", self.directory, *arguments, BFT_DURABILITY="fsync"))
@@ -230,9 +244,9 @@ class PbftSystem(ManagedSystem):
                 add_identity(self.directory / "clients" / name, registry.authority, name, Role.CLIENT, days=1)
 
     async def _up(self, *arguments: object) -> None:
-        """`bft cluster up`, whose replicas inherit the run's durability and disk."""
+        """`bft cluster up`, with the run's durability and disk, and without the journal's throttle."""
         command = (*prefix_for(self.options.disk), *BFT, "cluster", "up", self.directory, *arguments)
-        await output_of(await spawn(*command, BFT_DURABILITY=self.options.durability))
+        await output_of(await spawn(*command, BFT_DURABILITY=self.options.durability, BFT_JOURNAL_MINUTES="0"))
 
     @contextlib.asynccontextmanager
     async def _connect(

@@ -5,18 +5,19 @@ import random
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from typing import Any
 
 import pytest
 
-from bft_bench.emulation.proxy import LinkProxy
+from bft_bench.emulation.proxy import LinkProxy, Uplink
 
 
 @asynccontextmanager
-async def connection(delay_ms: float) -> AsyncIterator[tuple[LinkProxy, asyncio.StreamWriter, asyncio.StreamReader]]:
+async def connection(**settings: Any) -> AsyncIterator[tuple[LinkProxy, asyncio.StreamWriter, asyncio.StreamReader]]:
     """The proxy, the sender's end and the receiver's end."""
     accepted: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
     with closing(await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0)) as receiver:
-        link = LinkProxy(*receiver.sockets[0].getsockname(), delay_ms=delay_ms)
+        link = LinkProxy(*receiver.sockets[0].getsockname(), **settings)
         with closing(await link.listen()) as proxy:
             _, sending = await asyncio.open_connection(*proxy.sockets[0].getsockname())
             receiving, back = await accepted.get()
@@ -44,3 +45,14 @@ async def test_a_cut_link_keeps_more_than_the_proxy_can_hold_until_the_link_heal
             await asyncio.wait_for(receiving.read(1), 0.05)
         link.is_up.set()
         assert await receiving.readexactly(len(data)) == data
+
+
+async def test_two_connections_of_one_machine_share_its_uplink():
+    shared: dict[str, Any] = {"mbit": 8, "uplinks": (Uplink(), None)}
+    async with connection(**shared) as first, connection(**shared) as second:
+        began = time.monotonic()
+        for _, sending, _ in (first, second):
+            sending.write(bytes(50_000))
+        for _, _, receiving in (first, second):
+            await receiving.readexactly(50_000)
+        assert time.monotonic() - began >= 100_000 * first[0].s_per_byte

@@ -50,4 +50,4 @@ def test_other_systems_are_left_out_of_cases_that_they_do_not_have():
     def cases_of(system: str) -> int:
         return sum(len(suite.sides_of(case, [system])) for case in suite.CASES)
 
-    assert [cases_of(system) for system in ("pbft", "etcd", f"{__name__}:OwnSystem")] == [10, 7, 4]
+    assert [cases_of(system) for system in ("pbft", "etcd", f"{__name__}:OwnSystem")] == [11, 8, 5]

@@ -286,9 +286,12 @@ class CatchUp:
         """Switch to each newer checkpoint until the target is at ``until``, which the replica has to reach anyway.
 
         An amnesiac's peers order batches up to H immediately, and the changed blocks cost less than executing the
-        batches.  H is two windows ahead, so there are only a few such turns.
+        batches.  H is two windows ahead, so there are only a few such turns.  A replica that is too slow for the
+        newest checkpoints stops following them, because it has to stay with the milestone.
         """
-        if self._target is not None and self._target.seq < min(until, newest.seq):
+        if self._target is None or self._targets_gone >= _TARGETS_GONE_MAX:
+            return
+        if self._target.seq < min(until, newest.seq):
             self.begin(newest)
 
     def retarget(self, newest: CheckpointCertificate, *, executed: Seq) -> None:

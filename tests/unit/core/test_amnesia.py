@@ -21,6 +21,7 @@ from bft.protocol.messages import (
     QueryStable,
     ReplyStable,
     StableCheckpoint,
+    StateChunk,
     ViewChange,
 )
 from bft.protocol.parameters import MS
@@ -482,3 +483,23 @@ def test_an_amnesiacs_state_transfer_turns_to_newer_checkpoints_only_until_its_b
         )
         targets += [query.seq for query in sent(happened, FetchState)]
     assert targets[-1] == bound
+
+
+def test_a_slow_amnesiac_stays_with_the_milestone_although_it_is_below_its_bound(stage):
+    """Peers keep only the milestone for long.  The amnesiac left it for each newer checkpoint, and never finished."""
+    interval = stage.parameters.checkpoint_interval
+    milestone = stage.parameters.thresholds.milestone_intervals * interval
+    stage.again(records=[], amnesiac=True)
+    for peer in (0, 2, 3):
+        stage.answer(peer, stable=milestone)
+    stage.wait(WAITED)
+    for step in range(1, 10):
+        stage.receive(0, StableCheckpoint(stage.certificate(milestone + step * interval)))
+        stage.wait(200 * MS)
+        target = sent(stage.effects, FetchState)[-1].seq
+        if target != milestone:
+            for peer in (0, 2, 3):
+                stage.receive(peer, StateChunk(target, ()))
+    targets = [query.seq for query in sent(stage.effects, FetchState)]
+    since_newer = targets[targets.index(milestone + interval) :]
+    assert set(since_newer[since_newer.index(milestone) :]) == {milestone}

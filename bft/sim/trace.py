@@ -146,6 +146,13 @@ def _view_change(m: ViewChange) -> str:
     return f"view-change replica={m.replica} view={m.view} stable={m.stable.seq} prepared=[{prepared}]"
 
 
+def _send(effect: Send) -> str:
+    fields = f"to={effect.to}, message={describe(effect.message)}"
+    if effect.omitted:
+        fields += f", omitted={sorted(map(_short, effect.omitted))}"
+    return f"Send({fields})"
+
+
 def _new_view(m: NewView) -> str:
     senders = [v.message.replica for v in m.view_changes]
     headers = ",".join(f"{p.message.seq}:{_short(p.message.digest)}" for p in m.pre_prepares)
@@ -161,6 +168,7 @@ _WORDS: dict[type, Callable[[Any], str]] = {
     BatchResult: _root,
     ViewChange: _view_change,
     NewView: _new_view,
+    Send: _send,
     ShortNewView: lambda m: f"short-new-view view={m.view} includes={[v.message.replica for v in m.view_changes]}",
     ViewChangeAck: lambda m: f"view-change-ack view={m.view} {[_short(d) for d in m.digests]}",
     Proposal: lambda m: f"{describe(m.header)} requests={len(m.batch.requests)}",

@@ -10,7 +10,7 @@ import pytest
 
 from bft.scheduling.disk_guard import RESERVE_BYTES
 from bft.state.blocks import StateDamage
-from bft.storage.block_file import BlockFile
+from bft.storage.block_file import COMMIT_BYTES, BlockFile
 from bft.storage.defragmentation import NotDefragmented
 from bft.storage.directory import begin
 from bft.storage.disk_space import RESERVE, DiskFull, DiskSpace
@@ -113,17 +113,19 @@ def test_on_a_full_disk_the_unsaved_blocks_take_no_more_than_two_commits(is_savi
 
 
 def test_a_state_that_does_not_fit_takes_no_space_and_is_saved_when_space_is_free(disk):
+    # More than the reserve holds, but within the memory of two commits, where each block counts three times.
+    large = values(2 * COMMIT_BYTES // 3 // MEGABYTE - 1)
     with closing(opened(disk)) as store:
         save(store, 4, values(4))
         filler = fill(disk, but=3 * MEGABYTE)
         with pytest.raises(DiskFull):
-            save(store, 8, values(25))
-        assert content(store) == (8, values(25))  # from memory
+            save(store, 8, large)
+        assert content(store) == (8, large)  # from memory
         assert DiskSpace(disk).free_bytes + RESERVE_BYTES * (disk / RESERVE).exists() > 2 * MEGABYTE + RESERVE_BYTES
         filler.unlink()
         store.blocks.flush()
     with closing(opened(disk)) as again:
-        assert content(again) == (8, values(25))
+        assert content(again) == (8, large)
 
 
 async def test_deletes_are_saved_on_a_full_disk_and_a_defragmentation_gives_it_space(disk):

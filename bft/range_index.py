@@ -52,7 +52,8 @@ class RangeIndex(Generic[T]):
         """Add an item that is not in the index; `end=None`: to the last key."""
         self._ranges[item] = added = start, _NO_END if end is None else end, next(self._numbers), item
         if not self._blocks:
-            self._blocks, self._firsts = [_Block([])], [added]
+            self._blocks = [_Block([])]
+            self._firsts = [added]
         at = max(0, bisect_right(self._firsts, added) - 1)
         insort(self._blocks[at].ranges, added)
         self._on_changed(at)
@@ -70,7 +71,8 @@ class RangeIndex(Generic[T]):
         last = bisect_right(self._firsts, key, key=_start) - 1
         if last < 0:
             return []
-        reach, block = self._reach or self._measure(), self._blocks[last]
+        reach = self._reach or self._measure()
+        block = self._blocks[last]
         if (not last or reach[last - 1] <= key) and block.reach[bisect_right(block.ranges, key, key=_start) - 1] <= key:
             return []
         return [
@@ -89,10 +91,12 @@ class RangeIndex(Generic[T]):
 
     def _on_changed(self, at: int) -> None:
         """Replace the block, after joining a small block with a neighbour, and dividing a large block."""
-        ranges, stop = self._blocks[at].ranges, at + 1
+        ranges = self._blocks[at].ranges
+        stop = at + 1
         if len(ranges) < _BLOCK_MAX // 4 and len(self._blocks) > 1:
             at = max(0, at - 1)
-            ranges, stop = self._blocks[at].ranges + self._blocks[at + 1].ranges, at + 2
+            ranges = self._blocks[at].ranges + self._blocks[at + 1].ranges
+            stop = at + 2
         half = len(ranges) // 2
         parts = [ranges[:half], ranges[half:]] if len(ranges) > _BLOCK_MAX else [ranges] if ranges else []
         self._blocks[at:stop] = map(_Block, parts)

@@ -149,7 +149,8 @@ async def _running(load: DemoLoad) -> AsyncIterator[None]:
 async def _sequential(store: bft.Client, show: Show) -> None:
     show.step(f"{_SEQUENTIAL_KEYS} writes and reads, one after the other")
     for number in range(_SEQUENTIAL_KEYS):
-        key, value = f"hand/{number:02}".encode(), f"value {number}".encode()
+        key = f"hand/{number:02}".encode()
+        value = f"value {number}".encode()
         await store.put(key, value)
         entry = await store.get(key)
         if entry is None or entry.value != value:
@@ -172,7 +173,8 @@ async def _attack(cluster: DemoCluster, show: Show, found: Findings) -> None:
         if time.monotonic() - began > _VIEW_CHANGE_S:
             raise DemoFailed(f"no view change within {_VIEW_CHANGE_S:g} s")
         await asyncio.sleep(_POLL_S)
-    view, primary = moved[0]["view"], moved[0]["primary"]
+    view = moved[0]["view"]
+    primary = moved[0]["primary"]
     show.step(f"view change: the correct replicas are in view {view}, whose primary is replica {primary}")
     found.check("replica 0 is no longer the primary", primary != EQUIVOCATOR)
 

@@ -119,7 +119,9 @@ def of(
 
 def _replica(used: ResourceUse, number: int, status: Status, status_then: Status, operations: int) -> dict[str, Any]:
     """The figures of a replica or member; None for an unknown figure, as after a crash."""
-    cpu_s, resident_mb, per_operation = used.servers_s[number], used.resident_mb[number], None
+    cpu_s = used.servers_s[number]
+    resident_mb = used.resident_mb[number]
+    per_operation = None
     if status and status_then and status["pid"] == status_then["pid"] and operations:
         grown = {name: _at(status_then, path) - _at(status, path) for name, path in _COUNTERS.items()}
         per_operation = {name: round(count / operations, 4) for name, count in grown.items()}
@@ -137,7 +139,8 @@ def _at(status: Mapping[str, Any], path: Sequence[str]) -> float:
 
 def notes(document: Mapping[str, Any]) -> list[str]:
     """Warnings for the reader of the figures."""
-    figures, found = document["figures"], []
+    figures = document["figures"]
+    found = []
     if (figures["others_cores"] or 0.0) > BUSY_CORES:
         found.append(f"other processes used {figures['others_cores']:g} cores: the figures are too low")
     if max(figures["load_cores"]) > _LOADED:

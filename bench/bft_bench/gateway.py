@@ -106,7 +106,8 @@ async def measure(options: GatewayOptions, step: Step) -> dict[str, Any]:
 def rows(figures: Mapping[str, Mapping[str, float]]) -> Iterator[tuple[str, ...]]:
     """The table under `COLUMNS`."""
     for name, title in ROWS.items():
-        own, other = figures["gateway"][name], figures["etcd"].get(name)
+        own = figures["gateway"][name]
+        other = figures["etcd"].get(name)
         yield (title, rate(own), rate(other), f"{own / other:.2f}") if other else (title, rate(own), "", "")
 
 

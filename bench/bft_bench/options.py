@@ -108,7 +108,8 @@ class BenchOptions:
     @classmethod
     def in_helper(cls, given: dict[str, Any]) -> Self:
         """The reverse of `for_helper`."""
-        network, disk = given["network"] and Profile(**given["network"]), given["disk"] and SlowDisk(**given["disk"])
+        network = given["network"] and Profile(**given["network"])
+        disk = given["disk"] and SlowDisk(**given["disk"])
         return cls(**given | {"faults": (), "network": network, "disk": disk})
 
     def document(self) -> dict[str, Any]:

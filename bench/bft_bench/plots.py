@@ -12,9 +12,14 @@ from matplotlib.ticker import FuncFormatter
 
 from bft_bench.figures import INTERVAL_S, notes
 
-_BLUE, _GREEN, _GREY, _RED, _INK = "#2563eb", "#059669", "#94a3b8", "#dc2626", "#334155"
+_BLUE = "#2563eb"
+_GREEN = "#059669"
+_GREY = "#94a3b8"
+_RED = "#dc2626"
+_INK = "#334155"
 _PAPER: Final = {"facecolor": "white", "edgecolor": "none", "alpha": 0.8, "pad": 1.5}  # behind words on lines
-_PLOTS_INCHES, _LINE_INCHES = 5.6, 0.2
+_PLOTS_INCHES = 5.6
+_LINE_INCHES = 0.2
 _LINE_CHARACTERS: Final = 140
 _GROWTH_PANELS: Final = (  # title, unit, and the label of each figure
     ("A put: CPU time of the busiest thread", "us", {"lone_thread_us": "alone", "loaded_thread_us": "under load"}),
@@ -37,7 +42,8 @@ def png(document: Mapping[str, Any], headline: str) -> bytes:
     heights = (_PLOTS_INCHES, _LINE_INCHES * (len(caption) + 0.5))
     figure = Figure(figsize=(10, sum(heights)), dpi=110, layout="constrained")
     grid = figure.add_gridspec(2, 1, height_ratios=heights)
-    plots, below = figure.add_subfigure(grid[0]), figure.add_subfigure(grid[1])
+    plots = figure.add_subfigure(grid[0])
+    below = figure.add_subfigure(grid[1])
     for number, (text, color) in enumerate(caption):
         below.text(0.01, 1 - (number + 0.5) * _LINE_INCHES / heights[1], text, color=color, fontsize=9, va="center")
     top, bottom = plots.subplots(2, 1, sharex=True)
@@ -120,7 +126,8 @@ def _mark(axes: Axes, figures: Mapping[str, Any], *, words: bool) -> None:
                 if words:
                     _annotate(axes, text, at_s, height=0.93, left=at_s > 0.3 * seconds)
     for change in figures["view_changes"]:
-        begin_s, end_s = change["begin_s"], min(change["end_s"], seconds)
+        begin_s = change["begin_s"]
+        end_s = min(change["end_s"], seconds)
         # A view change of a few milliseconds is still to be seen.
         axes.axvspan(begin_s, max(end_s, begin_s + INTERVAL_S / 4), color=_RED, alpha=0.25, linewidth=0)
         if words:

@@ -52,13 +52,15 @@ def ratio(rounds: Sequence[Round], *, confidence: float = CONFIDENCE) -> Ratio:
     chance = random.Random(_SEED)
     means = sorted(statistics.fmean(chance.choices(logs, k=len(logs))) for _ in range(_RESAMPLES))
     left_out = int(_tail(len(logs), (1 - confidence) / 2) * _RESAMPLES)
-    low, high = means[left_out], means[_RESAMPLES - 1 - left_out]
+    low = means[left_out]
+    high = means[_RESAMPLES - 1 - left_out]
     return Ratio(math.exp(statistics.fmean(logs)), math.exp(low), math.exp(high), statistics.stdev(logs))
 
 
 def _middle(values: Sequence[float]) -> float:
     """The mean of the middle half: nearly as steady as the mean, and hardly moved by outliers."""
-    ordered, left_out = sorted(values), len(values) // 4
+    ordered = sorted(values)
+    left_out = len(values) // 4
     return statistics.fmean(ordered[left_out : len(ordered) - left_out])
 
 

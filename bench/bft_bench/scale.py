@@ -153,7 +153,8 @@ class _Load:
         first = self._now()
         await self._overwrite_for(self._options.duration_s)
         last = self._now()
-        written, used = last.written - first.written, last.used.since(first.used)
+        written = last.written - first.written
+        used = last.used.since(first.used)
         return {
             "overwrites_per_s": written / used.seconds,
             "overwrite_server_us": max(filter(None, used.servers_s)) * 1e6 / written,

@@ -18,7 +18,8 @@ def python(host: Mapping[str, Any]) -> str:
 
 def headline(document: Mapping[str, Any]) -> str:
     """The title of the plot."""
-    options, figures = document["options"], document["figures"]
+    options = document["options"]
+    figures = document["figures"]
     delays = "".join(f", {name} {options[name]}" for name in ("network", "disk") if options[name])
     return (
         f"{options['system']}, concurrency {options['concurrency']:,}{delays}: "
@@ -49,14 +50,16 @@ def summary(document: Mapping[str, Any]) -> str:
         lines.append("            early replies answer a small batch one sync after `prepared`")
     if figures["cpu_us_per_operation"] is not None:
         cores = ", ".join(f"{replica['cores']:.2f}" for replica in figures["replicas"])
-        total, busiest = figures["cpu_us_per_operation"], figures["busiest_cpu_us_per_operation"]
+        total = figures["cpu_us_per_operation"]
+        busiest = figures["busiest_cpu_us_per_operation"]
         lines.append(f"CPU time    {total:,.0f} us/op, the busiest server {busiest:,.0f}; by server {cores} cores")
         lines.append(f"            the busiest thread {figures['thread_cpu_us_per_operation']:,.0f} us/op")
     for fault in figures["faults"]:
         until = "the end" if fault["end_s"] is None else f"{fault['end_s']:.1f} s"
         lines.append(f"fault       {fault['name']}, from {fault['begin_s']:.1f} s to {until}")
     for name, title in (("before_fault", "before"), ("since_fault", "since")):
-        if (speed := figures[name]) and speed["latency_ms"]:
+        speed = figures[name]
+        if speed and speed["latency_ms"]:
             latency = "  ".join(f"{percentile} {speed['latency_ms'][percentile]:,.1f}" for percentile in ("p50", "p99"))
             lines.append(f"  {title:10}{rate(speed['operations_per_s'])} ops/s, {latency} ms")
     for change in figures["view_changes"]:

@@ -193,7 +193,8 @@ def _rows(case: Mapping[str, Any], systems: Sequence[str], ratios: Sequence[str]
 
 
 def _circumstances(document: Mapping[str, Any]) -> Iterator[str]:
-    host, options = document["machine"], document["options"]
+    host = document["machine"]
+    options = document["options"]
     etcd = "" if document["etcd"] is None else f", etcd {document['etcd']}"
     yield (
         f"`bft bench suite` on {document['began'][:10]}: {host['cpu']}, {host['memory_mb'] / 1024:.0f} GiB, "

@@ -82,10 +82,12 @@ async def turn(load: LoadGenerator, system: System, seconds: float) -> dict[str,
 
     A turn of fixed length would hold a wave of answers more or less when latency is a large part of the turn.
     """
-    before, begin_s = ResourceUse.now(system, load.pids), load.soon()
+    before = ResourceUse.now(system, load.pids)
+    begin_s = load.soon()
     work = await load.work(begin_s, begin_s + seconds)
     took_s = max(work.ended_s, default=begin_s + seconds) - begin_s
-    operations, ordered = len(work.ended_s), sorted(work.latency_ms)
+    operations = len(work.ended_s)
+    ordered = sorted(work.latency_ms)
     # After an early reply the replicas still commit and execute.  That work belongs to this turn, not to the next.
     await asyncio.sleep(min(ordered[0] / 1000, _TRAILING_S_MAX) if ordered else 0)
     after = ResourceUse.now(system, load.pids)

@@ -22,7 +22,8 @@ class ResourceUse:
 
     @classmethod
     def now(cls, system: System, load_pids: Sequence[int]) -> Self:
-        pids, proxies = system.pids(), None if system.links is None else system.links.pid
+        pids = system.pids()
+        proxies = None if system.links is None else system.links.pid
         return cls(
             seconds=time.monotonic(),
             busy_s=machine.busy_s() - (machine.cpu_s(proxies) or 0.0),

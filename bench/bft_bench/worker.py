@@ -93,7 +93,8 @@ class Worker:
         return counts | {"keys": self._log.keys, "rows": self._log.rows}
 
     async def _call(self, task: int, session: StoreSession, end_ns: int) -> None:
-        options, chance = self._options, self._random.random
+        options = self._options
+        chance = self._random.random
         while (begin_ns := time.monotonic_ns()) < end_ns:
             key = int(chance() * options.keys)
             operate = self._get if chance() < options.reads else self._put
@@ -118,7 +119,8 @@ class Worker:
     async def _put(self, key: int, task: int, session: StoreSession, begin_ns: int) -> int:
         """Write a new value and return the time of the answer."""
         self._writes += 1
-        name, ended_ns = f"{task}.{self._writes}", None
+        name = f"{task}.{self._writes}"
+        ended_ns = None
         try:
             await session.put(self._name(key), value_of(name, self._options.value_size))
             ended_ns = time.monotonic_ns()

@@ -107,7 +107,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     if as_json:
         print_json(found | {"batches": made.batches, "seconds": round(time.monotonic() - began, 3)})
         return
-    root, later = f", root {made.root.hex()[:16]}" * bool(made.root), f", and {made.batches} later batches"
+    root = f", root {made.root.hex()[:16]}" * bool(made.root)
+    later = f", and {made.batches} later batches"
     click.echo(
         f"{out}: state of {short_id(made.cluster)} at checkpoint {made.seq}{root}{later * bool(made.batches)}, "
         f"{made.size} bytes"
@@ -193,7 +194,8 @@ def _describe(found: "BackedUpState") -> list[str]:
     from bft.ops.descriptions import moment
     from bft.ops.releases import installed_release
 
-    config, later = found.config, found.seq - found.checkpoint
+    config = found.config
+    later = found.seq - found.checkpoint
     certified = f"checkpoint {found.checkpoint}, certified by replicas {', '.join(map(str, found.signers))}"
     lines = [
         f"the state of {short_id(config.cluster)} after batch {found.seq}, of {moment(found.time_ns)}",
@@ -329,7 +331,9 @@ def restore(
                 "`releases` in the old cluster's directory; to correct a service that has halted, give --override"
             )
         warn_of_retired(found.retired)
-        old, terms, description = found.config, Terms(name=name, threshold=threshold, anyway=anyway), _describe(found)
+        old = found.config
+        terms = Terms(name=name, threshold=threshold, anyway=anyway)
+        description = _describe(found)
         end = edge_in(found.snapshot)
         if cards:
             made = restore_together(found, directory, [Card.load(path) for path in cards], terms, lists)

@@ -69,7 +69,8 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     from bft_crypto.names import prefix_of
 
     with CertificateRegistry.open(directory) as registry:
-        role, name = Role.ADMIN if admin else Role.CLIENT, registry.short_name(name)
+        role = Role.ADMIN if admin else Role.CLIENT
+        name = registry.short_name(name)
         if public_key is not None:
             files = str(registry.certify(name, role, public_key, days=days))
         else:

@@ -81,7 +81,8 @@ def _execute(
 ) -> None:
     if bool(words) + (hexadecimal is not None) + (path is not None) > 1:
         raise click.UsageError(_ONE_OPERATION)
-    operation, is_typed = _given_bytes(hexadecimal, path), False
+    operation = _given_bytes(hexadecimal, path)
+    is_typed = False
 
     async def prepare(client: "Client") -> None:
         nonlocal operation, is_typed, is_query

@@ -179,7 +179,9 @@ def _run_operation(
         check_output_path(receipt)
 
     async def ask() -> tuple[T, BftError | OSError | None]:
-        path, identity, timeout = where["cluster"], where["identity"], where["timeout"]
+        path = where["cluster"]
+        identity = where["identity"]
+        timeout = where["timeout"]
         async with connect(path, identity=identity, timeout=timeout, session=session) as client:
             if prepare is not None:
                 await prepare(client)
@@ -252,7 +254,9 @@ def as_member(where: dict[str, Any], act: "Callable[[Administrator], Awaitable[T
     from bft.ops.governance.approvals import Administrator
 
     async def run() -> T:
-        path, identity, timeout = where["cluster"], where["identity"], where.get("timeout", 30.0)
+        path = where["cluster"]
+        identity = where["identity"]
+        timeout = where.get("timeout", 30.0)
         reason = where.get("reason", "")
         async with Administrator.open(
             path, identity=identity, timeout_s=timeout, report=click.echo, reason=reason

@@ -174,7 +174,8 @@ def import_(
 
     from bft.client import connect
 
-    tls, login = importer.tls_context(cacert, cert, key), None if user is None else _name_and_password(user)
+    tls = importer.tls_context(cacert, cert, key)
+    login = None if user is None else _name_and_password(user)
 
     async def run() -> "Imported":
         async with (

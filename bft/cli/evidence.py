@@ -92,7 +92,8 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
 
 def _what(proof: "Evidence") -> str:
-    first, second = type(proof.first.message).__name__, type(proof.second.message).__name__
+    first = type(proof.first.message).__name__
+    second = type(proof.second.message).__name__
     return f"two conflicting {first}s" if first == second else f"a {second} that hides its {first}"
 
 

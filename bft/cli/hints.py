@@ -44,7 +44,8 @@ class Hints:
 
     def _command(self, words: list[str]) -> tuple[click.Command, list[str]]:
         """The command that the first words name, and the words of that name."""
-        command, context = self.root, click.Context(self.root)
+        command = self.root
+        context = click.Context(self.root)
         name: list[str] = []
         for word in words:
             if not isinstance(command, click.Group) or (below := command.get_command(context, word)) is None:

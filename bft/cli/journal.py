@@ -305,7 +305,8 @@ def verify(
 
 
 def _document(verdict: "VerifiedArchive") -> dict[str, object]:
-    coverage, signed = verdict.coverage, verdict.coverage.checkpoint
+    coverage = verdict.coverage
+    signed = verdict.coverage.checkpoint
     return {
         "size": signed.size,
         "root": signed.root.hex(),

@@ -235,7 +235,8 @@ def range_(
     stem = None if prefix is None else as_bytes(prefix)
 
     async def ask(client: "KeyValueClient") -> "RangeResult":
-        most, at = 0 if count else limit, revision or 0
+        most = 0 if count else limit
+        at = revision or 0
         return await client.range(
             as_bytes(start), last, prefix=stem, limit=most, revision=at, count=count, keys_only=keys_only
         )
@@ -546,7 +547,8 @@ def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None,
         task.cancel()
 
     async def hold() -> int:
-        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        loop = asyncio.get_running_loop()
+        task = asyncio.current_task()
         if task is not None:
             for ending in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):  # COMMAND gets time, and the lock is freed
                 loop.add_signal_handler(ending, end, task, ending)

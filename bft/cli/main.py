@@ -136,7 +136,8 @@ def _showing_client_log() -> Iterator[None]:
         def emit(self, record: logging.LogRecord) -> None:
             click.echo(plain(record.getMessage()), err=True)
 
-    log, notices = logging.getLogger("bft.client"), Notices()
+    log = logging.getLogger("bft.client")
+    notices = Notices()
     log.setLevel(logging.INFO)
     log.propagate = False  # a gateway gives the root logger a handler, which would print each line again
     log.addHandler(notices)

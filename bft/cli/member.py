@@ -76,7 +76,8 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
         raise click.UsageError("the keys of --keep stay protected as they are: `bft member passphrase` changes that")
     card, path = create_member(directory, MemberPlan(name=name, protection=key_protection(passphrase, token), **plan))
     click.echo(f"send {path} to the other members; it holds no secret")
-    if (revocations := path.with_suffix(REVOCATIONS_SUFFIX)).exists():
+    revocations = path.with_suffix(REVOCATIONS_SUFFIX)
+    if revocations.exists():
         click.echo(f"send {revocations} with it: `bft restore` needs the list of the certificates that you revoked")
     click.echo(f"the card's fingerprint: {card.fingerprint}")
 

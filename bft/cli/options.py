@@ -90,7 +90,8 @@ class _Directory(click.Argument):
 
 
 def _named(ctx: click.Context, _parameter: click.Parameter, directory: Path | None) -> Path:
-    if (option := ctx.meta.get(_OPTION)) is not None:
+    option = ctx.meta.get(_OPTION)
+    if option is not None:
         if directory not in (None, option):
             raise click.UsageError(f"both {directory} and --cluster {option} name a cluster: give one of them")
         directory = option
@@ -153,7 +154,8 @@ class AfterDirectory(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         given = self.make_parser(ctx).parse_args(list(args))[0]
-        first, option = given.get("directory"), given.get(_OPTION)
+        first = given.get("directory")
+        option = given.get(_OPTION)
         is_cluster = isinstance(first, str) and Path(first, _CLUSTER_FILE).exists()
         default = option if isinstance(option, str) else os.environ.get(CLUSTER_VARIABLE)
         if default and not is_cluster:
@@ -172,7 +174,9 @@ class OperandCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [parameter for parameter in self.params if isinstance(parameter, click.Option)]
         with_value = {name for option in options if not option.is_flag for name in option.opts}
-        left, flags, words = list(args), [], []
+        left = list(args)
+        flags = []
+        words = []
         while left:
             word = left.pop(0)
             if word == "--":

@@ -126,7 +126,8 @@ def show_members(config: "ClusterConfig") -> None:
         for member in config.members
     ]
     print_table(("member", "administrator's key", "CA's key", "replicas"), rows)
-    n, members = len(config.replicas), len(config.members)
+    n = len(config.replicas)
+    members = len(config.members)
     click.echo(
         f"cluster {short_id(config.cluster)}, epoch {config.epoch}: {(n - 1) // 3} of {n} replicas may be faulty, and "
         f"{config.threshold} of {members} members decide"

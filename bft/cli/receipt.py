@@ -235,7 +235,8 @@ def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
 
     result = verified.result
     said = _shown(result.value) if isinstance(result, Ok) else f"error {result.code}: {_plain(result.message)}"
-    if (call := readable_call(verified.operation)) is not None:
+    call = readable_call(verified.operation)
+    if call is not None:
         return _cut(call), _cut(_ascii_json(result.value)) if isinstance(result, Ok) else said
     return _operation_text(verified.operation) if service == KEY_VALUE else _shown(verified.operation), said
 
@@ -280,7 +281,8 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
     from bft.config import short_id
     from bft.kv import decode_entry, stored_key
 
-    key, value = proven.key, proven.value
+    key = proven.key
+    value = proven.value
     if service == KEY_VALUE and key.startswith(prefix := stored_key(b"")):
         key = key[len(prefix) :]
         try:

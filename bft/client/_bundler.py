@@ -122,7 +122,8 @@ class Bundler:
         """Remove and yield the calls that are past the deadline. No such call was sent."""
         if now < self.earliest_deadline:
             return
-        calls, self._queue = self._queue, deque()
+        calls = self._queue
+        self._queue = deque()
         self.earliest_deadline = math.inf
         for call in calls:
             if call.waiter.done():

@@ -199,7 +199,8 @@ class Client(KeyValueClient):
 
         Waits and raises as `receipts` does.  The code is `permission_denied` also if no event has that offset.
         """
-        patience, name = self._patience(timeout, fresh=fresh), self._identity.subject.name
+        patience = self._patience(timeout, fresh=fresh)
+        name = self._identity.subject.name
         return await self._connection.receipts.of_event(_natural(offset), _topic(topic_prefix), name, patience)
 
     def _patience(self, timeout: float | timedelta | None, *, fresh: bool) -> Patience:
@@ -320,7 +321,8 @@ class Client(KeyValueClient):
         >>> kv.decode_entry(stored.proven.value).value, len(stored.proven.signers) >= 3
         (b'hello', True)
         """
-        key, max_age = as_bytes(key), None if max_age is None else as_seconds(max_age)
+        key = as_bytes(key)
+        max_age = None if max_age is None else as_seconds(max_age)
         _, deadline = self._checked(key, timeout)
         await self._inflight.acquire(deadline)
         try:
@@ -455,7 +457,8 @@ class Client(KeyValueClient):
         signed two histories, RolledBack, ClientClosed; without ``follow`` also NoQuorum.
         """
         self._own_loop()
-        connection, first = self._connection, None if since is None else _position(since)
+        connection = self._connection
+        first = None if since is None else _position(since)
         async with (
             aclosing(JournalReader(connection.epochs, PresentReplicas(lambda: connection.identity))) as reader,
             aclosing(journal_batches(reader, first, follow=follow, check=connection.check_open)) as batches,
@@ -524,7 +527,8 @@ class Client(KeyValueClient):
         >>> status.view, status.primary, len(status.replicas)
         (0, 0, 4)
         """
-        dispatcher, reads = self._connection.dispatcher, self._connection.fast_reads
+        dispatcher = self._connection.dispatcher
+        reads = self._connection.fast_reads
         return ClientStatus(
             cluster=self._cluster.cluster,
             client=self._identity.subject.name,
@@ -588,6 +592,7 @@ def _position(since: int) -> int:
 
 
 def _positive(timeout: float | timedelta) -> float:
-    if not (seconds := as_seconds(timeout)) > 0:
+    seconds = as_seconds(timeout)
+    if not seconds > 0:
         raise ValueError("timeout is a positive number of seconds")
     return seconds

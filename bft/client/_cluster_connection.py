@@ -102,7 +102,8 @@ class ClusterConnection:
         opened: asyncio.Future[Result] = loop.create_future()
         self.dispatcher.when_registered(opened)
         if not session:
-            self._when_connected, self.dispatcher.is_lazy = opened, True
+            self._when_connected = opened
+            self.dispatcher.is_lazy = True
         self._dial()
         self._poll_timer = loop.call_later(POLL_S, self._poll)
         try:
@@ -194,7 +195,8 @@ class ClusterConnection:
 
     def check_open(self) -> None:
         """Raise the reason if the connections have ended, because no answer would come."""
-        if (failure := self.dispatcher.failure) is not None:
+        failure = self.dispatcher.failure
+        if failure is not None:
             raise failure
         if self._running is None or self._running.done():
             raise _closed(False)
@@ -322,7 +324,8 @@ class ClusterConnection:
         running = self._running
         if epochs.current.epoch <= self._cluster.epoch or running is None or running.done() or running.cancelling():
             return
-        self._epochs, self._cluster = epochs, epochs.current
+        self._epochs = epochs
+        self._cluster = epochs.current
         cluster = self._cluster
         self._limits = Limits.of(cluster.parameters)
         self._authenticator = Authenticator(cluster.domain, cluster.replica_keys, self._limits)

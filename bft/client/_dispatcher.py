@@ -198,7 +198,8 @@ class Dispatcher:
 
     def enter_epoch(self, epochs: Epochs, signer: Signer) -> None:
         """New replicas took over the sessions: sign the outstanding requests for the new epoch, to be sent later."""
-        self._epochs, self._signer = epochs, signer
+        self._epochs = epochs
+        self._signer = signer
         cluster = epochs.current
         self._quorums = Quorums.of(cluster.parameters.n)
         self._views = ViewTracker(self._quorums, cluster.parameters.begins.view)
@@ -218,7 +219,9 @@ class Dispatcher:
 
     def change_identity(self, client: ClientKey, certificate: bytes, signer: Signer) -> None:
         """Leave the session, and open the next session with another certificate.  Ends a refusal of the client."""
-        self._client, self._certificate, self._signer = client, certificate, signer
+        self._client = client
+        self._certificate = certificate
+        self._signer = signer
         self._leave_session("the client's certificate ended before the result came; the operation may have executed")
         self._registration = self._failure = None
         self._is_draining = self.is_lazy = False  # a session shows whether the replicas accept the certificate
@@ -268,7 +271,8 @@ class Dispatcher:
         is_news = False
         for reply in replies:
             outcome = reply.outcome
-            if (exchange := self._find(outcome.session, outcome.number)) is not None:
+            exchange = self._find(outcome.session, outcome.number)
+            if exchange is not None:
                 is_news |= self._on_reply(sender, reply, exchange, now)
             elif (vouchers := self._vouchers.get((outcome.session, outcome.number))) is not None:
                 vouchers.add(sender, reply)
@@ -401,7 +405,8 @@ class Dispatcher:
         exchange.attempts += 1
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.resend_at)
-        refused_by, exchange.refused_by = exchange.refused_by, {}
+        refused_by = exchange.refused_by
+        exchange.refused_by = {}
         for replica in range(self._quorums.n):
             if exchange.attempts == _TO_ALL or replica in refused_by or not self._connections.is_answering(replica):
                 self._connections.send(replica, exchange.frame)
@@ -419,7 +424,8 @@ class Dispatcher:
         outcome = accepted.outcome
         if outcome.status is ReplyStatus.EXECUTED and exchange.in_place_of is None:
             self._finish(exchange, now)
-            if (vouchers := exchange.vouchers) is not None:
+            vouchers = exchange.vouchers
+            if vouchers is not None:
                 vouchers.begin(self._epochs, exchange.collector.signed[outcome.request_digest], accepted)
                 self._vouchers[outcome.session, outcome.number] = vouchers
             self.last_seq = outcome.seq
@@ -465,7 +471,8 @@ class Dispatcher:
         """
         nothing = replace(exchange.request.message, kind=NO_OP[0], operations=NO_OP[1])
         instead = self._exchanges[exchange.number] = self._exchange(nothing, exchange.calls)
-        instead.in_place_of, instead.withdrawn_for = exchange, reason
+        instead.in_place_of = exchange
+        instead.withdrawn_for = reason
         self._send_first(instead, now)
 
     def _on_withdrawn(self, calls: list[PendingCall], reason: str) -> None:
@@ -485,7 +492,8 @@ class Dispatcher:
         self._register(now)
 
     def _leave_session(self, text: str) -> None:
-        exchanges, self._exchanges = self._exchanges, {}
+        exchanges = self._exchanges
+        self._exchanges = {}
         self._window = None
         for exchange in exchanges.values():
             for call in exchange.calls:
@@ -509,7 +517,8 @@ class Dispatcher:
             self._register(now)  # the session was opened and closed again before the result arrived
 
     def _settle_registered(self, failure: BftError | None) -> None:
-        waiters, self._on_registered = self._on_registered, []
+        waiters = self._on_registered
+        self._on_registered = []
         for waiter in waiters:
             if failure is not None:
                 _fail(waiter, failure)

@@ -47,7 +47,9 @@ class Exchange:
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:
         """Take the same request, signed for another epoch; each new replica gets the request once connected."""
-        self.request, self.frame, self.collector = request, frame, collector
+        self.request = request
+        self.frame = frame
+        self.collector = collector
         self.refused_by = {}
         self.refusal = ""
         self.attempts += 1  # so that the request goes to all replicas

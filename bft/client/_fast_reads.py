@@ -134,7 +134,8 @@ class FastReader:
         if floor is not None and decided:
             self._seen.on_accepted(floor)
             for place, result in decided:
-                if not (agreed := flight.reads[place].agreed).done():
+                agreed = flight.reads[place].agreed
+                if not agreed.done():
                     agreed.set_result(Agreed(result, floor))
                     self.accepted += 1
         self._advance(flight)
@@ -180,7 +181,8 @@ class FastReader:
             reads: list[_Read] = []
             size = 0
             while waiting and len(reads) < QUERY_OPERATIONS and size + len(waiting[0].operation) <= QUERY_BYTES:
-                if not (read := waiting.popleft()).agreed.done():
+                read = waiting.popleft()
+                if not read.agreed.done():
                     reads.append(read)
                     size += len(read.operation)
             if reads:
@@ -198,14 +200,16 @@ class FastReader:
 
     def _ask(self, flight: _Flight) -> None:
         """Send the undecided reads to all replicas."""
-        loop, n = asyncio.get_running_loop(), self._quorums.n
+        loop = asyncio.get_running_loop()
+        n = self._quorums.n
         in_turn = [(self._designated + step) % n for step in range(n)]
         asked = [replica for replica in in_turn if self._connections.may_answer(replica)]
         if len(asked) < self._quorums.quorum:
             self._give_up(self._end(flight))
             return
         self._designated = designated = asked[0]
-        nonce, places = next(self._nonces), tuple(flight.collector.undecided)
+        nonce = next(self._nonces)
+        places = tuple(flight.collector.undecided)
         operations = tuple([flight.reads[place].operation for place in places])
         both = {in_full: encode_frame(Query(nonce, operations, in_full)) for in_full in (False, True)}
         frames = {
@@ -226,7 +230,8 @@ class FastReader:
 
         Only a large result is waited for, as long again as the quorum took, because it takes longer than a digest.
         """
-        attempt, quorum = self._attempts[flight.nonces[-1]], self._quorums.quorum
+        attempt = self._attempts[flight.nonces[-1]]
+        quorum = self._quorums.quorum
         if not flight.collector.undecided or len(attempt.answered) + len(attempt.frames) < quorum:
             self._give_up(self._end(flight))
         elif len(attempt.answered) < quorum:

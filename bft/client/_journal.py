@@ -131,7 +131,9 @@ class JournalReader:
         self._surveyed_at = now
         self._turn_s = max(_TURN_S, self._turn_s * remembered)
         for replica in self._replicas:
-            replica.signed, replica.has_answered, replica.failure = None, False, None
+            replica.signed = None
+            replica.has_answered = False
+            replica.failure = None
             replica.spent_s *= remembered
         asking = [asyncio.create_task(self._ask_for_note(replica)) for replica in self._replicas]
         await wait_for_answers(asking, lambda: self.answered >= self._quorums.quorum)
@@ -253,7 +255,8 @@ class JournalReader:
         return run if run.after == end else None
 
     async def _head_from(self, replica: _Replica, seq: Seq, roots: list[ProvenRoot]) -> ProvenHead | None:
-        interval, failure = self.epochs.current.parameters.checkpoint_interval, None
+        interval = self.epochs.current.parameters.checkpoint_interval
+        failure = None
         for root in {(each.size, each.root): each for each in roots if each.size >= seq}.values():
             try:
                 encoded, proof = await self._timed(replica, replica.source.head(seq, root.size))
@@ -367,7 +370,8 @@ async def journal_batches(
                         if number >= seq:
                             validate_entry(entry, number, reader.epochs)
                             yield verify_batch(entry, record, reader.epochs)
-                            since, is_second_try = number + 1, False
+                            since = number + 1
+                            is_second_try = False
             except NotServed:  # the head's sender has lost its turn, and the others may have a later segment
                 continue
             reached = found.proof

@@ -78,7 +78,8 @@ class _Search:
     @property
     def refusal(self) -> Unproven | None:
         """A refusal that waiting does not end: a quorum has refused, and a correct replica for this reason."""
-        quorums, denials = self.quorums, self.count(Unproven.DENIED)
+        quorums = self.quorums
+        denials = self.count(Unproven.DENIED)
         if denials + self.count(Unproven.NOT_KEPT) >= quorums.quorum:
             return Unproven.DENIED if denials >= quorums.weak else Unproven.NOT_KEPT
         return Unproven.NOT_HAPPENED if self.count(Unproven.NOT_HAPPENED) >= quorums.quorum else None
@@ -107,13 +108,15 @@ class JournalReceipts:
 
         def take(encoded: bytes, epochs: Epochs) -> bytes:
             receipt = replace(Receipt.decode(encoded), provenance=epochs.provenance(epochs.current.epoch), position=0)
-            verified, digest = receipt.verify(epochs), sha256(receipt.request + receipt.signature)
+            verified = receipt.verify(epochs)
+            digest = sha256(receipt.request + receipt.signature)
             if (verified.seq, verified.name) != (seq, name) or digest in found:
                 raise VerificationFailed("proves another request")
             found[digest] = receipt, verified
             return digest
 
-        what, nothing = f"batch {seq}", f"batch {seq} has no call or ordered query of {name}"
+        what = f"batch {seq}"
+        nothing = f"batch {seq} has no call or ordered query of {name}"
         while True:
             got = await self._get(AskReceipt(next(self._nonces), seq, b"".join(found)), take, what, patience)
             if isinstance(got, Unproven):
@@ -148,17 +151,21 @@ class JournalReceipts:
         self, question: AskReceipt | AskEventReceipt, take: Callable[[bytes, Epochs], T], what: str, patience: Patience
     ) -> T | Unproven:
         """What `take` makes of the first good receipt, or the refusal.  Raises NotSignedYet or NoQuorum."""
-        search, before, has_waited = _Search(self._cluster.epochs), None, False
+        search = _Search(self._cluster.epochs)
+        before = None
+        has_waited = False
         try:
             while asyncio.get_running_loop().time() < patience.deadline:
                 self._cluster.check_open()
                 if search.epochs is not self._cluster.epochs:
                     search = _Search(self._cluster.epochs)
                 self._searches[question.nonce] = search
-                if (taken := await self._ask_all(search, question, take, patience.deadline)) is not None:
+                taken = await self._ask_all(search, question, take, patience.deadline)
+                if taken is not None:
                     return taken
                 # The only replica that keeps a journal may see the checkpoint a moment after the others.
-                if (refusal := search.refusal) and (refusal is before or not search.count(Unproven.NOT_SIGNED)):
+                refusal = search.refusal
+                if refusal and (refusal is before or not search.count(Unproven.NOT_SIGNED)):
                     return refusal
                 before = refusal
                 if search.is_unsigned and not has_waited:
@@ -188,7 +195,9 @@ class JournalReceipts:
         deadline: float,
     ) -> T | None:
         """One pass over the replicas.  A late answer counts too, so a large receipt may take its time."""
-        now, n, first = asyncio.get_running_loop().time, search.quorums.n, next(self._turns)
+        now = asyncio.get_running_loop().time
+        n = search.quorums.n
+        first = next(self._turns)
         for replica in [(first + step) % n for step in range(n)]:
             is_due = replica not in search.answers and now() >= search.asked.get(replica, -_REPEAT_S) + _REPEAT_S
             if is_due and self._cluster.is_up(replica):

@@ -64,7 +64,8 @@ class Lease:
         """Revoke the lease and delete the attached keys. If the cluster does not answer in time, both expire."""
         if self._keeping is not None:
             self._keeping.cancel()
-        left, self._until = self.remaining, 0.0
+        left = self.remaining
+        self._until = 0.0
         if left:
             self._trouble = "was given up"
             with suppress(BftError):
@@ -77,17 +78,21 @@ class Lease:
         while left := self.remaining:
             await asyncio.sleep(min(pause_s, left))
             sent = _now()
-            if not (left := self.remaining):
+            left = self.remaining
+            if not left:
                 return
             try:
                 await self._client.call(operation, timeout=left)
             except BftError as error:
                 if isinstance(error, ApplicationError) and error.code != DISK_FULL:
-                    self._until, self._trouble = 0.0, f"cannot be renewed: {error}"
+                    self._until = 0.0
+                    self._trouble = f"cannot be renewed: {error}"
                 else:
-                    pause_s, self._trouble = RETRY_S, f"{_TOO_LATE}: {error}"
+                    pause_s = RETRY_S
+                    self._trouble = f"{_TOO_LATE}: {error}"
             else:
-                pause_s, self._trouble = self.ttl / RENEWALS, _TOO_LATE
+                pause_s = self.ttl / RENEWALS
+                self._trouble = _TOO_LATE
                 if self.remaining:
                     self._until = self._lasts_until(sent)
 

@@ -87,7 +87,8 @@ async def holder(client: KeyValueClient, name: bytes) -> Entry | None:
 async def _waiting(client: KeyValueClient, name: bytes) -> tuple[dict[bytes, Entry], int]:
     """The entries of the holder and all waiters, and a revision after which changes may be missing."""
     page = await client.range(prefix=name + b"/")
-    found, revision = dict(page.items), page.revision
+    found = dict(page.items)
+    revision = page.revision
     while page.next is not None:
         page = await client.range(page.next, prefix=name + b"/")
         found |= dict(page.items)

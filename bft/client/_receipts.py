@@ -66,10 +66,12 @@ class Prover(KeyValueClient):
         try:
             result = await action
         except ApplicationError as refusal:
-            if (receipt := await self._vouchers.receipt()) is None:
+            receipt = await self._vouchers.receipt()
+            if receipt is None:
                 raise
             raise ProvenRefusal(refusal.code, refusal.message, receipt) from None
-        if (receipt := await self._vouchers.receipt()) is None:
+        receipt = await self._vouchers.receipt()
+        if receipt is None:
             raise NoReceipt("the operation was executed, but cannot be proven: too few replies are well signed", result)
         return WithReceipt(result, receipt)
 
@@ -89,7 +91,8 @@ def _proving(
     plain = signature(method)
     returned = cast("Any", WithReceipt)[plain.return_annotation]
     cast("Any", prove).__signature__ = plain.replace(return_annotation=returned)
-    prove.__name__, prove.__doc__ = method.__name__, f"As `bft.Client.{method.__name__}`, with a receipt."
+    prove.__name__ = method.__name__
+    prove.__doc__ = f"As `bft.Client.{method.__name__}`, with a receipt."
     return prove
 
 

@@ -32,7 +32,8 @@ class Renewal:
 
     def renewed(self, cluster: ClusterConfig, *, is_refused: bool) -> ClientIdentity | None:
         """Look at the files; returns the identity to take, if any.  A refused client has nothing to lose."""
-        before, self._in_files = self._in_files, self._files.latest()
+        before = self._in_files
+        self._in_files = self._files.latest()
         found = self._in_files
         was_refused = found.certificate == self._refused and time.monotonic() < self._refused_at + _REFUSED_S
         if found.certificate == self.identity.certificate or was_refused or found.expiry:
@@ -45,7 +46,8 @@ class Renewal:
 
     def take(self, renewed: ClientIdentity) -> None:
         _log.info("taking the new certificate in %s", renewed.directory)
-        self._fallback, self.identity = self._fallback or self.identity, renewed
+        self._fallback = self._fallback or self.identity
+        self.identity = renewed
 
     def on_session(self) -> None:
         """The replicas have opened a session for `identity`."""
@@ -53,7 +55,8 @@ class Renewal:
 
     def fall_back(self, reason: str) -> bool:
         """The replicas refuse `identity`; returns whether there was an earlier identity to return to."""
-        earlier, self._fallback = self._fallback, None
+        earlier = self._fallback
+        self._fallback = None
         if earlier is not None:
             _log.warning("the new certificate in %s is not taken: %s", earlier.directory, reason)
             self._refused, self._refused_at = self.identity.certificate, time.monotonic()

@@ -118,7 +118,8 @@ class ReplicaConnection:
 
     async def _dial_once(self) -> str:
         """Open a connection and wait until the connection ends; return the reason."""
-        contexts, turn = self._contexts(), self._attempts
+        contexts = self._contexts()
+        turn = self._attempts
         self._attempts += 1
         try:
             connection = await TlsConnection.dial(
@@ -146,15 +147,18 @@ class ReplicaConnection:
 
         After a turn that brought little, reading pauses until every other connection could have had as much time.
         """
-        began, before = time.monotonic(), self._settings.traffic.received
+        began = time.monotonic()
+        before = self._settings.traffic.received
         while connection.is_readable:
-            if (took_s := time.monotonic() - began) > TURN_S:
+            took_s = time.monotonic() - began
+            if took_s > TURN_S:
                 is_flood = self._settings.traffic.received - before < TURN_BYTES
                 pause_s = is_flood * self._settings.limits.n * min(took_s, 10 * TURN_S)
                 asyncio.get_running_loop().call_later(pause_s, self.on_readable, connection)
                 return
             try:
-                if (frames := connection.read()) and not self._is_abandoned:
+                frames = connection.read()
+                if frames and not self._is_abandoned:
                     self._owner.on_frames(self._id, frames)
             except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
                 connection.close(explain(error))

@@ -150,7 +150,8 @@ class StateReader:
             self._aim_at(certificate)
 
     def _aim_at(self, certificate: CheckpointCertificate) -> None:
-        root, before = certificate.root, self._sync
+        root = certificate.root
+        before = self._sync
         self._sync = StateSync(root, self._remnants) if before is None else before.towards(root)
         self._target = certificate
 
@@ -158,10 +159,12 @@ class StateReader:
         """The state; None if the replica did not complete the transfer within a time slice."""
         loop = asyncio.get_running_loop()
         until = loop.time() + _TIME_SLICE_S
-        sync, target = self._sync, self._target
+        sync = self._sync
+        target = self._target
         if sync is None or target is None:
             raise BadResponse("no checkpoint")
-        pace, bytes_max = Pace(), self._config.parameters.transfer_bytes_max
+        pace = Pace()
+        bytes_max = self._config.parameters.transfer_bytes_max
         while names := tuple(sync.missing(self._limits.nodes_max, min(pace.bytes_max, bytes_max))):
             try:
                 if loop.time() > until:

@@ -87,7 +87,8 @@ class WatchStream(Generic[T]):
                     await self._news.wait()
             self._take_progress()
             self._check()
-        changes, self._changes = self._changes, []
+        changes = self._changes
+        self._changes = []
         self._ask_all()
         return changes
 
@@ -122,7 +123,8 @@ class WatchStream(Generic[T]):
         self._take_progress()
         source = self._sources[replica]
         self._reset(source)
-        before, position = len(self._changes), self.position
+        before = len(self._changes)
+        position = self.position
         try:
             self._take(replica, source.since, result)
         except ValueError:
@@ -164,7 +166,8 @@ class WatchStream(Generic[T]):
         """Give up the open question, and let the replica be asked at once."""
         if source.nonce is not None:
             del self._hub.questions[source.nonce]
-        source.nonce, source.is_named = None, False
+        source.nonce = None
+        source.is_named = False
         _end_pause(source)
 
     def _ask_again(self) -> None:
@@ -217,7 +220,8 @@ class WatchStream(Generic[T]):
             self._ask(replica)
 
     def _ask(self, replica: ReplicaId) -> None:
-        source, hub = self._sources[replica], self._hub
+        source = self._sources[replica]
+        hub = self._hub
         is_due = source.nonce is None and source.pause is None
         if not (is_due and self._merger.wants(replica) and hub.connections.is_up(replica)):
             return
@@ -297,12 +301,14 @@ class ClientWatches:
         self.progress[replica] = 0, 0
 
     def on_answer(self, replica: ReplicaId, answer: WatchAnswer) -> None:
-        if (stream := self._asker(replica, answer.nonce)) is not None:
+        stream = self._asker(replica, answer.nonce)
+        if stream is not None:
             stream.on_answer(replica, answer.result)
 
     def on_progress(self, replica: ReplicaId, progress: WatchProgress) -> None:
         for nonce in progress.named:
-            if (stream := self._asker(replica, nonce)) is not None:
+            stream = self._asker(replica, nonce)
+            if stream is not None:
                 stream.on_named(replica)
         keys, events = self.progress[replica]
         self.progress[replica] = max(keys, progress.keys), max(events, progress.events)

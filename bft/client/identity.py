@@ -56,7 +56,8 @@ def load_identity(directory: Path) -> ClientIdentity:
 
     Only the replicas judge the issuer, which may be a CA of an epoch that the client does not know yet.
     """
-    certificate_path, key_path = directory / CERTIFICATE_FILE, directory / KEY_FILE
+    certificate_path = directory / CERTIFICATE_FILE
+    key_path = directory / KEY_FILE
     try:
         certificate = Certificate.from_pem(certificate_path.read_bytes())
         require_valid(certificate, at_time_ns=time.time_ns())

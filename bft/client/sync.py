@@ -142,7 +142,8 @@ class SyncClient:
         with self._submitting:
             if self._loop is None:
                 return
-            loop, self._loop = self._loop, None
+            loop = self._loop
+            self._loop = None
             shut = asyncio.run_coroutine_threadsafe(self._shut_down(), loop)
         shut.add_done_callback(lambda _: loop.call_soon_threadsafe(loop.stop))
         if self._thread is not None and self._thread is not threading.current_thread():

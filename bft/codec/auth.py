@@ -102,7 +102,8 @@ class RecentKeys:
 
     def add(self, key: bytes) -> None:
         if len(self._young) >= self._generation:
-            self._old, self._young = self._young, set()
+            self._old = self._young
+            self._young = set()
         self._young.add(key)
 
     def knows(self, key: bytes) -> bool:
@@ -314,7 +315,8 @@ class Authenticator:
 
         Checked before any signature, because a faulty replica signs statements faster than the receiver verifies.
         """
-        quorums, parameters = self._quorums, self.limits.parameters
+        quorums = self._quorums
+        parameters = self.limits.parameters
         match message:
             case Proposal(header, batch):
                 if header.message.replica != sender:

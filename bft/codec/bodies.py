@@ -257,7 +257,9 @@ def _state_chunk(d: Decoder, body: bytes) -> StateChunk:
 
 @cache
 def _reply_stable_shape(n: int, window: int) -> Shape:
-    stable, votes, changes = array(SIGNED, 0, n), array(record(NATURAL, SIGNED), 0, 4 * window), array(SIGNED, 0, 1)
+    stable = array(SIGNED, 0, n)
+    votes = array(record(NATURAL, SIGNED), 0, 4 * window)
+    changes = array(SIGNED, 0, 1)
     return Shape("reply-stable", nonce=NATURAL, view=NATURAL, stable=stable, votes=votes, view_changes=changes)
 
 
@@ -283,7 +285,8 @@ def _vote(d: Decoder, number: int, raw: Signed) -> Authenticated[Any]:
 
 @cache
 def _replies_shape(requests_max: int, operations_max: int) -> Shape:
-    results, path = array(bytes, 0, operations_max), sized(bytes, 0, PATH_BYTES_MAX)
+    results = array(bytes, 0, operations_max)
+    path = sized(bytes, 0, PATH_BYTES_MAX)
     # Session, number, the request's digest, seq, status, results, time, index, path.
     answer = record(NATURAL, NATURAL, DIGEST, NATURAL, ReplyStatus, results, NATURAL, NATURAL, path)
     return Shape(

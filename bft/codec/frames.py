@@ -80,7 +80,8 @@ def _batch_fields(batch: Batch) -> tuple[Any, ...]:
 
 
 def _evidence_fields(m: Evidence) -> tuple[Any, ...]:
-    first, second = m.first, m.second
+    first = m.first
+    second = m.second
     return (
         int(message_type(first.message)),
         signed_fields(first),

@@ -61,7 +61,8 @@ class FrameSplitter:
     def _split(self, stream: bytes | memoryview, most: int) -> tuple[list[tuple[int, bytes]], int]:
         """The complete frames at the start of `stream` and the bytes consumed; sets `_wanted` for the remainder."""
         frames: list[tuple[int, bytes]] = []
-        position, size = 0, len(stream)
+        position = 0
+        size = len(stream)
         self._wanted = _LENGTH_BYTES
         while size >= position + _HEAD_BYTES:
             if len(frames) == most:

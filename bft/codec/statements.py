@@ -72,7 +72,8 @@ def _view_change_shape(n: int, window: int) -> Shape:
 
 @cache
 def _new_view_shape(n: int, window: int) -> Shape:
-    changes, headers = array(SIGNED, 0, n), array(SIGNED, 0, window)
+    changes = array(SIGNED, 0, n)
+    headers = array(SIGNED, 0, window)
     return Shape("new-view", view=NATURAL, view_changes=changes, pre_prepares=headers, replica=NATURAL)
 
 

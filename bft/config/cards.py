@@ -116,7 +116,8 @@ class Card:
 
         An approved card stays in every later receipt, and its addresses reach every client.
         """
-        body, signature = encoded[:-SIGNATURE_SIZE], encoded[-SIGNATURE_SIZE:]
+        body = encoded[:-SIGNATURE_SIZE]
+        signature = encoded[-SIGNATURE_SIZE:]
         if len(encoded) > CARD_BYTES_MAX:
             raise ValueError(RefusalKind.CARD_TOO_LARGE.error(bytes_max=CARD_BYTES_MAX))
         try:
@@ -178,6 +179,7 @@ def member_document(member: Member) -> dict[str, Any]:
 def _address(text: str) -> Address:
     """An address that can be dialled.  The refusal does not quote the text, which may be anything."""
     with suppress(ValueError):
-        if (address := Address.parse(text)).port:
+        address = Address.parse(text)
+        if address.port:
             return address
     raise ValueError(RefusalKind.CARD_ADDRESS.error())

@@ -134,7 +134,8 @@ class ClusterConfig:
 
     def replica_of(self, certificate: Certificate) -> int | None:
         """The id of the replica that a verified certificate stands for; None unless the members approved the key."""
-        subject, number = certificate.subject_identity, self.number_of(certificate.public_key.raw)
+        subject = certificate.subject_identity
+        number = self.number_of(certificate.public_key.raw)
         is_own = number is not None and subject.role is Role.REPLICA and self.replicas[number].member == subject.member
         return number if is_own else None
 

@@ -174,7 +174,8 @@ class LoadedService:
 
     def close(self) -> None:
         """Remove the private copy, and give the package's name back to what this process had imported before."""
-        finder, self._finder = self._finder, None
+        finder = self._finder
+        self._finder = None
         if finder is not None:
             sys.meta_path.remove(finder)
             _take_modules(finder.name)

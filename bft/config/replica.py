@@ -139,7 +139,8 @@ class ReplicaConfig:
         entry = cluster.replicas[replica_id] if replica_id < len(cluster.replicas) and not joins else None
         if entry is None and not joins:
             raise table.fail("id", f"is {replica_id}, but the cluster has replicas 0 to {len(cluster.replicas) - 1}")
-        if (timeout_min_ms := table.integer("timeout_min_ms", 0)) > _TIMEOUT_MAX_MS:
+        timeout_min_ms = table.integer("timeout_min_ms", 0)
+        if timeout_min_ms > _TIMEOUT_MAX_MS:
             raise table.fail("timeout_min_ms", f"must be at most {_TIMEOUT_MAX_MS}, which is an hour")
         return cls(
             id=replica_id,

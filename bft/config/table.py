@@ -40,7 +40,8 @@ def parse_toml(content: bytes, path: Path) -> dict[str, Any]:
         values = tomllib.loads(content.decode())
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ConfigurationError(f"{path}: not valid TOML: {' '.join(str(error).split())}") from error
-    if (found := Table(values, str(path), values).integer("format", FORMAT_VERSION, least=1)) != FORMAT_VERSION:
+    found = Table(values, str(path), values).integer("format", FORMAT_VERSION, least=1)
+    if found != FORMAT_VERSION:
         raise ConfigurationError(str(OtherFormat(path, found, FORMAT_VERSION)))
     return {key: value for key, value in values.items() if key != "format"}
 
@@ -101,7 +102,8 @@ class Table:
     def size(self, key: str, default: str | None = None) -> int:
         """A number of bytes, from a text with a unit."""
         value = self._get(key, default)
-        if (match := _SIZE.fullmatch(value) if isinstance(value, str) else None) is None:
+        match = _SIZE.fullmatch(value) if isinstance(value, str) else None
+        if match is None:
             raise self.fail(key, f'must be a whole number and one of {", ".join(UNITS)}, as in "100 MiB"')
         return int(match[1]) * UNITS[match[2]]
 

@@ -143,7 +143,8 @@ class Checkpoints:
             return None
         by_root: dict[Digest, list[Authenticated[Checkpoint]]] = {}
         for _, votes in sorted(self._votes.items()):
-            if (vote := votes.get(seq)) is not None:
+            vote = votes.get(seq)
+            if vote is not None:
                 by_root.setdefault(vote.message.root, []).append(vote)
         quorum = self._context.quorums.quorum
         for votes_for_root in by_root.values():

@@ -74,7 +74,8 @@ class AgreedClock:
 
         The earlier readings are unknown, and the last one may have been ahead of them by as much as a vote allows.
         """
-        executor, now_ns = self._execution.executor, self._context.now_ns
+        executor = self._execution.executor
+        now_ns = self._context.now_ns
         if executor.wall_ns:  # otherwise the cluster has executed only null requests, which have no time
             self._offset_ns = executor.time_ns - _AHEAD_NS - now_ns
             self._learns_until_ns = now_ns + self._context.parameters.idle_status_interval_ns
@@ -196,7 +197,8 @@ class AgreedClock:
         The replica's own offset follows every batch down.  The expected offset follows only that slowly.  The time
         that earlier primaries took away does not count, and is known only when their batches are executed.
         """
-        now_ns, offset_ns = self._context.now_ns, self._offset_ns
+        now_ns = self._context.now_ns
+        offset_ns = self._offset_ns
         if offset_ns is None or self._execution.last_executed < self._inherited_until:
             return
         if self._expected is not None:

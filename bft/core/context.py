@@ -68,7 +68,8 @@ class ReplicaContext:
 
     def begin(self, now: Instant) -> list[Effect]:
         """Begin to handle an event at time ``now``; returns the list that will collect the event's effects."""
-        self.now_ns, self.wall_ns = now.monotonic_ns, now.wall_ns
+        self.now_ns = now.monotonic_ns
+        self.wall_ns = now.wall_ns
         self.effects = []
         return self.effects
 

@@ -25,7 +25,8 @@ class EarlyMessages:
         if not isinstance(message, Proposal):
             self._votes.setdefault(sender, deque(maxlen=self._parameters.held_messages_max)).append(message)
             return
-        kept, sizes = self._proposals.setdefault(sender, deque()), self._proposal_bytes
+        kept = self._proposals.setdefault(sender, deque())
+        sizes = self._proposal_bytes
         kept.append(message)
         sizes[sender] += footprint.of_batch(message.batch)
         while len(kept) > self._parameters.held_proposals_max or sizes[sender] > self._proposal_bytes_max:

@@ -57,7 +57,9 @@ class EarlyReplies:
 
     def on_executed(self, batch: Batch, executed: BatchOutcomes) -> None:
         """Report a service that gave other results in the dry run of the same batch."""
-        answered, foretold, self._foretold = self._answered, self._foretold, ()
+        answered = self._answered
+        foretold = self._foretold
+        self._foretold = ()
         seq = self._execution.last_executed
         is_same_batch = answered is not None and (answered.seq, answered.digest) == (seq, batch.digest)
         if is_same_batch and executed.outcomes[: len(foretold)] != foretold:

@@ -86,7 +86,8 @@ class EquivocationDetector:
 
     def __init__(self, context: ReplicaContext) -> None:
         self._context = context
-        n, window = context.quorums.n, context.parameters.window
+        n = context.quorums.n
+        window = context.parameters.window
         limits: dict[type, int] = {PrePrepare: 2 * window, Prepare: 2 * window, Commit: 2 * window, Checkpoint: window}
         limits[ViewChange] = VIEW_CHANGES_MAX
         self._seen = {kind: [_StatementCache(limit) for _ in range(n)] for kind, limit in limits.items()}

@@ -27,7 +27,10 @@ class HeldBatch:
     __slots__ = ("_batch", "_ids", "_wal", "accused", "clock_ns", "digest", "footprint", "requests", "seq", "size")
 
     def __init__(self, seq: Seq, batch: Batch, wal: WrittenBatches) -> None:
-        self.seq, self.digest, self.size, self.clock_ns = seq, batch.digest, batch.size, batch.clock_ns
+        self.seq = seq
+        self.digest = batch.digest
+        self.size = batch.size
+        self.clock_ns = batch.clock_ns
         self.requests = len(batch.requests)
         self.accused = [evidence.accused for evidence in batch.evidence]
         self.footprint = footprint.of_batch(batch)

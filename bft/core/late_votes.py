@@ -73,7 +73,8 @@ class LateVotes:
         )
 
     def _has_voted(self, seq: Seq) -> bool:
-        slot, me = self._log.get(seq), self._context.id
+        slot = self._log.get(seq)
+        me = self._context.id
         if slot is None:
             return False
         is_primary = self._context.quorums.primary(self._current.view) == me

@@ -185,7 +185,8 @@ class Ordering:
     def on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
         """A replica's COMMIT."""
         slot = self.log.slot(vote.message.seq)
-        if (seen := slot.commits.get(vote.message.replica)) is not None:
+        seen = slot.commits.get(vote.message.replica)
+        if seen is not None:
             self._reject_second(sender, seen, vote)
         else:
             slot.commits[vote.message.replica] = vote
@@ -294,7 +295,8 @@ class Ordering:
 
     def restore_accepted(self, record: effects.Accepted | effects.AcceptedAgain, batch: HeldBatch) -> None:
         """Restore the replica's votes from before the crash; records come in the order of the WAL."""
-        header, seq = record.header, batch.seq
+        header = record.header
+        seq = batch.seq
         if seq not in self.log:
             return  # covered by a stable checkpoint
         slot = self.log.slot(seq)
@@ -303,7 +305,8 @@ class Ordering:
             return
         if slot.header is None and not self.is_primary:  # fresh, because a NEW-VIEW's headers came earlier
             self._withheld.add(seq)
-        slot.header, slot.batch = header, batch
+        slot.header = header
+        slot.batch = batch
         self.next_seq = max(self.next_seq, seq + 1)
         if record.prepare is not None:
             slot.prepares[self._context.id] = record.prepare
@@ -359,7 +362,8 @@ class Ordering:
 
     def _is_new_evidence(self, batch: Batch, seq: Seq, convictions: Mapping[ReplicaId, Seq]) -> bool:
         """Whether no earlier batch recorded the proofs; a correct primary proposes only new proofs (``unrecorded``)."""
-        quorums, parameters = self._context.quorums, self._context.parameters
+        quorums = self._context.quorums
+        parameters = self._context.parameters
         return len(batch.evidence) <= EVIDENCE_IN_BATCH_MAX and all(
             proves(evidence, quorums, parameters) and convictions.get(evidence.accused, seq) >= seq
             for evidence in batch.evidence
@@ -389,7 +393,8 @@ class Ordering:
         if header is None:
             return
         held = batch if isinstance(batch, HeldBatch) else slot.body(batch.digest)
-        slot.batch, slot.accepted_ns = held, self._context.now_ns
+        slot.batch = held
+        slot.accepted_ns = self._context.now_ns
         prepare = None
         abstains = slot.seq in self._withheld or slot.seq in self.late_votes.in_doubt
         if not (self.is_primary or self._context.recovering or abstains):
@@ -406,7 +411,8 @@ class Ordering:
 
     def _advance(self, slot: Slot) -> None:
         """Fire ``prepared`` and ``committed-local`` when the predicates now hold; each once a view."""
-        header, batch = slot.header, slot.batch
+        header = slot.header
+        batch = slot.batch
         if header is None or batch is None:
             return
         me = self._context.id

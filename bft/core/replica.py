@@ -470,7 +470,8 @@ class Replica:
 
     def _is_current(self, sender: ReplicaId, message: PeerMessage, *, view: View, seq: Seq) -> bool:
         """In the current view and between the watermarks; an early message is kept, a late message rejected."""
-        current, log = self._current, self._ordering.log
+        current = self._current
+        log = self._ordering.log
         if view < current.view or seq <= log.low:
             self._context.reject(sender, message, Rejection.STALE)
             return False
@@ -510,7 +511,8 @@ class Replica:
 
     def _execute(self, committed: CommittedBatch) -> None:
         """Execute a batch, answer the clients, and take a checkpoint when due."""
-        seq, view = committed.batch.seq, committed.commits[0].message.view
+        seq = committed.batch.seq
+        view = committed.commits[0].message.view
         batch, executed = self._execution.execute(committed, with_disk_costs=self.disk.is_low)
         told = (*executed.outcomes, *filter(None, executed.answers.values()))
         self._step_room_bytes -= committed.batch.footprint + sum(map(footprint.of_outcome, told))
@@ -600,7 +602,8 @@ class Replica:
             self._check_stable(voted)
 
     def _truncate_wal(self) -> None:
-        if (seq := self._checkpoints.truncatable()) is not None:
+        seq = self._checkpoints.truncatable()
+        if seq is not None:
             self._context.note(effects.TruncateWal(seq))
 
     # --- the view change (OSDI'99 §4.4)
@@ -608,7 +611,8 @@ class Replica:
     def _leave_view_if_due(self) -> None:
         """Every reason to leave a view stands here; the first that holds counts."""
         view = self.view
-        requested, self._requested_view_change = self._requested_view_change, None
+        requested = self._requested_view_change
+        self._requested_view_change = None
         if self.primary in self._context.guilty and not self._context.recovering:
             self._leave_view(ViewChangeCause.EQUIVOCATION, after=view)
         elif self._ordering.late_votes.in_doubt and self._ordering.is_primary and not self._context.recovering:
@@ -657,7 +661,8 @@ class Replica:
         if self._view_changes.has_quorum:
             self._suspicion.expect_new_view()
         asked = self._view_changes.missing
-        if (new_view := self._view_changes.make_new_view(self._has_body)) is not None:
+        new_view = self._view_changes.make_new_view(self._has_body)
+        if new_view is not None:
             self._retransmission.announce(new_view)
             self._enter_view(new_view)
             return
@@ -709,7 +714,8 @@ class Replica:
         """
         batches = []
         for header in (each.message for each in new_view.pre_prepares):
-            if (certified := self._execution.archive.get(header.seq)) is None:
+            certified = self._execution.archive.get(header.seq)
+            if certified is None:
                 continue
             if certified.batch.digest == header.digest:
                 batches.append(certified.batch)
@@ -783,7 +789,8 @@ class Replica:
             self._equivocation.recall(record)
             replay.apply(record)
         replay.end()
-        self._readable_from, self._passed_in_replay = replay.executed_at_most, replay.passed
+        self._readable_from = replay.executed_at_most
+        self._passed_in_replay = replay.passed
         self._context.guilty.note_recorded(self._executor.convictions)
 
     def last_record(self) -> Record:
@@ -894,7 +901,8 @@ class Replica:
 
     def _repair_if_diverged(self) -> None:
         """Begin a repair if the local state at a certified checkpoint differs from the quorum's state."""
-        if (roots := self._checkpoints.diverged()) is not None:
+        roots = self._checkpoints.diverged()
+        if roots is not None:
             self._begin_repair(roots[0])
 
     def _begin_repair(self, ours: Digest) -> None:
@@ -931,8 +939,10 @@ class Replica:
 
         A timer that runs keeps its deadline.  Safety depends on no timeout, so a replica that lags may use old ones.
         """
-        own, agreed = self._context.parameters, self._executor.parameters
-        request_ns, view_change_ns = agreed.request_timeout_ns, agreed.view_change_timeout_ns
+        own = self._context.parameters
+        agreed = self._executor.parameters
+        request_ns = agreed.request_timeout_ns
+        view_change_ns = agreed.view_change_timeout_ns
         if (request_ns, view_change_ns) != (own.request_timeout_ns, own.view_change_timeout_ns):
             self._context.parameters = replace(
                 own, request_timeout_ns=request_ns, view_change_timeout_ns=view_change_ns
@@ -1013,7 +1023,8 @@ class Replica:
 
     def _on_status_timeout(self) -> None:
         """Broadcast STATUS; retransmit if nothing was executed since the last STATUS, and catch up if behind."""
-        now_ns, parameters = self._context.now_ns, self._context.parameters
+        now_ns = self._context.now_ns
+        parameters = self._context.parameters
         executed = self.last_executed
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
         self._context.broadcast(self._status())
@@ -1025,7 +1036,8 @@ class Replica:
         self._amnesia.ask()
         self._view_changes.reconsider()
         self._retarget()
-        is_stalled, is_lagging = executed == self._executed_at_last_status, self._catch_up.check_lag(executed)
+        is_stalled = executed == self._executed_at_last_status
+        is_lagging = self._catch_up.check_lag(executed)
         if is_stalled:
             self._retransmission.retransmit()
             self._pending.wait_for(() if self._ordering.is_primary else self._early_replies.owed())

@@ -60,7 +60,8 @@ class ViewChanges:
     ) -> None:
         """Send the VIEW-CHANGE for ``view``: from here on the replica signs nothing in any lower view."""
         invariant(view > self._current.view, f"a view change from view {self._current.view} to view {view}")
-        self._current.view, self._current.active = view, False
+        self._current.view = view
+        self._current.active = False
         self.entered = None
         self.acks.clear()
         self._forget_bodies()
@@ -162,7 +163,8 @@ class ViewChanges:
 
         Bodies that are lacking are then in ``missing``.
         """
-        view, quorums = self._current.view, self._context.quorums
+        view = self._current.view
+        quorums = self._context.quorums
         if self._current.active or self._context.recovering or quorums.primary(view) != self._context.id:
             return None
         if not self._undecided:
@@ -206,7 +208,9 @@ class ViewChanges:
         self._undecided = True
 
     def _forget_bodies(self) -> None:
-        self.missing, self.fetched, self._undecided = (), {}, True
+        self.missing = ()
+        self.fetched = {}
+        self._undecided = True
 
     def accepts_new_view(self, sender: ReplicaId, received: Authenticated[NewView]) -> bool:
         """Whether the NEW-VIEW begins a view here; the first NEW-VIEW accepted for a view binds."""
@@ -221,7 +225,8 @@ class ViewChanges:
     def enter(self, entered: Authenticated[NewView]) -> None:
         """Normal operation in the view of a NEW-VIEW found valid."""
         view = entered.message.view
-        self._current.view, self._current.active = view, True
+        self._current.view = view
+        self._current.active = True
         self.own = None
         self.acks.clear()
         self.entered = entered
@@ -234,10 +239,14 @@ class ViewChanges:
         """Replay after a restart: restore the view."""
         if isinstance(record, effects.LeftView):
             vote = record.view_change
-            self._current.view, self._current.active = vote.message.view, False
-            self.own, self.entered = vote, None
+            self._current.view = vote.message.view
+            self._current.active = False
+            self.own = vote
+            self.entered = None
             self._votes[self._context.id] = vote
         else:
-            self._current.view, self._current.active = record.new_view.message.view, True
-            self.own, self.entered = None, record.new_view
+            self._current.view = record.new_view.message.view
+            self._current.active = True
+            self.own = None
+            self.entered = record.new_view
             self._votes.pop(self._context.id, None)

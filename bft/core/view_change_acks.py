@@ -98,7 +98,8 @@ class ViewChangeAcks:
 
     def usable(self, votes: Iterable[Authenticated[ViewChange]]) -> list[Authenticated[ViewChange]]:
         """Those of the VIEW-CHANGEs for the current view with which the primary may begin it now (rules 2 and 3)."""
-        quorums, now_ns = self._context.quorums, self._context.now_ns
+        quorums = self._context.quorums
+        now_ns = self._context.now_ns
         holdings = [self.held_by(peer, self._current.view) for peer in self.acknowledging_peers]
         lacking_max = quorums.n - quorums.quorum
         widely_held = [vote for vote in votes if sum(vote.digest not in held for held in holdings) <= lacking_max]

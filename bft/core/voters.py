@@ -30,7 +30,8 @@ class Voters:
 
     def on_proposal(self, time_ns: int) -> None:
         """The primary has proposed a fresh batch with this wall-clock time."""
-        context, parameters = self._context, self._context.parameters
+        context = self._context
+        parameters = self._context.parameters
         self._refuses_until_ns = 0
         if abs(time_ns - context.wall_ns) > parameters.clock_bound_ns:
             self._refuses_until_ns = context.now_ns + _REFUSAL_INTERVALS * parameters.idle_status_interval_ns

@@ -124,10 +124,14 @@ class EventLog:
 
         `operation` is the place of the operation in its request.
         """
-        context, self._context = self._context, None
+        context = self._context
+        self._context = None
         if not self._pending:
             return 0
-        records, held, self._pending, self._held = self._pending, self._held, [], {}
+        records = self._pending
+        held = self._held
+        self._pending = []
+        self._held = {}
         if context is None or not is_kept:
             return 0
         for offset, (record, topic, data) in enumerate(records, context.offset):
@@ -181,14 +185,16 @@ class EventLog:
             if not asked.topic_prefix:
                 raise RefusalKind.ALL_TOPICS_DENIED.error(name=context.client_name)
             raise RefusalKind.TOPICS_DENIED.error(name=context.client_name, prefix=quoted_key(asked.topic_prefix))
-        floor, lost = int.from_bytes(self._keys.get(_FLOOR) or b""), context.lost_offsets
+        floor = int.from_bytes(self._keys.get(_FLOOR) or b"")
+        lost = context.lost_offsets
         if lost.start < asked.first < lost.stop:  # the subscriber may have handled events that the restore undid
             return Poll(encode_answer(max(floor, lost.stop)))
         since = max(since, asked.since)
         if since < floor:
             return Poll(encode_answer(floor))
         events: list[ServiceEvent] = []
-        size, following = 0, max(since, next_offset)
+        size = 0
+        following = max(since, next_offset)
         for offset, record in self._step(since):
             _, _, topic, data = _read_record(record)
             if topic.startswith(asked.topic_prefix):

@@ -98,10 +98,12 @@ class BatchExecutor:
         events = self.state.take_events(-1)
         surpluses: list[tuple[Tenant, int]] = []
         spent: dict[Tenant | None, int] = {}  # None: all requests without a session
-        budget, operations = self._parameters.batch_cost_max, 0
+        budget = self._parameters.batch_cost_max
+        operations = 0
         queries: list[tuple[Authenticated[Request], Session]] = []
         for position, request in enumerate(batch.requests, seq_position(seq, 0)):
-            session, declared = self._session_of(request.message), cost.declared(request)
+            session = self._session_of(request.message)
+            declared = cost.declared(request)
             tenant = None if session is None else session.tenant
             spent[tenant] = spent.get(tenant, 0) + declared
             if budget <= 0 and spent[tenant] > SMALL:
@@ -224,11 +226,14 @@ class BatchExecutor:
         The dry run ends before the first request that is not a fresh, small request for the service.  No tenant pays
         for the dry run, which costs no more than a few small requests, whatever the batch holds.
         """
-        seq, (time_ns, wall_ns), limits = self.last_executed + 1, self._times_of(batch), self._parameters
+        seq = self.last_executed + 1
+        time_ns, wall_ns = self._times_of(batch)
+        limits = self._parameters
         due_ns = self.due_ns_at(wall_ns - time_ns)
         if not self.may_execute or (due_ns is not None and due_ns <= time_ns):
             return ()
-        dry_run, budget = self.state.operations.scratch(self._now_with(wall_ns)), min(limits.batch_cost_max, SMALL)
+        dry_run = self.state.operations.scratch(self._now_with(wall_ns))
+        budget = min(limits.batch_cost_max, SMALL)
         sessions: dict[SessionId, Session] = {}  # copies
         outcomes: list[Outcome] = []
         for request in batch.requests:
@@ -318,7 +323,8 @@ class BatchExecutor:
     @property
     def parameters(self) -> Parameters:
         """With the timeouts in force; the same object until the settings change."""
-        if (settings := self.state.in_force.settings) is not self._in_force[0]:
+        settings = self.state.in_force.settings
+        if settings is not self._in_force[0]:
             self._in_force = settings, with_timeouts(self._parameters, settings)
         return self._in_force[1]
 
@@ -381,7 +387,8 @@ class BatchExecutor:
 
     def adopt(self, seq: Seq) -> None:
         """The state is now the state of checkpoint ``seq``: continue from there."""
-        self.last_executed, self._logged_bytes = seq, 0
+        self.last_executed = seq
+        self._logged_bytes = 0
         wall = self.state.records.get(SystemRecord.WALL_CLOCK) or b""
         clock = self.state.records.get(SystemRecord.AGREED_CLOCK) or b""
         self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
@@ -410,7 +417,8 @@ class BatchExecutor:
                 at = BatchTime(self.last_executed, self.time_ns, self.wall_ns)
                 self.admin_commands.on_ready(message, at, Spans.of(self.parameters))
             return self._no_op_outcome(request, Disposition.UNKNOWN_SESSION), 0
-        if (disposition := session.judge(message, self._parameters.session_window)) is not Disposition.FRESH:
+        disposition = session.judge(message, self._parameters.session_window)
+        if disposition is not Disposition.FRESH:
             return self._no_op_outcome(request, disposition), 0
         if message.kind not in SERVICE_KINDS:
             return self._apply_admin_command(request, session, position=position), 1
@@ -448,11 +456,13 @@ class BatchExecutor:
         before: _Tally | None,
     ) -> None:
         """Cache the outcome, and note the request's disk cost."""
-        message, held = request.message, session.stored_bytes
+        message = request.message
+        held = session.stored_bytes
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         self._logged_bytes += outcome.result_bytes
         if self._disk_costs is not None and before and not _is_exempt(message, session):
-            size, cached = len(request.payload) + outcome.result_bytes, (held, session.stored_bytes)
+            size = len(request.payload) + outcome.result_bytes
+            cached = (held, session.stored_bytes)
             self._disk_costs.append(
                 (request, _disk_cost(session.tenant, size, before, self.state.operations.tally, cached))
             )
@@ -541,7 +551,8 @@ class BatchExecutor:
     def _outcome(
         self, request: Authenticated[Request], status: ReplyStatus, results: tuple[bytes, ...], name: str = ""
     ) -> Outcome:
-        m, seq = request.message, self.last_executed
+        m = request.message
+        seq = self.last_executed
         return Outcome(m.client, m.session, m.number, request.digest, seq, status, results, name, self.wall_ns)
 
 
@@ -560,5 +571,7 @@ def _is_exempt(request: Request, session: Session | None) -> bool:
 
 
 def _disk_cost(tenant: Tenant, logged_bytes: int, before: _Tally, after: _Tally, cached: tuple[int, int]) -> DiskCost:
-    grown, replaced, credit = after[0] - before[0], after[1] - before[1], after[2] - before[2]
+    grown = after[0] - before[0]
+    replaced = after[1] - before[1]
+    credit = after[2] - before[2]
     return DiskCost(tenant, logged_bytes + max(0, grown + replaced), grown, max(0, credit), *cached)

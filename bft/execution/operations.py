@@ -77,7 +77,8 @@ class Operations:
         Raises nothing that an operation can cause.  MemoryError comes from the host's condition: other replicas may
         have continued, so this replica has to stop in order not to diverge.
         """
-        workspace, keys = self._workspace, self._keys
+        workspace = self._workspace
+        keys = self._keys
         occasion: Occasion = "query" if is_query else "call"
         first = operations[0] if operations else b""
         self._calls.on_activity(Activity(occasion, seq, client_name, number, first, len(operations)))
@@ -106,7 +107,8 @@ class Operations:
             keys.begin()
             workspace.events.begin(context)
             if is_query:
-                result, verdict = self._query_one(context, operation), _UNDO
+                result = self._query_one(context, operation)
+                verdict = _UNDO
             else:
                 result, verdict = self._apply_one(context, operation)
             is_too_much = allowed.postpone_if_too_much(keys.work, result)

@@ -55,7 +55,8 @@ class Reads:
         number: int = 0,
     ) -> tuple[list[bytes], int]:
         """As `query_all`, with the limits and the result of `Operations.apply_all`.  `number` is an ordered query's."""
-        keys, context = self._workspace.keys, self._workspace.read_context(client, client_name)
+        keys = self._workspace.keys
+        context = self._workspace.read_context(client, client_name)
         allowed = RequestBudget(keys.rules.prices, budget, work_max)
         self._calls.on_activity(Activity("query", context.seq, client_name, number, operations[0], len(operations)))
         results: list[bytes] = []
@@ -118,7 +119,8 @@ class Reads:
 
     def poll(self, operation: bytes, since: int = 0, *, client: bytes, client_name: str) -> Poll:
         """Answer a read whose client is willing to wait: see `StoreHooks.poll`."""
-        service, hooks = self._calls.service, self._calls.hooks
+        service = self._calls.service
+        hooks = self._calls.hooks
 
         def ask(context: ReadContext) -> Poll:
             return hooks.poll(context, operation, since) or Poll(service.query(context, operation))
@@ -140,7 +142,8 @@ class Reads:
         return self._poll(ask, client, client_name, topic_prefix) == Poll(encode_ok(b"\1"))
 
     def _poll(self, ask: Callable[[ReadContext], Poll], client: bytes, client_name: str, question: bytes) -> Poll:
-        calls, context = self._calls, self._begin(client, client_name)
+        calls = self._calls
+        context = self._begin(client, client_name)
         calls.on_activity(Activity("query", context.seq, client_name, 0, question, 1))
         poll = calls.guarded(ask, (context,), check=_checked_poll, on_failure=self._failed_poll, is_ordered=False)
         calls.on_activity(None)

@@ -52,7 +52,8 @@ class Session:
 
     def judge(self, request: Request, window_size: int) -> Disposition:
         """Whether the request's number is executed, fresh, or too far ahead."""
-        number, contiguous = request.number, self.contiguous
+        number = request.number
+        contiguous = self.contiguous
         if number <= contiguous or self.window >> (number - contiguous - 1) & 1:
             return Disposition.EXECUTED
         if number > contiguous + window_size and number > self.prefix_given(request) + window_size:
@@ -155,7 +156,8 @@ class Sessions:
         nonce is the client's clock, ``time_ns`` the latest primary's clock.  A client with too many sessions loses the
         least recently used session, because short-lived programs leave sessions behind.
         """
-        nonce, limits = request.number, self._parameters
+        nonce = request.number
+        limits = self._parameters
         if nonce > time_ns + limits.registration_age_max_ns:
             return None  # would outlive all honest registrations
         gone = self._evicted.get(request.client, ())
@@ -230,7 +232,8 @@ class Sessions:
         self._outcome_bytes_of.clear()
         sessions = {suffix: _decode(value) for suffix, value in records.items(SystemRecord.SESSION)}
         for suffix, value in records.items(SystemRecord.CACHED_OUTCOME):
-            session, number = sessions[suffix[:8]], int.from_bytes(suffix[8:])
+            session = sessions[suffix[:8]]
+            number = int.from_bytes(suffix[8:])
             session.add(number, _decode_outcome(session, value))
             session.flushed.add(number)
         for session in sorted(sessions.values(), key=lambda s: s.last_used):
@@ -273,7 +276,8 @@ class Sessions:
         self._dirty[session.id] = session
         self._count(session, -session.outcome_bytes)
         session.forget_all()
-        client, keys = session.client, self._of_tenant[session.tenant]
+        client = session.client
+        keys = self._of_tenant[session.tenant]
         keys[client] -= 1
         if not keys[client]:
             del keys[client]

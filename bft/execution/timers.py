@@ -61,7 +61,8 @@ class ServiceTimers:
         return None if due_ns is None else max(due_ns, self._pause[1])
 
     def _ask_service(self) -> DueTimes:
-        calls, workspace = self._calls, self._workspace
+        calls = self._calls
+        workspace = self._workspace
         workspace.store.begin_query()  # otherwise the answer would depend on queries, which replicas do not share
         calls.on_activity(Activity("timer", workspace.position.seq))
         if workspace.keys.rules.has_calendar:
@@ -86,7 +87,8 @@ class ServiceTimers:
 
     def run_due(self) -> None:
         """Do the work that is due at the time of the batch that begins."""
-        workspace, service = self._workspace, self._calls.service
+        workspace = self._workspace
+        service = self._calls.service
         time_ns = workspace.position.time_ns
         workspace.events.remove_due(time_ns)
         workspace.store.begin_batch()
@@ -108,7 +110,8 @@ class ServiceTimers:
 
     def _without_client(self, method: Callable[[Context], object]) -> object:
         """Call a method for timers as an operation of its own; return its result, or `_FAILED`."""
-        workspace, calls = self._workspace, self._calls
+        workspace = self._workspace
+        calls = self._calls
         context = workspace.context()
         calls.on_activity(Activity("timer", workspace.position.seq))
         workspace.position.offset += 1

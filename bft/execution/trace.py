@@ -66,7 +66,8 @@ class Tracer:
         self.written: Final[list[Write]] = []  # since the last step; the store adds to the list
 
     def end_step(self, request: Authenticated[Request] | None = None, outcome: Outcome | None = None) -> None:
-        checksum, keys = 0, []
+        checksum = 0
+        keys = []
         for key, (value, _) in self.written:
             checksum = crc32(key, checksum)
             checksum = checksum ^ 1 if value is None else crc32(value, checksum)
@@ -81,7 +82,9 @@ class Tracer:
 
     def end_batch(self, seq: Seq, digest: bytes) -> None:
         self.end_step()
-        steps, self._steps, self._room_bytes = tuple(self._steps), [], _LISTED_BYTES_MAX
+        steps = tuple(self._steps)
+        self._steps = []
+        self._room_bytes = _LISTED_BYTES_MAX
         self._on_batch(BatchTrace(seq, digest, True, steps))
 
     def foretell(self, seq: Seq, digest: bytes, answered: Iterable[tuple[Authenticated[Request], Outcome]]) -> None:

@@ -83,7 +83,8 @@ class Served(asyncio.Protocol):
 
     def _compare(self, before: _Look, *, is_warned: bool = False) -> None:
         """End the connection if nothing has happened since the look `before`."""
-        loop, now = asyncio.get_running_loop(), self._look()
+        loop = asyncio.get_running_loop()
+        now = self._look()
         if now.unsent and (now.unsent, now.resumed) == (before.unsent, before.resumed):
             _log.warning("closed a connection of %s, which reads nothing", self._account.name)
             self._transport.abort()

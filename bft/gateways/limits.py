@@ -117,7 +117,8 @@ class Hold:
     def add(self, size: int) -> None:
         """Count more bytes.  Raises Exhausted."""
         if self.is_open and size:
-            account, grown = self.account, self.bytes + size
+            account = self.account
+            grown = self.bytes + size
             account.bytes += size
             if grown > OWN_BYTES and account.exceeds(BYTES_MAX, besides=grown):
                 account.bytes -= size

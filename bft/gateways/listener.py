@@ -50,7 +50,9 @@ class GatewayListener:
         Each client has these `limits`.
         Raises EnvironmentFailure if binding fails, and ConfigurationError if systemd's socket needs TLS.
         """
-        address, credentials, loop = self._address, self._credentials, asyncio.get_running_loop()
+        address = self._address
+        credentials = self._credentials
+        loop = asyncio.get_running_loop()
         options: dict[str, Any] = {"backlog": BACKLOG}
         kept = _activated_socket()
         is_tcp = not address.startswith(_UNIX) if kept is None else kept.family != socket.AF_UNIX
@@ -96,7 +98,8 @@ def activated_address() -> str | None:
     kept = _activated_socket()
     if kept is None:
         return None
-    family, name = kept.family, kept.getsockname()
+    family = kept.family
+    name = kept.getsockname()
     kept.detach()  # the socket stays open for `GatewayListener.listen`
     if family == socket.AF_UNIX:
         return _UNIX + os.fsdecode(name).replace("\0", "@")  # an abstract name, as systemd writes it

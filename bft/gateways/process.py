@@ -30,7 +30,8 @@ class _Rationed(logging.Filter):
         self._lines: dict[object, tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        now, kind = monotonic(), (record.pathname, record.lineno)
+        now = monotonic()
+        kind = (record.pathname, record.lineno)
         began, lines = self._lines.get(kind, (now, 0))
         self._lines[kind] = began, lines = (began, lines + 1) if now < began + 60 else (now, 1)
         if lines == _LINES_MAX:

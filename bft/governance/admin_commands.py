@@ -74,7 +74,8 @@ class AdminCommands:
         return CommandResult(result, self._work)
 
     def _answer(self, request: Request, by: CertifiedClient, at: BatchTime) -> bytes:
-        kind, operation = request.kind, request.operations[0]
+        kind = request.kind
+        operation = request.operations[0]
         if kind in (RequestKind.NO_OP, RequestKind.READY):  # in a session, the latter is no replica's
             return b""
         if kind is RequestKind.REVOKE:
@@ -212,7 +213,8 @@ class AdminCommands:
             self._on_release_statement(statement, at, spans)
         if proposal is None or proposal.roll_call is None or not proposal.is_open(at.clock_ns):
             return
-        if (call := proposal.roll_call.answered(statement, at, spans)) != proposal.roll_call:
+        call = proposal.roll_call.answered(statement, at, spans)
+        if call != proposal.roll_call:
             self._call_roll(proposal, call, at)
 
     def _call_roll(self, proposal: PendingCommand, call: RollCall, at: BatchTime) -> None:

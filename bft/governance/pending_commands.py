@@ -168,12 +168,14 @@ class PendingCommands:
         if own and own[-1].since_ns >= new.since_ns:
             raise RefusalKind.PROPOSAL_OVERTAKEN.error(member=new.proposer)
         closed = [held for held in own if not held.is_open(time_ns)]
-        count, size = len(own) + 1, sum([held.size for held in (*own, new)])
+        count = len(own) + 1
+        size = sum([held.size for held in (*own, new)])
         evicted = 0
         while count > PROPOSALS_PER_MEMBER_MAX or size > PROPOSAL_BYTES_PER_MEMBER_MAX:
             if evicted == len(closed):
                 raise RefusalKind.TOO_MANY_PROPOSALS.error(member=new.proposer, count=len(own) - evicted)
-            count, size = count - 1, size - closed[evicted].size
+            count = count - 1
+            size = size - closed[evicted].size
             evicted += 1
         for held in closed[:evicted]:
             self._remove(held)

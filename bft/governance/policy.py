@@ -214,7 +214,8 @@ def _is_role_name(text: str) -> bool:
 
 def _is_grantee(name: str) -> bool:
     """Whether a CA can certify the name, or the name stands for all clients of a member."""
-    member, short = member_of(name), name.rpartition("/")[2]
+    member = member_of(name)
+    short = name.rpartition("/")[2]
     is_spelt_right = name == prefix_of(member) + short and len(name) <= NAME_LENGTH_MAX
     return is_spelt_right and is_member_name(member) and (short == "*" or is_name(short))
 

@@ -41,9 +41,12 @@ class Revocations:
 
     def load(self) -> None:
         """Load the lists of the present CAs from the replicated state."""
-        lists, self.encoded = {}, {}
+        lists = {}
+        self.encoded = {}
         for authority, record in self._records.items(SystemRecord.REVOCATIONS):
             member, encoded = unpack(record)
-            if (listed := self._member_keys.revoked(encoded, member)) is not None:
-                lists[authority], self.encoded[authority] = listed, encoded
+            listed = self._member_keys.revoked(encoded, member)
+            if listed is not None:
+                lists[authority] = listed
+                self.encoded[authority] = encoded
         self.lists = lists

@@ -56,5 +56,6 @@ class JournalEntry(NamedTuple):
         version, *fields = _FIXED.unpack_from(encoded)
         if version != FORMAT_VERSION:
             raise ValueError(f"an entry of the journal has format {version}, and this bft reads {FORMAT_VERSION}")
-        state, end = encoded[_FIXED.size :][:DIGEST_SIZE], encoded[_FIXED.size + DIGEST_SIZE :]
+        state = encoded[_FIXED.size :][:DIGEST_SIZE]
+        end = encoded[_FIXED.size + DIGEST_SIZE :]
         return cls._make((*fields, state, JournalEnd.decode(end) if end else None))

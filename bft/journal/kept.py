@@ -123,11 +123,13 @@ class KeptJournal:
         """See `JournalTree.on_entry`."""
         if not before.size % self._interval:
             self._stop_writing()  # a repair or a state transfer may have interrupted a segment
-            self._before, self._leaves = before, []
+            self._before = before
+            self._leaves = []
             self._units = before, []
         if not (before.size + 1) % self.hashes.unit and self.bytes_max:
             self._on_unit(before.subtree(before.size + 1 - self.hashes.unit, entry))
-        if (begins := self._before) is not None and self.append(begins.size + 1, record):
+        begins = self._before
+        if begins is not None and self.append(begins.size + 1, record):
             self._leaves.append(entry)
             if len(self._leaves) == self._interval:
                 self._finish(Head(begins, tuple(self._leaves)), before.extended(entry).root)
@@ -182,7 +184,8 @@ class KeptJournal:
 
     def seal_executed(self, end: Edge) -> None:
         """Seal the unproven segments that lead to this certified tree, and give up one that does not."""
-        files, first = self.files, end.size - self._interval + 1
+        files = self.files
+        first = end.size - self._interval + 1
         with suppress(OSError, NotKept):
             while first in files.unproven and files.unproven[first].root == end.root:
                 replaced = files.sizes.get(first, 0)
@@ -221,7 +224,8 @@ class KeptJournal:
 
     def seal(self, head: Head) -> None:
         """Complete the open segment, which has the fetched records of this certified head."""
-        first, replaced = head.first, self.files.sizes.get(head.first, 0)
+        first = head.first
+        replaced = self.files.sizes.get(head.first, 0)
         if self.append(first, head.trailer()):
             with suppress(OSError):
                 self.files.seal(first)
@@ -302,7 +306,8 @@ class KeptJournal:
 
     def is_worth_fetching(self, head: Head) -> bool:
         """Whether the segment would stay.  A tenth of the limit is spare, so that nothing comes and goes in turn."""
-        firsts, sizes = self.files.firsts, self.files.sizes
+        firsts = self.files.firsts
+        sizes = self.files.sizes
         place = bisect_left(firsts, head.first)
         if self._files_max is not None and 10 * (self._file_count - place + 1) > 9 * self._files_max:
             return False
@@ -314,12 +319,14 @@ class KeptJournal:
 
     def newest_gap(self, until: Seq) -> Edge | None:
         """The tree at the end of the newest missing segment that ends at `until` or before, and that can be proven."""
-        sizes, interval = self.files.sizes, self._interval
+        sizes = self.files.sizes
+        interval = self._interval
         if 0 < self.certified.size <= until and self.certified.size - interval + 1 not in sizes:
             return self.certified
         firsts = self.files.firsts
         for place in range(bisect_left(firsts, min(until, self.certified.size) + 2) - 1, -1, -1):
-            if (first := firsts[place]) > 1 and first - interval not in sizes:
+            first = firsts[place]
+            if first > 1 and first - interval not in sizes:
                 with suppress(NotKept):
                     return self.segments.head(first).before
         return None

@@ -53,7 +53,8 @@ class JournalEvent(NamedTuple):
     @classmethod
     def of_leaf(cls, leaf: bytes) -> "JournalEvent":
         """Read any bytes.  Raises ValueError."""
-        head, rest = leaf[: _EVENT.size], leaf[_EVENT.size :]
+        head = leaf[: _EVENT.size]
+        rest = leaf[_EVENT.size :]
         if len(head) < _EVENT.size or (length := _EVENT.unpack(head)[-1]) > len(rest):
             raise ValueError("no leaf of an event")
         return cls._make((*_EVENT.unpack(head)[:-1], rest[:length], rest[length:]))
@@ -123,9 +124,11 @@ class RecordsCheck:
             entry = self._entries[-1]
             piece = rest[: entry.record_bytes - self._hashed]
             self._hash.update(piece)
-            self._hashed, rest = self._hashed + len(piece), rest[len(piece) :]
+            self._hashed = self._hashed + len(piece)
+            rest = rest[len(piece) :]
             if self._hashed == entry.record_bytes:
                 if self._hash.digest() != self._entries.pop().record:
                     return False
-                self._hash, self._hashed = sha256(), 0
+                self._hash = sha256()
+                self._hashed = 0
         return True

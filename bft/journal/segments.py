@@ -118,14 +118,16 @@ class Segments:
 
     def head(self, seq: Seq) -> Head:
         """The head of the segment with this batch."""
-        if (first := self.first_of(seq)) not in self._files.sizes:
+        first = self.first_of(seq)
+        if first not in self._files.sizes:
             raise NotKept
         return self._head(first)
 
     def head_from(self, seq: Seq) -> Head:
         """As `head`, or the next segment that is kept."""
         firsts = self._files.firsts
-        if (place := bisect_left(firsts, self.first_of(seq))) == len(firsts):
+        place = bisect_left(firsts, self.first_of(seq))
+        if place == len(firsts):
             raise NotKept
         return self.head(firsts[place])
 

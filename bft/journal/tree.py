@@ -95,7 +95,8 @@ class JournalTree:
             state if at == seq - 1 else b"",
             self._follows if seq == 1 else None,
         ).encode()
-        before, self.edge = self.edge, self.edge.extended(entry)
+        before = self.edge
+        self.edge = self.edge.extended(entry)
         self._since_ns = self._since_ns or times_ns[1]
         self._has_news = (
             self._has_news or bool(events) or any(each.message.kind not in quiet_kinds for each in batch.requests)
@@ -110,7 +111,9 @@ class JournalTree:
 
     def on_checkpoint(self, seq: Seq, state: Digest, *, clock_ns: int) -> None:
         """The state after `seq` has this root, which the next entry names."""
-        self._checkpoint, self._since_ns, self._has_news = (seq, state), clock_ns, False
+        self._checkpoint = (seq, state)
+        self._since_ns = clock_ns
+        self._has_news = False
 
     def flush(self, records: SystemRecords) -> None:
         if self.edge.size:

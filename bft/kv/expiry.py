@@ -87,7 +87,8 @@ class Expiry:
     def leases(self, first: int) -> Iterator[tuple[int, int]]:
         """Yield each lease that is not over, and its expiry time, from `first` on: the positive numbers first."""
         for place, record in self._store.range(*within(LEASES, _LEASE.pack(first))):
-            if (expires_ns := _PAIR.unpack_from(record)[0]) > self._now_ns:
+            expires_ns = _PAIR.unpack_from(record)[0]
+            if expires_ns > self._now_ns:
                 yield _LEASE.unpack_from(place, len(LEASES))[0], expires_ns
 
     def free_number(self, operation: int) -> int:
@@ -196,7 +197,8 @@ class Expiry:
         self._changed.clear()
 
     def _update(self, tenant: bytes, granted: int, *, has_had_turn: bool) -> None:
-        store, queue = self._store, EXPIRY_QUEUE + tenant + b"\0"
+        store = self._store
+        queue = EXPIRY_QUEUE + tenant + b"\0"
         turn_ns, leases = self._account(tenant)
         first = next(store.range(queue, prefix_end(queue)), None)
         if first is None:

@@ -116,13 +116,15 @@ class History:
         """
         for until, events in self._records_of(start, end, since):
             for event in [each for each in events if start <= each[0] and (end is None or each[0] < end)]:
-                if (position := position_of(event[1])) >= since:
+                position = position_of(event[1])
+                if position >= since:
                     yield position, event
             yield until, None
 
     def _records_of(self, start: bytes, end: bytes | None, since: int) -> Iterator[tuple[int, list[Change]]]:
         """Yield the records that may have keys of the range, each with a position before which no record is left."""
-        store, tail = self._store, self._head.tail
+        store = self._store
+        tail = self._head.tail
         if not tail or since < tail:
             for place, segment in store.range(*within(SEGMENTS, NUMBER.pack(since))):
                 last = position_of(place[len(SEGMENTS) :])
@@ -133,7 +135,8 @@ class History:
         if tail:
             for place, record in store.range(*within(LOG, NUMBER.pack(max(since, tail)))):
                 yield position_of(place[len(LOG) :]), self._events_in(record)
-        if (events := self._unlogged()) and (last := position_of(events[-1][1])) >= since:
+        events = self._unlogged()
+        if events and (last := position_of(events[-1][1])) >= since:
             yield last, events
 
     def _indexed(self, segment: int, fences: list[bytes], start: bytes, end: bytes | None) -> set[int]:

@@ -96,12 +96,14 @@ _read_accounts: Final = typed_reader(list[tuple[str, _Account]])
 
 def part_of(name: str, events: list[Change]) -> tuple[Part, int]:
     """Return the part for events that `name` caused, and the bytes that the part adds to the log and its index."""
-    logged, beside = HISTORY_PART_BYTES, 0
+    logged = HISTORY_PART_BYTES
+    beside = 0
     for key, stored, previous in events:
         logged += len(key) + min(len(key), INDEXED_BYTES) + len(stored)
         if previous is not None:
             logged += len(previous)
-            if (size := size_of(previous)) > SHORT_VALUE_BYTES_MAX:
+            size = size_of(previous)
+            if size > SHORT_VALUE_BYTES_MAX:
                 beside += size + HISTORY_KEY_BYTES
             if is_tombstone(stored):
                 beside += len(key) + HISTORY_KEY_BYTES
@@ -111,7 +113,8 @@ def part_of(name: str, events: list[Change]) -> tuple[Part, int]:
 def require_room(store: ReadStore, head: StoreHead, retention: Retention, name: str) -> None:
     """Raise ApplicationError if the log grows faster than it is removed, and the name's tenant holds much of it."""
     if head.held > retention.bytes_max + HISTORY_OVERSHOOT_BYTES_MAX:
-        accounts, tenant = _accounts_in(store), tenant_of(name)
+        accounts = _accounts_in(store)
+        tenant = tenant_of(name)
         account = accounts.get(tenant if len(accounts) < HISTORY_ACCOUNTS_MAX else _account_among(accounts, name))
         if account is not None and account.held > _share(retention, accounts):
             raise RefusalKind.HISTORY_FULL.error(tenant=tenant)
@@ -136,20 +139,25 @@ class HistoryWriter:
             events += len(part.events)
             if events >= PART_EVENTS_MAX or after == len(parts):
                 self._append_record(parts[first:after])
-                first, events = after, 0
+                first = after
+                events = 0
 
     def _append_record(self, parts: list[Part]) -> None:
-        head, now_ns = self._head, self._ctx.time_ns
+        head = self._head
+        now_ns = self._ctx.time_ns
         self._store.put(LOG + NUMBER.pack(parts[-1].position), pack((now_ns, parts)))
         if not head.tail:
-            head.tail, head.tail_ns, head.due_ns = position_of(parts[0].events[0][1]), now_ns, 0
+            head.tail = position_of(parts[0].events[0][1])
+            head.tail_ns = now_ns
+            head.due_ns = 0
         head.tail_bytes += sum([part.size for part in parts])
         if head.tail_bytes >= min(HISTORY_SEGMENT_BYTES, self._retention.bytes_max // HISTORY_SEGMENTS_MIN):
             self._seal()
 
     def _seal(self) -> None:
         """Make a segment of the tail."""
-        head, accounts = self._head, _accounts_in(self._store)
+        head = self._head
+        accounts = _accounts_in(self._store)
         records = self._records(head.tail, None)
         for tenant in map(tenant_of, _names_in(records)):
             if tenant not in accounts:
@@ -200,12 +208,17 @@ class HistoryWriter:
 
     def remove_due(self) -> None:
         """Remove events that are due, with bounded work, and note when the next events will be due."""
-        store, head, now_ns = self._store, self._head, self._ctx.time_ns
+        store = self._store
+        head = self._head
+        now_ns = self._ctx.time_ns
         if head.due_ns is None or head.due_ns > now_ns:
             return
-        if (tail_due_ns := self._tail_due_ns) is not None and tail_due_ns <= now_ns:
+        tail_due_ns = self._tail_due_ns
+        if tail_due_ns is not None and tail_due_ns <= now_ns:
             self._seal()
-        accounts, began, floor = _accounts_in(store), store.work, head.floor
+        accounts = _accounts_in(store)
+        began = store.work
+        floor = head.floor
         while due := [owner for owner, account in accounts.items() if self._is_due(owner, account, accounts)]:
             if store.work - began > (
                 HISTORY_EXCESS_WORK if head.held > self._retention.bytes_max else HISTORY_REMOVAL_WORK
@@ -231,7 +244,8 @@ class HistoryWriter:
 
     def _due_ns(self, owner: str, position: int, time_ns: int) -> int | None:
         """When an event of an account goes, whatever the log's size.  The shared account's rule is that of all."""
-        if (compacted := self._compactions.get(owner)) is None:
+        compacted = self._compactions.get(owner)
+        if compacted is None:
             compacted = self._compactions[owner] = max(self._head.compacted, compaction_by(self._store, owner))
         return self._after_retention(position, time_ns, compacted)
 
@@ -252,7 +266,8 @@ class HistoryWriter:
         """Take the next segment of the accounts that are `due`, and remove their events there that are due."""
         oldest = min([accounts[owner].oldest for owner in due])
         place, record = next(self._store.range(*within(SEGMENTS, NUMBER.pack(oldest))))
-        last, segment = position_of(place[len(SEGMENTS) :]), read_segment(record)
+        last = position_of(place[len(SEGMENTS) :])
+        segment = read_segment(record)
         for owner in due:
             accounts[owner].oldest = max(accounts[owner].oldest, last + 1)
         if not any(owner in segment.held for owner in due):
@@ -266,7 +281,8 @@ class HistoryWriter:
         for _, time_ns, parts in kept:
             for part in parts:
                 if part.position < (account := accounts[_account_among(segment.held, part.name)]).oldest:
-                    account.oldest, account.oldest_ns = part.position, time_ns
+                    account.oldest = part.position
+                    account.oldest_ns = time_ns
         for owner, held in segment.held.items():
             self._head.held -= held - left[owner]
             accounts[owner].held -= held - left[owner]
@@ -275,13 +291,15 @@ class HistoryWriter:
 
     def _thin(self, records: list[_Record], segment: HistorySegment, excessive: set[str]) -> list[_Record]:
         """Remove the parts that are due, and all parts of the `excessive` accounts; return what is left."""
-        head, kept = self._head, []
+        head = self._head
+        kept = []
         owners = {name: _account_among(segment.held, name) for name in _names_in(records)}
         removed: dict[str, list[Change]] = {name: [] for name in owners}
         for position, time_ns, parts in records:
             left = []
             for part in parts:
-                if (owner := owners[part.name]) in excessive or self._is_over(owner, part.position, time_ns):
+                owner = owners[part.name]
+                if owner in excessive or self._is_over(owner, part.position, time_ns):
                     removed[part.name] += part.events
                     if owner not in excessive and self._is_over(_SHARED, part.position, time_ns):
                         head.floor = max(head.floor, part.position + 1)
@@ -325,7 +343,8 @@ class HistoryWriter:
 
     def _merge_floors(self, floor_before: int) -> None:
         """Forget the floors and the tenants' compactions that the floor of all keys has passed."""
-        store, head = self._store, self._head
+        store = self._store
+        head = self._head
         if head.floor == floor_before and store.count(*within(FLOORS))[0] <= HISTORY_FLOORS_MAX:
             return
         floors = sorted([(read_floor(record).position, place) for place, record in store.range(*within(FLOORS))])

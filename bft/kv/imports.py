@@ -47,7 +47,8 @@ def add(table: KeyTable, asked: op.Import, *, leases_max: int) -> None:
     for each in asked.keys:
         if not each.create_revision <= each.mod_revision <= asked.revision or table.get(each.key) is not None:
             raise RefusalKind.IMPORTED_KEY_INVALID.error()
-        position, size = first_position(each.mod_revision), len(each.value)
+        position = first_position(each.mod_revision)
+        size = len(each.value)
         if size > SHORT_VALUE_BYTES_MAX:
             position = _take_position(table, each.mod_revision, taken)
             store.put(VALUES + NUMBER.pack(position), each.value)

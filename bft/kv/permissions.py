@@ -85,7 +85,8 @@ def _may_use_keys(table: KeyTable, grants: Grants, access: Access, lease: int) -
     """Whether the client may read all keys of a lease, or write the holder's.  Reads one key of each granted range."""
     start: bytes | None = b""
     while start is not None and (key := next(table.expiry.keys_of(lease, start, foreign=access == "read"), None)):
-        if (granted := grants.around(access, key)) is None:
+        granted = grants.around(access, key)
+        if granted is None:
             return False
         start = granted[1]
     return True

@@ -37,7 +37,8 @@ def get(table: KeyTable, asked: op.Get) -> Entry | None:
 
 def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> RangeResult:
     """Return a page of a range, with at least one key or step unless `bytes_max`, a transaction's rest, forbids."""
-    start, end = asked.start, asked.end
+    start = asked.start
+    end = asked.end
     position = asked.position or (last_position(asked.revision) if asked.revision else table.position)
     prices = table.store.rules.prices
     table.store.charge(prices.page)
@@ -45,7 +46,9 @@ def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> Rang
         table.store.charge(prices.old_page)
         table.require_known(start, end, position, has_begun=bool(asked.position))
     items: list[tuple[bytes, Entry]] = []
-    store, size, following = table.store, 0, None
+    store = table.store
+    size = 0
+    following = None
     for step, (key, stored) in enumerate(table.range_at(start, end, position)):
         if store.work > PAGE_WORK_MAX and (step or bytes_max is not None):
             following = key
@@ -62,7 +65,8 @@ def page(table: KeyTable, asked: op.Range, bytes_max: int | None = None) -> Rang
             break
         items.append((key, entry_of(stored, b"") if asked.keys_only else table.entry(stored)))
     store.charge(prices.item * len(items))
-    count, uncounted = len(items), 0
+    count = len(items)
+    uncounted = 0
     if asked.count and following is not None:
         count, uncounted = table.count_at(start, end, position)
     return RangeResult(
@@ -103,7 +107,8 @@ def events(table: KeyTable, asked: op.Events) -> Events | tuple[int]:
 
 def changed_keys(table: KeyTable, since: int) -> Changes | None:
     """Return the keys of some whole revisions from `since` on; None if the history lacks any of their events."""
-    following, first = table.head.revision + 1, first_position(since)
+    following = table.head.revision + 1
+    first = first_position(since)
     if table.head.is_importing or since > following:
         return None
     if since < following and first < table.history.floor(b"", None, first):
@@ -132,7 +137,8 @@ def _first_whole(floor: int) -> int:
 
 def status(table: KeyTable, asked: op.Status) -> StoreStatus:
     """Return the store's status."""
-    head, grants = table.head, table.ctx.grants
+    head = table.head
+    grants = table.ctx.grants
     start, end = asked.keys or (b"", None)
     readable = None if asked.keys is None else (b"", None) if grants is None else grants.around("read", start)
     oldest = _first_whole(table.readable_from(start, end))
@@ -147,7 +153,8 @@ def lease_status(table: KeyTable, asked: op.LeaseStatus) -> LeaseStatus:
     """Return how long a lease lasts, and a page of its keys."""
     lease = table.expiry.live(asked.lease)
     keys: list[bytes] = []
-    size, following = 0, None
+    size = 0
+    following = None
     for key in table.expiry.keys_of(asked.lease, asked.start):
         size += len(key) + ITEM_OVERHEAD_BYTES
         if len(keys) == asked.limit or size > RANGE_BYTES_MAX:

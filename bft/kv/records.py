@@ -104,12 +104,19 @@ def header_of(stored: bytes) -> EntryHeader:
 def next_entry(previous: bytes | None, position: int, value: bytes, end: int, owner: bytes) -> bytes:
     """Return the stored entry that follows `previous`, which may be a tombstone."""
     if previous is None:
-        created, version, writes, short, middle, long = 0, 0, -1, 0, 0, 0
+        created = 0
+        version = 0
+        writes = -1
+        short = 0
+        middle = 0
+        long = 0
     else:
         _, created, version, _, _, writes, _, short, middle, long = HEADER.unpack_from(previous)
     writes = writes + 1 & 0xFFF
     if not writes & 0xF:
-        short, middle, long = position, middle if writes & 0xFF else position, long if writes else position
+        short = position
+        middle = middle if writes & 0xFF else position
+        long = long if writes else position
     size = len(value)
     created = created or revision_at(position)
     header = HEADER.pack(position, created, version + 1, end, size, writes, len(owner), short, middle, long)

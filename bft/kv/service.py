@@ -109,7 +109,8 @@ class KeyValue(StoreHooks, StateMachine):
         table = KeyTable(ctx, self._retention)
         if table.head.alarms or table.head.is_importing:
             return []
-        first, grants = table.head.revision + 1, ctx.grants
+        first = table.head.revision + 1
+        grants = ctx.grants
         begin: bytes = b""
         end: bytes | None = b""  # the keys that the client may write, around the last key that was looked up
         for operation in islice(operations, start, None):
@@ -168,10 +169,12 @@ class KeyValue(StoreHooks, StateMachine):
 
     def poll(self, ctx: ReadContext, operation: bytes, since: int) -> Poll:
         """As `query`.  A question for events that finds none up to the present waits for its keys to change."""
-        asked, table = op.decode(operation, ctx.store.rules), KeyTable(ctx, self._retention)
+        asked = op.decode(operation, ctx.store.rules)
+        table = KeyTable(ctx, self._retention)
         if not isinstance(asked, op.Events):
             return Poll(pack(self._read(table, asked)))
-        result, following = self._read(table, replace(asked, since=max(asked.since, since))), table.head.revision + 1
+        result = self._read(table, replace(asked, since=max(asked.since, since)))
+        following = table.head.revision + 1
         is_quiet = isinstance(result, Events) and not result.events and result.next >= following and not asked.until
         return Poll(pack(result), Quiet(asked.start, asked.end, following) if is_quiet else None)
 

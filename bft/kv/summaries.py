@@ -108,7 +108,8 @@ def _node(then: list[op.Part], otherwise: list[op.Part], nested: Iterator[op.Bra
     def placed(part: op.Part) -> op.Operation | _Node:
         if not isinstance(part, op.Nested):
             return part
-        if (inner := next(nested, None)) is None:
+        inner = next(nested, None)
+        if inner is None:
             raise ValueError("a nested transaction is missing")
         return _node(inner[1], inner[2], nested)
 

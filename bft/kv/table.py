@@ -107,8 +107,10 @@ class KeyTable:
         self.head = head = replace(self._head_before)
         # The cluster was restored, and has not written since.  Revisions jump as far ahead as offsets do.
         if head.revision < ctx.lost_offsets.stop - 1:
-            head.lost_from, head.revision = head.revision + 1, ctx.lost_offsets.stop - 1
-            head.floor, head.due_ns = last_position(head.revision), 0
+            head.lost_from = head.revision + 1
+            head.revision = ctx.lost_offsets.stop - 1
+            head.floor = last_position(head.revision)
+            head.due_ns = 0
         self.expiry = Expiry(store, ctx.time_ns)
         self._history: History | None = None
         self._events: list[Change] = []  # that are not deferred yet
@@ -188,7 +190,8 @@ class KeyTable:
 
         Like a running watch, a read that `has_begun` goes on after a compaction, for as long as the events are there.
         """
-        revision, now = revision_at(position), self.head.revision - bool(self._written)
+        revision = revision_at(position)
+        now = self.head.revision - bool(self._written)
         if revision > now:
             raise RefusalKind.FUTURE_REVISION.error(revision=revision, current=now)
         floor_of = self.history.floor if has_begun else self.readable_from
@@ -227,7 +230,8 @@ class KeyTable:
 
     def put(self, key: bytes, value: bytes, end: int = 0, owner: bytes = b"", *, is_foreign: bool = False) -> None:
         """Write a key and a value that are within bounds; the other arguments are as for `Expiry.attach`."""
-        store, place = self.store, TABLE + key
+        store = self.store
+        place = TABLE + key
         require_room(store, self.head, self._retention, self._writer)
         previous = store.peek(place)
         if previous is None:
@@ -259,12 +263,14 @@ class KeyTable:
 
     def compact(self, revision: int) -> None:
         """Give up the history before a revision: of all if the client may write all keys, otherwise of its tenant."""
-        head, grants = self.head, self.ctx.grants
+        head = self.head
+        grants = self.ctx.grants
         if grants is None or grants.may("write", b"", None):
             head.compacted = revision
         else:
             self.store.put(COMPACTION_OF_TENANT + self.ctx.tenant.encode(), NUMBER.pack(revision))
-        head.highest_compaction, head.due_ns = max(head.highest_compaction, revision), 0
+        head.highest_compaction = max(head.highest_compaction, revision)
+        head.due_ns = 0
 
     def close(self) -> None:
         """End the operation."""
@@ -326,7 +332,8 @@ class KeyTable:
             if removed >= most or self.is_spent or self._work > EXPIRY_WORK_MAX:
                 break
             if isinstance(item, bytes):
-                if (stored := self.get(item)) is not None:
+                stored = self.get(item)
+                if stored is not None:
                     self._write_as(owner_of(stored).decode())
                     self.delete(item, stored, EventKind.EXPIRE)
             elif (found := self.expiry.find(item)) is not None:

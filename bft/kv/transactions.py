@@ -94,7 +94,8 @@ def _plan(table: KeyTable, node: _Node) -> _Plan:
 
 
 def _holds(table: KeyTable, compare: op.Compare) -> bool:
-    operand, lost_from = compare.operand, table.head.lost_from
+    operand = compare.operand
+    lost_from = table.head.lost_from
     is_ordered_revision = (
         compare.target in {Target.CREATE_REVISION, Target.MOD_REVISION} and compare.relation in _ORDERS
     )
@@ -111,7 +112,8 @@ def _holds(table: KeyTable, compare: op.Compare) -> bool:
 
 
 def _entry_fits(table: KeyTable, compare: op.Compare, stored: bytes | None) -> bool:
-    relation, operand = compare.relation, compare.operand
+    relation = compare.relation
+    operand = compare.operand
     table.store.charge(table.store.rules.prices.item)
     if compare.target is not Target.VALUE:
         held = 0 if stored is None else getattr(entry_of(stored, b""), _FIELDS[compare.target])

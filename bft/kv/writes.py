@@ -35,7 +35,8 @@ def resolve(table: KeyTable, put: op.Put) -> Write:
         raise RefusalKind.PUT_AMBIGUOUS.error()
     require_no_alarm(table)
     table.store.charge(table.store.rules.prices.put)
-    value, name = put.value, table.ctx.client_name.encode()
+    value = put.value
+    name = table.ctx.client_name.encode()
     end, owner = (put.lease, b"") if put.ttl_ns is None else (table.expiry.after(put.ttl_ns), name)
     if put.keep_value or put.keep_lease:
         stored = table.get(put.key)
@@ -45,7 +46,8 @@ def resolve(table: KeyTable, put: op.Put) -> Write:
             value = table.entry(stored).value
             table.store.charge(table.store.rules.prices.kept_byte * len(value))
         if put.keep_lease:
-            end, owner = header_of(stored).end, owner_of(stored)
+            end = header_of(stored).end
+            owner = owner_of(stored)
     return Write(put.key, value, end, owner, bool(end and not owner) and table.expiry.live(end).holder != name)
 
 
@@ -105,7 +107,8 @@ def revoke(table: KeyTable, asked: op.LeaseRevoke) -> RevokeResult:
 
 def compact(table: KeyTable, asked: op.Compact) -> int:
     """Give up the history before a revision; return the store's revision."""
-    revision, head = asked.revision, table.head
+    revision = asked.revision
+    head = table.head
     if revision > head.revision:
         raise RefusalKind.FUTURE_REVISION.error(revision=revision, current=head.revision)
     if revision <= (compacted := table.history.compacted(table.ctx.grants)):

@@ -109,7 +109,8 @@ class TlsConnection:
         dialled: ReplicaId | None = None,
     ) -> None:
         """`dialled`: the replica that is expected at the other end; None if the other end dialled."""
-        cluster, own = settings.cluster, settings.own
+        cluster = settings.cluster
+        own = settings.own
         self.dialled: Final = dialled
         self.remote: Remote  # from `ConnectionHandler.on_open` on
         self._settings: Final = settings
@@ -215,7 +216,8 @@ class TlsConnection:
         except InvalidCertificate as error:
             messages = self._greeting.on_certificate(None, str(error))
         else:
-            key, replica = shown.public_key.raw, cluster.replica_of(shown)
+            key = shown.public_key.raw
+            replica = cluster.replica_of(shown)
             self.remote = Remote(shown.subject_identity, key, shown.authority, shown.serial, replica, shown.not_after)
             messages = self._greeting.on_certificate(self.remote, self._settings.refusal(self.remote))
         self._say(messages)
@@ -234,7 +236,8 @@ class TlsConnection:
         return version
 
     def _greet(self) -> None:
-        greeting, limits = self._greeting, self._settings.limits
+        greeting = self._greeting
+        limits = self._settings.limits
         for kind, body in self._next_frames(1):
             if greeting.stage is Stage.BEGUN and kind == MessageType.HELLO:
                 self._say(greeting.on_hello(decode_body(kind, body, limits).unverified))
@@ -352,7 +355,9 @@ class TlsConnection:
 
     def flush(self) -> None:
         """Encrypt the queue piece by piece, as far as the kernel takes it."""
-        queue, sock, until = self._queue, self._socket, self._written_bytes + _FLUSH_BYTES_MAX
+        queue = self._queue
+        sock = self._socket
+        until = self._written_bytes + _FLUSH_BYTES_MAX
         while queue and not (sock.unsent or sock.is_broken):
             if self._written_bytes > until:
                 self._loop.call_soon(self._on_writable)
@@ -369,7 +374,8 @@ class TlsConnection:
             self._in_transit.arrived(acknowledged_bytes(sock.socket) or self._written_bytes, time.monotonic_ns())
 
     def _next_piece(self) -> bytes | memoryview:
-        queue, left = self._queue, self._settings.piece_bytes
+        queue = self._queue
+        left = self._settings.piece_bytes
         parts: list[bytes | memoryview] = []
         while queue and left:
             part = queue.popleft()
@@ -394,9 +400,11 @@ class TlsConnection:
 
     def _on_tick(self) -> None:
         """Input that waits unread is a sign of life, unless the other end does not take what is sent to it."""
-        is_alive, self._heard_bytes = self._received_bytes != self._heard_bytes, self._received_bytes
+        is_alive = self._received_bytes != self._heard_bytes
+        self._heard_bytes = self._received_bytes
         if self.unsent_bytes:
-            before, self._acknowledged_bytes = self._acknowledged_bytes, acknowledged_bytes(self._socket.socket)
+            before = self._acknowledged_bytes
+            self._acknowledged_bytes = acknowledged_bytes(self._socket.socket)
             is_alive |= self.is_readable and self._acknowledged_bytes != before
         else:
             is_alive |= self.is_readable
@@ -415,7 +423,8 @@ class TlsConnection:
         """Close at once; the handler is told soon.  Only the frames that the kernel takes now are still sent."""
         if self._is_closed:
             return
-        self._is_closed, self.is_open = True, False
+        self._is_closed = True
+        self.is_open = False
         self.reason = reason or self._greeting.refusal
         if self.has_shaken_hands:
             self.flush()

@@ -76,7 +76,8 @@ class Dialer:
 
     async def _dial_once(self) -> str:
         """Dial, and wait until the connection ends; returns the reason for the end."""
-        contexts, turn = self._contexts(), self._attempts
+        contexts = self._contexts()
+        turn = self._attempts
         self._attempts += 1
         try:
             connection = await TlsConnection.dial(

@@ -119,7 +119,8 @@ class HttpServer:
 
         made: asyncio.Future[Document] = asyncio.get_running_loop().create_future()
         try:
-            if isinstance(document := self._pages[path](), Document):
+            document = self._pages[path]()
+            if isinstance(document, Document):
                 made.set_result(document)
             else:
                 made = asyncio.ensure_future(document)

@@ -39,7 +39,8 @@ class LazySocket:
         except BlockingIOError:
             data = b""
         except OSError:
-            data, self.has_ended = b"", True
+            data = b""
+            self.has_ended = True
         if len(data) < most and not (self.has_ended or self.is_broken):
             self.is_readable = False
             if not self._is_watched:
@@ -69,7 +70,10 @@ class LazySocket:
         with suppress(OSError):
             self.socket.recv(_DISCARDED_BYTES)
         self.socket.close()
-        self.is_readable, self.has_ended, self.is_broken, self.unsent = False, True, True, b""
+        self.is_readable = False
+        self.has_ended = True
+        self.is_broken = True
+        self.unsent = b""
 
     def _send(self, data: bytes | memoryview) -> bytes | memoryview:
         """Returns what the kernel did not take.  After an error the owner reads to the end.

@@ -64,7 +64,8 @@ class Network:
 
         The clients' port admits the members of `clients_of`, by default those of the replica's epoch.
         """
-        cluster, limits = config.cluster, Limits.of(config.cluster.parameters)
+        cluster = config.cluster
+        limits = Limits.of(config.cluster.parameters)
         self._addresses = {"peer": config.listen_peer, "client": config.listen_client}
         self._credentials = credentials
         self._handler = handler
@@ -150,7 +151,8 @@ class Network:
     def _on_lost(self, port: str, connection: TlsConnection) -> None:
         if reason := connection.reason:
             self.closed_for_cause[port] += reason not in _NO_FAULT
-            name, peer = connection.remote.subject.name, connection.remote.replica
+            name = connection.remote.subject.name
+            peer = connection.remote.replica
             if peer is None:
                 self._warning_log.warn(
                     f"client {tenant_of(name)}", "client connection closed", client=name, reason=reason

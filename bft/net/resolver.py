@@ -28,7 +28,8 @@ async def resolve(address: Address) -> list[str]:
     if _is_numeric(address):
         return [address.host]
     lookup = _lookup_of(address)
-    loop, ended = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    ended = asyncio.Event()
 
     def wake(_: object) -> None:
         with suppress(RuntimeError):  # the loop was closed meanwhile

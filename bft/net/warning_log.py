@@ -37,10 +37,12 @@ class WarningLog:
             subject = subject if len(self._last) < SUBJECTS_MAX else ""
         last = self._last.setdefault(subject, _LastWarning("", 0.0, now))
         if now - last.since >= REPEAT_S:
-            last.since, last.changes = now, 0
+            last.since = now
+            last.changes = 0
         if last.changes >= CHANGES_MAX or (last.text == text and now - last.at < REPEAT_S):
             return
-        last.text, last.at = text, now
+        last.text = text
+        last.at = now
         last.changes += 1
         self._log.warning(event, **details)
 

@@ -40,7 +40,8 @@ class WatchedFiles(Generic[T]):
                 self._error = str(error)
                 self._warn(self._error)
         else:
-            self._retry_at, self._error = math.inf, ""
+            self._retry_at = math.inf
+            self._error = ""
             if self._stamps() == stamps:  # otherwise the load may have mixed two versions
                 self._loaded = loaded
         return self._loaded

@@ -89,7 +89,8 @@ class DataDisk:
         while True:
             await self._is_commit_due.wait()
             self._is_commit_due.clear()
-            seq, began = self._saved, time.monotonic()
+            seq = self._saved
+            began = time.monotonic()
             try:
                 if store is not None:
                     await store.commit()

@@ -43,10 +43,13 @@ class DiskKeeper:
 
     async def run(self) -> None:
         """Free space until cancelled.  Raises StorageFailure or StateDamage."""
-        store, unasked_from_s = self._data.snapshots, 0.0
+        store = self._data.snapshots
+        unasked_from_s = 0.0
         while store is not None:
             await asyncio.sleep(_TURN_S)
-            is_asked, failure, use = self._is_asked, "", self._use(store)
+            is_asked = self._is_asked
+            failure = ""
+            use = self._use(store)
             is_due = is_asked or (time.monotonic() > unasked_from_s and should_defragment(use, is_asked=False))
             if not is_due and room_of(use) is DiskRoom.AMPLE:
                 continue
@@ -58,13 +61,15 @@ class DiskKeeper:
                     await store.defragment()
                     _log.info("the state's file is defragmented", bytes=store.blocks.sizes.files)
             except NotDefragmented as error:
-                failure, unasked_from_s = str(error), time.monotonic() + _UNASKED_RETRY_S
+                failure = str(error)
+                unasked_from_s = time.monotonic() + _UNASKED_RETRY_S
                 _log.warning("the state's file is not defragmented", reason=failure)
             except DiskFull:
                 failure = "the state does not fit the disk: free disk space, or enlarge the disk"
                 await asyncio.sleep(_RETRY_S)
             if is_asked:
-                self._is_asked, self._failure = False, failure
+                self._is_asked = False
+                self._failure = failure
 
     async def _delete_garbage(self, store: SnapshotStore) -> None:
         """Otherwise only further batches would turn the unused blocks into gaps."""

@@ -118,7 +118,8 @@ def _load(config: ReplicaConfig) -> _Loaded:
         certificate = Certificate.from_pem(read_file(config.certificate))
     except InvalidCertificate as error:
         raise ConfigurationError(f"{config.certificate}: {error}") from error
-    subject, now_ns = certificate.subject_identity, time.time_ns()
+    subject = certificate.subject_identity
+    now_ns = time.time_ns()
     if now_ns < certificate.not_before:  # as after a boot, until the clock is set; try again then
         today = datetime.fromtimestamp(now_ns // 10**9, UTC).date()
         raise EnvironmentFailure(f"the clock is wrong: it says {today}, when {config.certificate} was not made yet")

@@ -42,7 +42,8 @@ def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int
 
     For a replica of the key-value service with a WAL, in a cluster where so many ``tenants`` have sessions.
     """
-    sizes, frames = sizes_max(limits), Limits.of(limits)
+    sizes = sizes_max(limits)
+    frames = Limits.of(limits)
     in_flight = limits.window * limits.batch_requests_max * _ID_BYTES
     early_bytes = early_proposal_bytes_max(limits)
     return {
@@ -69,7 +70,8 @@ def _evicted_bytes(limits: Parameters) -> int:
 
 def _votes_bytes(limits: Parameters) -> int:
     """The statements in the message log and the archive, the early ones, and those remembered for evidence."""
-    n, window = limits.n, limits.window
+    n = limits.n
+    window = limits.window
     in_log = 6 * n * window + n * sizes_max(limits)["archived"]
     remembered = (n - 1) * (2 * limits.held_messages_max + 18 * window)
     # Of each replica the latest, the acknowledged, one in each recent NEW-VIEW, and those for evidence; two in a proof.

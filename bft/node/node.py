@@ -223,11 +223,13 @@ class Node:
 
     def _recover(self, recovered: Recovered | None) -> None:
         """Bring the new core to where the replica stopped or, after a handoff, to where the epoch begins."""
-        config, core = self.config, self.core
+        config = self.config
+        core = self.core
         if recovered is None:
             self.rounds.recover((), CheckpointCertificate((), config.cluster.parameters.begins))
         elif recover(config, self.data, recovered, self._state, self.rounds):
-            saved, records = self.rounds.saves.durable, recovered.record_count
+            saved = self.rounds.saves.durable
+            records = recovered.record_count
             _log.info("recovered", snapshot=saved, records=records, last_executed=core.last_executed, view=core.view)
         core.repeat_early_replies()
         self._results.end_replay()
@@ -379,7 +381,8 @@ class Node:
 
     def _advance_epoch(self) -> None:
         stable = self.core.stable
-        if (state := self._state.checkpoints.snapshot_at(stable.seq)) is not None:
+        state = self._state.checkpoints.snapshot_at(stable.seq)
+        if state is not None:
             epochs = self._epochs.extended((make_epoch_proof(stable, state),))
             frame = encode_frame(EpochProofs(epochs.since(self.config.cluster.epoch)))
             for connection in self.rounds.connections.of_clients:

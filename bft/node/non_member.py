@@ -188,7 +188,8 @@ class NonMember:
 
     def _answer(self, question: object) -> list[Authenticated[Request]]:
         """The READY, after one that names the release if that matters.  Raises InvalidMessage or ValueError."""
-        cluster, key = self._config.cluster, self._key.public.raw
+        cluster = self._config.cluster
+        key = self._key.public.raw
         if not isinstance(question, AskReady):
             raise InvalidMessage("a replica asks something else")
         if key not in approved_change(question.record, cluster).apply(cluster).replica_keys:

@@ -21,7 +21,9 @@ def recover(
 
     Raises DataDirectoryError if the snapshot's head is damaged, or if this version cannot read the snapshot.
     """
-    store, saved, genesis_root = data.snapshots, recovered.saved, config.cluster.genesis_root
+    store = data.snapshots
+    saved = recovered.saved
+    genesis_root = config.cluster.genesis_root
     if store is not None:
         state.checkpoints.keep_blocks_in(store.blocks)
     if store is not None and saved is not None:

@@ -77,7 +77,8 @@ class ReleaseKeeper:
                 _log.error("the installed release is not approved: the replica executes nothing", **releases)
 
     def _update_note(self) -> None:
-        in_force, note = self._state.in_force, self._note
+        in_force = self._state.in_force
+        note = self._note
         approved = in_force.approved_codes if in_force.is_bound else ()
         is_replaced = bool(note.approved) and approved[:1] != note.approved[:1]
         if is_replaced or note.override in approved:

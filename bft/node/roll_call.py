@@ -49,7 +49,8 @@ class RollCaller:
 
     def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
         """The replica's statement, if the call lacks it and the replica could begin the epoch as it runs now."""
-        config, key = self._config, self._identity.key
+        config = self._config
+        key = self._identity.key
         if proposal.roll_call is None or key.public.raw not in proposal.roll_call.missing:
             return None
         following = MemberChange.decode(proposal.command).apply(config.cluster)
@@ -71,7 +72,8 @@ class RollCaller:
         """Begin to ask the new replicas that the call lacks.  They have to run one of the `releases`, if any."""
         cluster = self._config.cluster
         missing = set(proposal.roll_call.missing if proposal.roll_call else ()) - set(cluster.replica_keys)
-        if not (missing := {key for key in missing if (proposal.digest, key) not in self._asking}):
+        missing = {key for key in missing if (proposal.digest, key) not in self._asking}
+        if not missing:
             return
         # The newcomer is still in this epoch.
         expected = replace(MemberChange.decode(proposal.command).apply(cluster), epoch=cluster.epoch)

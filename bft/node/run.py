@@ -142,12 +142,14 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
         if epochs.proofs:
             config = config.in_epoch(epochs.current, key)
             structlog.contextvars.bind_contextvars(replica=config.id)
-        inherited, handoff = handoff, None
+        inherited = handoff
+        handoff = None
         if key in epochs.current.replica_keys or not (config.joins or epochs.proofs):
             try:
                 await _serve_epoch(make_node(config, epochs=epochs, handoff=inherited), stop)
             except NextEpoch as following:
-                epochs, handoff = following.epochs, following.handoff
+                epochs = following.epochs
+                handoff = following.handoff
                 note_lost(config.data, lost=following.amnesiac)
             except FirstStartOrdered:
                 begin_volume(config)
@@ -162,7 +164,8 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
 
 async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> Epochs | None:
     """The epochs that are found; None if the replica is to stop first."""
-    found, stopped = asyncio.ensure_future(finding), asyncio.ensure_future(stop.wait())
+    found = asyncio.ensure_future(finding)
+    stopped = asyncio.ensure_future(stop.wait())
     try:
         await asyncio.wait((found, stopped), return_when=asyncio.FIRST_COMPLETED)
         return found.result() if found.done() else None
@@ -239,7 +242,8 @@ def _cause(error: BaseException) -> BaseException:
 
 
 def _outdated(error: UnknownVersion) -> Outdated:
-    agreed, known = error.agreed, error.known
+    agreed = error.agreed
+    known = error.known
     missing = "bft" if agreed.bft > known.bft else "service"
     return Outdated(
         f"the cluster executes by version {agreed}, this replica knows {known}: install a newer {missing} and start "

@@ -30,7 +30,8 @@ class Scrubber:
                 self._store.blocks.reread_part()
             scrub = self._state.checkpoints.scrub()
             while not scrub.done:
-                began, unheld = time.monotonic(), scrub.unheld
+                began = time.monotonic()
+                unheld = scrub.unheld
                 self._state.checkpoints.collect_garbage()
                 scrub.advance(1)
                 while not scrub.done and time.monotonic() < began + _SLICE_S:

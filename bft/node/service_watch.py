@@ -66,7 +66,8 @@ class ServiceWatch:
         before = None if data is None else last_activity(data)
         self._ended_in = None if before is None else before.activity
         self.hang = ""  # where the service hangs; read by another thread
-        state.calls.on_bug, state.calls.on_activity = self._on_bug, self._on_activity
+        state.calls.on_bug = self._on_bug
+        state.calls.on_activity = self._on_activity
         if data is not None:
             with suppress(OSError):  # the replica works without the file
                 self._descriptor = os.open(data / EXECUTING, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -96,7 +97,8 @@ class ServiceWatch:
 
     def _on_bug(self, bug: BaseException) -> None:
         """Each place is logged once: otherwise a client could fill the disk with one bad operation."""
-        activity, where = self._activity, _where(walk_tb(bug.__traceback__))
+        activity = self._activity
+        where = _where(walk_tb(bug.__traceback__))
         occasion: Occasion = "query" if activity is None else activity.occasion
         during = "a read" if activity is None else activity.describe()
         if name := timer_in([frame for frame, _ in walk_tb(bug.__traceback__)]):
@@ -123,7 +125,8 @@ class ServiceWatch:
         try:
             yield
         except MemoryError as error:
-            if (activity := self._activity) is None:
+            activity = self._activity
+            if activity is None:
                 raise
             raise ServiceError(
                 f"the service ran out of memory at {_where(walk_tb(error.__traceback__))}, in {activity.describe()}; "
@@ -133,7 +136,8 @@ class ServiceWatch:
     # --- hanging
 
     def _look(self, thread: int) -> None:
-        seen, looks = None, 0
+        seen = None
+        looks = 0
         while not self._closed.wait(_LOOK_S):
             activity = self._activity
             seen, looks = activity, looks + 1 if activity is seen else 1

@@ -141,19 +141,23 @@ def back_up_replica(directory: Path, out: Path) -> SavedBackup:
     Raises BftError.  After DataDirectoryError the file has the part of the data that is sound, if any is.
     """
     config = load_replica(directory)
-    identity, place = Identity(config.cluster.cluster, config.first_id), out.absolute().parent
+    identity = Identity(config.cluster.cluster, config.first_id)
+    place = out.absolute().parent
     _require_new(out)
     with scratch_directory(place) as scratch, scratch_blocks(place) as blocks:
         # In this order, because the WAL drops only what a saved state has, and names only epochs that are on file.
         wal = copy_wal(config.data, identity, scratch / "wal") if config.data.exists() else (0, [])
-        (truncated, entries), damaged = wal or (0, []), ["WAL"] * (wal is None)
+        truncated, entries = wal or (0, [])
+        damaged = ["WAL"] * (wal is None)
         try:
             certificate, state = _saved_state(config, identity, blocks)
             damaged += ["state"] * (certificate.seq < truncated)
         except ForeignDataError:
             raise
         except DataDirectoryError:
-            certificate, state, damaged = GENESIS, None, [*damaged, "state"]
+            certificate = GENESIS
+            state = None
+            damaged = [*damaged, "state"]
         epochs = known_epochs(config)
         count = sum(1 for _ in later_batches(entries, epochs.configs, certificate.seq))
         trouble = f"{config.data} has a damaged {' and '.join(damaged)}"
@@ -178,7 +182,8 @@ def _saved_state(
     config: ReplicaConfig, identity: Identity, blocks: Blocks
 ) -> tuple[CheckpointCertificate, Snapshot | None]:
     """The state that the replica would start with; None: the empty state, or one without a certificate."""
-    if (found := copy_state(config.data, blocks)) is None:
+    found = copy_state(config.data, blocks)
+    if found is None:
         if config.cluster.genesis_root is None or config.joins:
             return GENESIS, None
         with suppress(ValueError):
@@ -240,7 +245,8 @@ def _last_before(time: datetime, archive: Archive | None) -> Seq:
     """The archive has to reach beyond the time, or members with longer and shorter archives would differ."""
     if archive is None:
         raise InvalidArgument("--until takes a time only with --archive: give a batch's number")
-    if (last := last_before(archive, time)) is None:
+    last = last_before(archive, time)
+    if last is None:
         raise MissingBatches(f"the archive ends before the time of --until: sync it, or give --until {archive.size}")
     return last
 
@@ -286,17 +292,20 @@ def restore_together(
 def _signed_list(
     path: Path, cards: Sequence[Card], member_keys: CertifiedMemberKeys, bytes_max: int
 ) -> tuple[str, bytes, RevokedCertificates]:
-    if len(encoded := read_file(path)) > bytes_max:
+    encoded = read_file(path)
+    if len(encoded) > bytes_max:
         raise ConfigurationError(f"{path}: no cluster takes a list of more than {bytes_max} bytes: leave it out")
     for card in cards:
-        if (listed := member_keys.revoked(encoded, card.member.name)) is not None:
+        listed = member_keys.revoked(encoded, card.member.name)
+        if listed is not None:
             return card.member.name, encoded, listed
     raise ConfigurationError(f"{path}: no CA on the cards signed this list of revoked certificates: leave it out")
 
 
 def _require_own_revocations(directory: Path, lists: Revocations, given: Sequence[bytes]) -> None:
     """Raises ConfigurationError if the new cluster would admit a certificate that this member's CA has revoked."""
-    if not (ca := directory / CA_DIRECTORY).is_dir():
+    ca = directory / CA_DIRECTORY
+    if not ca.is_dir():
         return
     with unusable_is_misconfigured():
         own = read_revocations(ca, authority := read_public(ca))
@@ -369,7 +378,8 @@ def _beginning_with(old: BackedUpState, terms: Terms, inputs: Inputs) -> Terms:
 async def _advance_to_checkpoint(cluster: Path, identity: str) -> int:
     """As `advance_to_checkpoint`, for an administrator that may take a backup."""
     async with connect(cluster, identity=identity) as client:
-        admin, name = Admin(client), client.status().client
+        admin = Admin(client)
+        name = client.status().client
         grants = (await admin.policy()).of(name)
         if grants is not None and not grants.may("read", b"", None):
             raise NotAuthorised(f"a backup takes the right to read all keys, as of the role root: {name} lacks it")

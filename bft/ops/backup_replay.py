@@ -118,7 +118,9 @@ def replay(
             release = None if run.code is None else run.code.release
             if in_force.rules.binds_release and release is not None and release.digest not in approved - {""}:
                 missed_release = in_force.approved_code
-        snapshot, seq, is_over = run.finish(), run.seq, run.is_at_end_of_epoch
+        snapshot = run.finish()
+        seq = run.seq
+        is_over = run.is_at_end_of_epoch
     if snapshot is None:
         raise VerificationFailed("no backup has a state, or the cluster's first batch: add another replica's backup")
     stored = [each for each in chosen.values() if each.seq <= seq and not any(each.seq in part for part in kept)]
@@ -154,7 +156,8 @@ def _highest_checkpoint(backups: Sequence[Backup], epochs: Epochs, until: Seq | 
     for backup in with_state:
         seq = backup.certificate.seq
         epochs.validate_seq(backup.config, seq, is_checkpoint=True)  # a later backup may prove the epoch's end
-        if (other := by_seq.setdefault(seq, backup)).root != backup.root:
+        other = by_seq.setdefault(seq, backup)
+        if other.root != backup.root:
             raise VerificationFailed(f"{other.path} and {backup.path} differ in checkpoint {seq}: {_TOO_MANY}")
     if usable := [seq for seq in by_seq if until is None or seq <= until]:
         return by_seq[max(usable)]

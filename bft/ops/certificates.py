@@ -187,7 +187,8 @@ def listed(directory: Path, cluster: ClusterConfig) -> Iterator[dict[str, Any]]:
         ):
             found.setdefault(certificate.serial, (path, certificate))
         for path, certificate in found.values():
-            subject, number = certificate.subject_identity, cluster.replica_of(certificate)
+            subject = certificate.subject_identity
+            number = cluster.replica_of(certificate)
             is_replica = subject.role is Role.REPLICA
             yield {
                 "identity": f"{subject.role} {subject.name if number is None else number}",

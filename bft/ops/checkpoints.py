@@ -6,7 +6,8 @@ from bft.config import ClusterConfig
 
 async def advance_to_checkpoint(admin: Admin, cluster: ClusterConfig) -> int:
     """Send requests without effect until a checkpoint is due, and return the checkpoint's sequence number."""
-    interval, seq = cluster.parameters.checkpoint_interval, await admin.order_nothing()
+    interval = cluster.parameters.checkpoint_interval
+    seq = await admin.order_nothing()
     due = -(-seq // interval) * interval
     while seq < due:
         seq = await admin.order_nothing()

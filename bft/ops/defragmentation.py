@@ -37,7 +37,8 @@ def defragment(
     Stops at the first replica that fails, or that takes longer than `timeout_s`, and names the others.
     Raises BftError.
     """
-    who, config = load_identity(identity_directory(cluster.directory, identity)), cluster.config
+    who = load_identity(identity_directory(cluster.directory, identity))
+    config = cluster.config
     if who.subject.role is not Role.ADMIN:
         raise ConfigurationError(f"{identity} is a client: name an administrator with --as, or leave the option out")
     own = [entry.id for entry in config.replicas if entry.member == who.subject.member]

@@ -50,7 +50,8 @@ def replicas_by_key(directory: Path) -> dict[bytes, Path]:
 
 def local_epochs(directory: Path) -> Epochs:
     """The epochs as far as the directory or a replica in it knows them.  Raises BftError."""
-    epochs, store = load_epochs(directory), store_beside(directory)
+    epochs = load_epochs(directory)
+    store = store_beside(directory)
     for path in directory.glob(f"replica-*/data/{KNOWN_EPOCHS}"):
         with suppress(BftError, OSError):
             if not store.exists() or path.stat().st_size > store.stat().st_size:

@@ -64,10 +64,12 @@ def replay_earlier(
                 raise VerificationFailed(f"{new.genesis} is not the result of a restore: {error}") from error
             _require_source(old.archive, new.archive, source)
             _advance(replay, old, source.seq)
-            if (state := replay.run.finish()) is None:
+            state = replay.run.finish()
+            if state is None:
                 raise replay.differs_from(f"the first state in {new.genesis}", None)
             derived = first_state(OldState(state, source.seq, replay.run.epochs), inputs)
-            if (key := first_difference(derived, claimed)) is not None:
+            key = first_difference(derived, claimed)
+            if key is not None:
                 raise replay.differs_from(f"the first state in {new.genesis}", key)
             results.append(replay.result())
     return results
@@ -97,7 +99,8 @@ def _clusters(
 
 
 def _require_source(old: Archive, new: Archive, source: Restore) -> None:
-    if (fingerprint := old.epochs.configs[0].fingerprint) != source.fingerprint:
+    fingerprint = old.epochs.configs[0].fingerprint
+    if fingerprint != source.fingerprint:
         raise InvalidArgument(
             f"the cluster of {new.path} was restored from the one with the fingerprint {source.fingerprint[:100]!r}, "
             f"and {old.path} has {fingerprint}: name that cluster's archive with --earlier, oldest first"
@@ -106,14 +109,16 @@ def _require_source(old: Archive, new: Archive, source: Restore) -> None:
 
 def _advance(replay: Replay, cluster: _Cluster, last: Seq) -> None:
     """Through the archive, and then through the backups."""
-    run, archive = replay.run, cluster.archive
+    run = replay.run
+    archive = cluster.archive
     if last < run.first:
         raise InvalidArgument(f"--backup has checkpoint {run.first}, and the restore took the state after batch {last}")
     archived = max(run.first, min(last, archive.size))
     replay.require_batches(archived)
     stored = [batch for path in cluster.backups for batch in backups.verify(path, archive.epochs).batches]
     chosen = choose_batches(stored, archive.epochs, after=archived)
-    if (missing := next((seq for seq in range(archived + 1, last + 1) if seq not in chosen), None)) is not None:
+    missing = next((seq for seq in range(archived + 1, last + 1) if seq not in chosen), None)
+    if missing is not None:
         raise MissingBatches(
             f"the restore took the state after batch {last}, and {archive.path} lacks batch {missing}: sync it with "
             "--from an old replica's directory, and name the backups that were restored with --earlier after it"

@@ -93,7 +93,8 @@ def verify_file(file: Path, epochs: Epochs) -> ProvenFault:
 
 def describe(proof: Evidence) -> dict[str, Any]:
     """The two statements as JSON."""
-    first, second = proof.first.message, proof.second.message
+    first = proof.first.message
+    second = proof.second.message
 
     def claim(statement: Any, digest: bytes) -> str:
         if isinstance(statement, ViewChange):

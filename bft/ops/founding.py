@@ -152,7 +152,8 @@ def join(directory: Path, source: Path) -> ClusterConfig:
 
     The member's replicas then wait until the members add them.  Raises BftError.
     """
-    card, epochs = own_card(directory), load_epochs(source)
+    card = own_card(directory)
+    epochs = load_epochs(source)
     if card is None:
         raise EnvironmentFailure(f"{directory} has no card: `bft member init` makes a member's directory")
     _require_unused(directory, card)
@@ -165,7 +166,8 @@ def join(directory: Path, source: Path) -> ClusterConfig:
         numbers = {entry.public_key: entry.id for entry in MemberChange(1, card=card).replicas_after(epochs.current)}
     except InvalidMessage as error:
         raise ConfigurationError(str(error)) from error
-    text, paths = read_file(source / CLUSTER_FILE if source.is_dir() else source), replicas_by_key(directory)
+    text = read_file(source / CLUSTER_FILE if source.is_dir() else source)
+    paths = replicas_by_key(directory)
     for offer in card.replicas:
         settle(paths[offer.public_key], numbers[offer.public_key], text, joining=offer)
         epochs.save(paths[offer.public_key] / "data" / KNOWN_EPOCHS)
@@ -228,8 +230,10 @@ def _name_by_number(directory: Path, replicas: Mapping[int, Path]) -> None:
 
 def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
     """Depends on the cards, in any order, and the terms, not on the installed code.  Raises ConfigurationError."""
-    cards, genesis = sorted(set(cards), key=lambda card: card.member.name), terms.genesis
-    name, members = terms.name or "consortium", tuple([card.member for card in cards])
+    cards = sorted(set(cards), key=lambda card: card.member.name)
+    genesis = terms.genesis
+    name = terms.name or "consortium"
+    members = tuple([card.member for card in cards])
     offers = [(card.member.name, replica) for card in cards for replica in card.replicas]
     replicas = tuple([replica.entry(number, member) for number, (member, replica) in enumerate(offers)])
     threshold = terms.threshold or len(members) // 2 + 1

@@ -22,7 +22,8 @@ def of_old_ca(directory: Path) -> list[GatewayCertificate]:
 def certify_again(directory: Path, authority: CertificateAuthority, renewed: Path) -> list[str]:
     """Write the new CA's certificates below `renewed`; returns the steps for the operator, in their order."""
     issued = {each.label: each for _, each in read_gateway_certificates(directory / CA_DIRECTORY)}
-    callers, gateways = list[str](), list[str]()
+    callers = list[str]()
+    gateways = list[str]()
     for old in of_old_ca(directory):
         if old.label in issued:  # the command is given again, and the holder may have another key by now
             pem = pem_of(issued[old.label].der)

@@ -63,10 +63,13 @@ def resume(
     report: Report = ignore,
 ) -> None:
     """Return when the cluster has a stable checkpoint again.  Raises NotReady, or another BftError."""
-    who, parameters = load_identity(identity_directory(cluster.directory, identity)), cluster.config.parameters
+    who = load_identity(identity_directory(cluster.directory, identity))
+    parameters = cluster.config.parameters
     if who.subject.role is not Role.ADMIN:
         raise ConfigurationError(f"{identity} is a client: name an administrator with --as, or leave the option out")
-    quorums, began, told = Quorums.of(parameters.n), time.monotonic(), ""
+    quorums = Quorums.of(parameters.n)
+    began = time.monotonic()
+    told = ""
     while True:
         observations = observe(cluster)
         check_certificate(cluster, observations)

@@ -128,22 +128,29 @@ class _Keys:
 
     def rights(self, policy: Policy, name: str) -> _Rights:
         """The rights by grant, of which there are none without access control."""
-        roles, read, write = policy.roles_of(name) if policy.enabled else frozenset(), 0, 0
+        roles = policy.roles_of(name) if policy.enabled else frozenset()
+        read = 0
+        write = 0
         for role in roles:
             held = self._of_roles[policy.revision][role]
-            read, write = read | held.read, write | held.write
+            read = read | held.read
+            write = write | held.write
         return _Rights(roles, read, write)
 
     def owners(self, keys: int) -> list[str]:
         return [member for member, owned in self._owned.items() if owned & keys]
 
     def text(self, keys: int) -> str:
-        starts, ends = keys & ~(keys << 1), ~keys & (keys << 1)
-        bounds, shown = self._bounds, list[str]()
+        starts = keys & ~(keys << 1)
+        ends = ~keys & (keys << 1)
+        bounds = self._bounds
+        shown = list[str]()
         while starts and len(shown) < _RANGES_SHOWN:
-            start, end = (starts & -starts).bit_length() - 1, (ends & -ends).bit_length() - 1
+            start = (starts & -starts).bit_length() - 1
+            end = (ends & -ends).bit_length() - 1
             shown.append(keys_text(bounds[start], bounds[end] if end < len(bounds) else None))
-            starts, ends = starts & (starts - 1), ends & (ends - 1)
+            starts = starts & (starts - 1)
+            ends = ends & (ends - 1)
         return ", ".join(shown) + f", and {starts.bit_count()} more ranges" * bool(starts)
 
 
@@ -166,13 +173,18 @@ def _about_names(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
     if not after.enabled:
         return
     for name in sorted({*now.holders, *after.holders}):
-        before, then = keys.rights(now, name), keys.rights(after, name)
-        gained, lost, kept = then.without(before), before.without(then), _Rights()
+        before = keys.rights(now, name)
+        then = keys.rights(after, name)
+        gained = then.without(before)
+        lost = before.without(then)
+        kept = _Rights()
         if name != (everybody := prefix_of(member_of(name)) + "*"):
-            all_before, all_then = keys.rights(now, everybody), keys.rights(after, everybody)
+            all_before = keys.rights(now, everybody)
+            all_then = keys.rights(after, everybody)
             all_lost = all_before.without(all_then)
             kept = all_lost.without(lost)
-            gained, lost = gained.without(all_then.without(all_before)), lost.without(all_lost)
+            gained = gained.without(all_then.without(all_before))
+            lost = lost.without(all_lost)
         yield from _gains(name, gained, keys)
         for verb, rights in (("loses", lost), ("keeps", kept)):
             yield from [(_Danger.LOSS, f"{name} {verb} the role {role}") for role in sorted(rights.roles)]
@@ -188,7 +200,8 @@ def _about_journal(now: Policy, after: Policy, members: Sequence[str]) -> Iterat
             yield _Danger.JOURNAL, f"once access control is on, {_who(name, members)} {_JOURNAL}"
         return
     for name in sorted(now.journal_readers | after.journal_readers):
-        had, has = now.enabled and now.may_read_journal(name), after.may_read_journal(name)
+        had = now.enabled and now.may_read_journal(name)
+        has = after.may_read_journal(name)
         everybody = prefix_of(member_of(name)) + "*"
         if has and not had:
             yield _Danger.JOURNAL, f"{_who(name, members)} {_JOURNAL}"
@@ -203,7 +216,8 @@ def _who(name: str, members: Sequence[str]) -> str:
 
 
 def _gains(name: str, gained: _Rights, keys: _Keys) -> Iterator[_Effect]:
-    member, who = member_of(name), _who(name, keys.members)
+    member = member_of(name)
+    who = _who(name, keys.members)
     if ROOT in gained.roles:
         yield _Danger.ROOT, f"{who} BECOMES ROOT: it may read and write all keys, and has every role"
         return
@@ -221,7 +235,8 @@ def _about_limits(now: Policy, after: Policy, keys: _Keys) -> Iterator[_Effect]:
         sizes = size_text(now.store_bytes_max), size_text(after.store_bytes_max)
         yield _Danger.LIMIT, f"the limit of the store goes from {sizes[0]} to {sizes[1]}"
     for prefix in sorted({*now.quotas, *after.quotas}):
-        before, then = now.quotas.get(prefix, (None, None)), after.quotas.get(prefix, (None, None))
+        before = now.quotas.get(prefix, (None, None))
+        then = after.quotas.get(prefix, (None, None))
         owners = ", ".join(keys.owners(keys.within(_below(prefix))))
         quota = f'the quota of "{key_text(prefix)}*"' + f" (keys of {owners})" * (owners not in ("", OWNER))
         steps = f"from {_limits_text(before)} to {_limits_text(then)}"

@@ -49,7 +49,8 @@ def create_member(directory: Path, plan: MemberPlan) -> tuple[Card, Path]:
     def write(staging: Path) -> Card:
         card = write_member(staging, plan)
         (staging / f"{plan.name}{SUFFIX}").write_text(card.dump())
-        if (revocations := staging / CA_DIRECTORY / REVOCATIONS_FILE).exists():
+        revocations = staging / CA_DIRECTORY / REVOCATIONS_FILE
+        if revocations.exists():
             shutil.copyfile(revocations, staging / f"{plan.name}{REVOCATIONS_SUFFIX}")
         return card
 
@@ -85,7 +86,8 @@ def _new_keys(directory: Path, plan: MemberPlan) -> tuple[CertificateAuthority, 
 
 
 def _kept_keys(directory: Path, earlier: Path, name: str) -> tuple[CertificateAuthority, SigningKey]:
-    if (member := CertificateAuthority.load(earlier / CA_DIRECTORY).member) != name:
+    member = CertificateAuthority.load(earlier / CA_DIRECTORY).member
+    if member != name:
         raise InvalidArgument(f"--keep {earlier}: these are the keys of {member}, not of {name}")
     shutil.copy2(earlier / ADMINISTRATOR_KEY, directory)
     for kept in (CA_DIRECTORY, CLIENTS):

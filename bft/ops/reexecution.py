@@ -107,7 +107,8 @@ class Reexecution:
             if not self.known_versions.includes(self.state.in_force.versions):
                 raise UnknownVersion(self.state.in_force.versions, self.known_versions)
         with self._needing_newer_code(after=self.seq + 1):
-            if (config := self.epochs.config_at(self.seq + 1)).epoch != self.config.epoch:
+            config = self.epochs.config_at(self.seq + 1)
+            if config.epoch != self.config.epoch:
                 self.config = config
                 self._executor = self._new_executor()
             self._executor.execute(batch)

@@ -97,7 +97,8 @@ def _revoke(records: SystemRecords, founders: ClusterConfig, lists: Iterable[tup
     revocations = Revocations(member_keys, records)
     revocations.load()
     for member, encoded in lists:
-        if (listed := member_keys.revoked(encoded, member)) is not None:
+        listed = member_keys.revoked(encoded, member)
+        if listed is not None:
             revocations.replace(member, encoded, listed)
     return revocations
 

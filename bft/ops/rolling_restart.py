@@ -45,7 +45,9 @@ def restart_rolling(
                 f"replica {replica} does not run, or `bft cluster up` did not start it: start it with "
                 f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}`, or restart it as it was started"
             )
-    left, earlier, has_warned = list(replicas), observe(cluster), False
+    left = list(replicas)
+    earlier = observe(cluster)
+    has_warned = False
     unapproved = check_installed(cluster, replicas, approved_releases(earlier, Quorums.of(len(earlier))))
     if unapproved is not None:
         raise not_approved(cluster, unapproved)
@@ -118,7 +120,8 @@ def override_all(cluster: ClusterDirectory, replicas: Sequence[int], release: Re
 def _warn_of_patch(earlier: Sequence[Observation], now: Sequence[Observation], report: Report) -> bool:
     """Warn, and return True, if a replica runs other code than before and knows no other version of the service."""
     for before, after in zip(earlier, now, strict=True):
-        old, new = claimed_code(before)[:12], claimed_code(after)[:12]
+        old = claimed_code(before)[:12]
+        new = claimed_code(after)[:12]
         if old and new and old != new and claimed_versions(before)[1].service == claimed_versions(after)[1].service:
             report(
                 f"warning: the service's code has changed from {old} to {new}, and its `version` has not: that is safe "
@@ -130,7 +133,8 @@ def _warn_of_patch(earlier: Sequence[Observation], now: Sequence[Observation], r
 
 def _await_execution(cluster: ClusterDirectory, replica: int, timeout_s: float) -> Sequence[Observation]:
     """Wait until the replica has executed what it missed while it was down.  Raises NotReady."""
-    now, until = observe(cluster), time.monotonic() + timeout_s
+    now = observe(cluster)
+    until = time.monotonic() + timeout_s
     reached = sorted([o.get("last_executed") or 0 for o in now], reverse=True)[Quorums.of(len(now)).f]
     while (now[replica].get("last_executed") or 0) < reached:
         if time.monotonic() > until or launcher.find(cluster.replica(replica)) is None:

@@ -122,7 +122,8 @@ class MemberChange:
             free = places.index(None) if None in places else len(places)
             places[free : free + 1] = [entry]
         while None in places:
-            if (last := places.pop()) is not None:
+            last = places.pop()
+            if last is not None:
                 places[places.index(None)] = last
         return tuple([replace(entry, id=number) for number, entry in enumerate(places) if entry is not None])
 
@@ -137,7 +138,8 @@ def _require_own_authorities(member: Member, config: ClusterConfig) -> None:
 
 def _require_enough_staying(n: int, previous: tuple[int | None, ...]) -> None:
     """The next epoch has to work while the new replicas are down, and a correct replica has to bring the state."""
-    staying, before = len(previous) - previous.count(None), Quorums.of(n)
+    staying = len(previous) - previous.count(None)
+    before = Quorums.of(n)
     if staying < Quorums.of(len(previous)).quorum:
         raise InvalidMessage(RefusalKind.TOO_FEW_STAY.error(staying=staying, replicas=len(previous)))
     if n - staying >= before.quorum - before.f:  # so many correct replicas are sure to have the last checkpoint

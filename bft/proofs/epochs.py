@@ -120,7 +120,8 @@ class Epochs:
                 epochs = epochs.extended((proof,))
             elif 0 <= place < len(epochs.proofs) and proof != epochs.proofs[place]:
                 before = type(self)(epochs.configs[: place + 1], epochs.proofs[:place])
-                if (claimed := before.extended((proof,)).current) != epochs.configs[place + 1]:
+                claimed = before.extended((proof,)).current
+                if claimed != epochs.configs[place + 1]:
                     raise VerificationFailed(
                         f"the file's epoch {claimed.epoch} conflicts with the known epoch {claimed.epoch}"
                     )

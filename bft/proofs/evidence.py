@@ -64,7 +64,8 @@ class EvidenceFile(ProofFile):
         """
         config, epochs = keys_of("evidence", self.provenance, cluster)
         evidence = open_evidence(self.body, config)
-        member, retired = config.replicas[evidence.accused].member, epochs.retired(config, [evidence.accused])
+        member = config.replicas[evidence.accused].member
+        retired = epochs.retired(config, [evidence.accused])
         return ProvenFault(config.cluster, config.fingerprint, config.epoch, evidence, member, retired)
 
 

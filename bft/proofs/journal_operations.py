@@ -32,7 +32,8 @@ def operations_of(batch: JournalBatch) -> list[JournalOperation]:
     for event in batch.events:
         events.setdefault((event.request, event.operation), []).append(event)
     found: list[JournalOperation] = []
-    seq, time_ns = batch.entry.seq, batch.entry.time_ns
+    seq = batch.entry.seq
+    time_ns = batch.entry.time_ns
     for place, (signed, outcome) in enumerate(zip(batch.batch.requests, batch.outcomes, strict=True)):
         if not isinstance(outcome, Outcome) or outcome.status is not ReplyStatus.EXECUTED:
             continue

@@ -112,6 +112,7 @@ def with_proofs(epochs: Epochs, proofs: tuple[bytes, ...]) -> Epochs:
 
 def signers_of(checkpoint: ProvenCheckpoint) -> str:
     """The replicas that signed and their members, for people."""
-    config, replicas = checkpoint.config, ", ".join(map(str, checkpoint.signers))
+    config = checkpoint.config
+    replicas = ", ".join(map(str, checkpoint.signers))
     members = dict.fromkeys([config.replicas[each].member for each in checkpoint.signers])
     return f"replicas {replicas} of epoch {config.epoch} ({', '.join(members)})"

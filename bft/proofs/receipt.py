@@ -296,7 +296,8 @@ def calls_of(batch: JournalBatch, name: str) -> Iterator[int]:
 
 def receipt_of_call(provenance: Provenance, signed: SignedEntry, batch: JournalBatch, place: int) -> Receipt:
     """The receipt afterwards of the first operation of a request that `calls_of` names."""
-    request, outcome = batch.batch.requests[place], cast("Outcome", batch.outcomes[place])
+    request = batch.batch.requests[place]
+    outcome = cast("Outcome", batch.outcomes[place])
     leaves = batch.outcome_leaves
     claim = request.payload, request.signature, 0, outcome.name, outcome.seq, outcome.time_ns, outcome.results
     return Receipt(provenance, *claim, (), JournalPath.of(signed, leaves, leaves.index(outcome.leaf)))

@@ -65,6 +65,7 @@ def of_view_change_max(limits: Parameters) -> int:
 
 def of_batch_max(limits: Parameters) -> int:
     """Of any well-formed batch."""
-    count, payload_bytes = limits.batch_requests_max, max(limits.batch_bytes_max, limits.request_bytes_max)
+    count = limits.batch_requests_max
+    payload_bytes = max(limits.batch_bytes_max, limits.request_bytes_max)
     requests = of_requests_max(count, payload_bytes, count * limits.operations_max)
     return MESSAGE_FOOTPRINT_BYTES + requests + 2 * of_view_change_max(limits)

@@ -212,7 +212,8 @@ def peers_bytes_max(limits: Limits) -> int:
 
 def _limits_of(limits: Limits) -> list[tuple[int, ...]]:
     """The limits of a tenant, of all tenants and of a peer.  They grow where the settings allow very long frames."""
-    of_client, of_peer = max(limits.client.values()), max(limits.peer.values())
+    of_client = max(limits.client.values())
+    of_peer = max(limits.peer.values())
     fitting = ((TENANT_MAX, 2 * of_client), (TENANTS_MAX, 12 * of_client), (PEER_MAX, of_peer + (2 << 20)))
     return [(count, max(incoming, least), *rest) for (count, incoming, *rest), least in fitting]
 

@@ -161,7 +161,8 @@ class Answers:
     def announce(self, *, sweep: bool) -> None:
         """Give a turn to the connections that may have an answer now.  `sweep`: also forget the closed connections."""
         executed = self._core.last_executed if self._core.readable else None
-        is_news, self._announced = executed != self._announced, executed
+        is_news = executed != self._announced
+        self._announced = executed
         for connection, waiting in tuple(self.waiting.items()) if is_news or sweep else ():
             if not (connection.is_open and waiting):
                 del self.waiting[connection]
@@ -192,7 +193,8 @@ class Answers:
 
     def _proof(self, connection: AccountedConnection, key: bytes) -> bytes:
         """A proof of the key at the latest stable checkpoint; empty if there is no such state or the key is private."""
-        stable, name = self._core.stable, connection.remote.subject.name
+        stable = self._core.stable
+        name = connection.remote.subject.name
         state = (
             self._state.checkpoints.snapshot_at(stable.seq) if stable.checkpoints else None
         )  # an epoch begins without votes

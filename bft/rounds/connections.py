@@ -91,7 +91,8 @@ class Connections:
 
     def on_written(self, transport: Transport) -> None:
         """The transport's unsent bytes have changed."""
-        if (connection := self._open.get(transport)) and (grown := transport.unsent_bytes - connection.unsent_bytes):
+        connection = self._open.get(transport)
+        if connection and (grown := transport.unsent_bytes - connection.unsent_bytes):
             connection.unsent_bytes += grown
             self.accounts.add(connection, OUTGOING, grown)
 
@@ -126,7 +127,8 @@ class Connections:
             self.refuse(transport, Rejection.ALL_CONNECTIONS)
         else:
             client.connections.append(connection)
-            self._clients[remote.key], self._open[transport] = client, connection
+            self._clients[remote.key] = client
+            self._open[transport] = connection
 
     def admit_by(self, revoked: Mapping[bytes, RevokedCertificates], *, is_known: bool) -> None:
         """From now on, refuse the certificates that their own CA revoked; `revoked` is by the CA's key.
@@ -136,7 +138,8 @@ class Connections:
         """
         if revoked is self._revoked and is_known == self.knows_admitted:
             return
-        self._revoked, self.knows_admitted = revoked, is_known
+        self._revoked = revoked
+        self.knows_admitted = is_known
         for connection in self.of_clients:
             if reason := self._refusal(connection.remote) if is_known else Rejection.ADMISSION_UNKNOWN:
                 self.refuse(connection.transport, reason)

@@ -76,7 +76,8 @@ class FairShare:
 
     def next_turn(self, now_ns: int) -> None:
         """A batch was executed, or there was time for four full turns of each tenant."""
-        self._tenants, self._took_ns = max(1, len(self._took_ns)), {}
+        self._tenants = max(1, len(self._took_ns))
+        self._took_ns = {}
         self._turn_began_ns = now_ns
         self._turn_ends_ns = now_ns + int(4 * TURN_NS * self._tenants * self._slowdown)
         if self._heavy:

@@ -115,7 +115,8 @@ class Gate:
         self, connection: AccountedConnection, frame: Frame
     ) -> Received | JournalFrame | ClientRequest | Question | None:
         """The content of the frame; None if the frame is refused or redundant."""
-        name, sender = _NAMES[frame.type], connection.account.replica
+        name = _NAMES[frame.type]
+        sender = connection.account.replica
         self.received[name] += 1
         try:
             return (

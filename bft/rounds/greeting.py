@@ -51,7 +51,8 @@ class Greeting:
         """TLS is done.  `refusal` says why no member vouches for the certificate, or why the port does not take it."""
         if remote is not None and self._dialled is not None and remote.replica != self._dialled:
             refusal = f"at its address answers {remote.subject.uri}, and not the key that the members pinned"
-        self._remote, self.refusal = remote, refusal
+        self._remote = remote
+        self.refusal = refusal
         if refusal and self._dialled is not None:
             return []
         if refusal and not self._own.epoch:
@@ -59,7 +60,8 @@ class Greeting:
         return [self._own]
 
     def on_hello(self, hello: Hello) -> list[FrameMessage]:
-        own, is_listener = self._own, self._dialled is None
+        own = self._own
+        is_listener = self._dialled is None
         if hello.cluster == own.cluster and hello.epoch > own.epoch and not is_listener:
             self.stage = Stage.BEHIND
             return [own] if self.refusal else []
@@ -87,7 +89,8 @@ class Greeting:
 
 def differences_between(own: FirstValues, other: FirstValues, own_place: str, other_place: str) -> str:
     """The first few keys whose values differ, in words; empty if none does."""
-    ours, theirs = dict(own), dict(other)
+    ours = dict(own)
+    theirs = dict(other)
     keys = sorted([key for key in ours.keys() | theirs.keys() if ours.get(key) != theirs.get(key)])
     named = [
         f"{key} is {ours.get(key, 'not set')} {own_place} and {theirs.get(key, 'not set')} {other_place}"

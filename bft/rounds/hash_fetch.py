@@ -96,7 +96,8 @@ class HashFetch:
         self._asked = None
         self.due_ns = now_ns + _PAUSE_NS
         with suppress(ValueError):
-            if (run := Run.decode(answer.run, self._kept.hashes.unit)).after == self._stretches[-1].end:
+            run = Run.decode(answer.run, self._kept.hashes.unit)
+            if run.after == self._stretches[-1].end:
                 self._take(run, now_ns)
                 return True
         self._failed.add(sender)
@@ -104,7 +105,8 @@ class HashFetch:
 
     def _from_file(self, stretch: _Stretch) -> Run | None:
         with suppress(NotKept):
-            if (run := self._kept.hashes.run_before(stretch.end.size, since=stretch.since)).after == stretch.end:
+            run = self._kept.hashes.run_before(stretch.end.size, since=stretch.since)
+            if run.after == stretch.end:
                 return run
         return None
 

@@ -37,7 +37,9 @@ class JournalKeeper:
     def __init__(
         self, core: Replica, executor: BatchExecutor, connections: Connections, outgoing: Outgoing, ports: Ports
     ) -> None:
-        parameters, journal, peers = executor.parameters, ports.journal, connections.accounts.peers
+        parameters = executor.parameters
+        journal = ports.journal
+        peers = connections.accounts.peers
         self._peers = peers
         self._outgoing = outgoing
         self._clock = ports.clock
@@ -66,7 +68,8 @@ class JournalKeeper:
 
     def on_certified(self, state: Snapshot) -> None:
         """The replica has the state of a stable checkpoint.  Call this before that state is saved."""
-        edge, kept = edge_in(state), self.kept
+        edge = edge_in(state)
+        kept = self.kept
         if edge.size <= kept.certified.size:
             return
         since = kept.certified.size
@@ -103,7 +106,8 @@ class JournalKeeper:
 
     def _scrub_step(self) -> int:
         """Returns the pause before the next step."""
-        began_ns, self._scrub = self._clock.monotonic_ns(), self._scrub or self.kept.scrub()
+        began_ns = self._clock.monotonic_ns()
+        self._scrub = self._scrub or self.kept.scrub()
         for _ in self._scrub:
             return max(_SCRUB_PAUSE_NS, _SCRUB_PAUSE_FACTOR * (self._clock.monotonic_ns() - began_ns))
         self._scrub = None

@@ -67,7 +67,8 @@ class JournalFetch:
 
     def look_again(self) -> None:
         """There is a new gap."""
-        self._until, self._retry_ns = _NEWEST, _RETRY_NS
+        self._until = _NEWEST
+        self._retry_ns = _RETRY_NS
         if self._attempt is None:
             self.due_ns = 0
 
@@ -75,13 +76,15 @@ class JournalFetch:
         """Ask the next question, or give up a silent peer.  To be called from `due_ns` on."""
         if self._attempt is not None and self._attempt.asked_ns is not None:
             self._fail(self._attempt, now_ns)
-        if (attempt := self._attempt or self._begin(now_ns)) is None:
+        attempt = self._attempt or self._begin(now_ns)
+        if attempt is None:
             return
         if attempt.received is None:
             self._send(attempt.peers[0], FetchEntries(attempt.first, attempt.end.size))
         else:
             self._send(attempt.peers[0], FetchRecords(attempt.first, attempt.received[1].offset))
-        attempt.asked_ns, self.due_ns = now_ns, now_ns + ANSWER_NS
+        attempt.asked_ns = now_ns
+        self.due_ns = now_ns + ANSWER_NS
 
     def _begin(self, now_ns: int) -> _Attempt | None:
         peers = sorted(self._connected(), key=lambda peer: self._backoff_until_ns.get(peer, 0))
@@ -90,7 +93,8 @@ class JournalFetch:
             return None
         self._until = end.size - 1
         self._kept.seal_executed(end)
-        if (first := self._kept.segments.first_of(end.size)) not in self._kept.files.sizes:
+        first = self._kept.segments.first_of(end.size)
+        if first not in self._kept.files.sizes:
             self._attempt = _Attempt(end, first, peers, now_ns)
         return self._attempt
 
@@ -111,7 +115,8 @@ class JournalFetch:
         attempt = self._attempt
         if attempt is None or attempt.asked_ns is None or sender != attempt.peers[0]:
             return False
-        took_ns, received = now_ns - attempt.asked_ns, attempt.received
+        took_ns = now_ns - attempt.asked_ns
+        received = attempt.received
         match answer:
             case Entries(attempt.first, data) if received is None:
                 is_right = self._on_head(attempt, data)
@@ -123,7 +128,8 @@ class JournalFetch:
             self._fail(attempt, now_ns)
             return False
         self._backoff_until_ns[sender] = _backoff_end_ns(attempt, now_ns)
-        attempt.asked_ns, self.due_ns = None, now_ns + max(_PAUSE_NS, took_ns, _PAUSE_NS_A_BYTE * len(data))
+        attempt.asked_ns = None
+        self.due_ns = now_ns + max(_PAUSE_NS, took_ns, _PAUSE_NS_A_BYTE * len(data))
         head, check = attempt.received
         self.lacks_room = received is None and not self._kept.is_worth_fetching(head)
         if self.lacks_room or (received is not None and not self._kept.append(head.first, data)):

@@ -47,11 +47,13 @@ class JournalSignatures:
         held[signed.size] = signed
         if len(held) > _KEPT:
             del held[min(held)]
-        if (own := self._signed[self._own].get(signed.size)) is None:
+        own = self._signed[self._own].get(signed.size)
+        if own is None:
             return
         found = [(key, each.get(own.size)) for key, each in zip(self._ports.keys, self._signed, strict=True)]
         lines = [(key, each.signature) for key, each in found if each is not None and each.root == own.root]
         if len(lines) >= self._weak and (own.size, len(lines)) > (self.size, self._signers):
-            self.size, self._signers = own.size, len(lines)
+            self.size = own.size
+            self._signers = len(lines)
             self.note = JournalCheckpoint(self._ports.origin, own.size, own.root).note(lines)
             self._on_note(self.note)

@@ -106,7 +106,8 @@ class Outgoing:
         together: dict[tuple[ClientKey, int, str, bytes], list[Reply]] = {}
         route = self._connections.route
         for answer in answers:
-            client, reply = answer.client, answer.reply
+            client = answer.client
+            reply = answer.reply
             if isinstance(reply, Refusal):
                 self._reply(route(client, reply.session or reply.number), reply)
                 continue
@@ -149,7 +150,9 @@ class Outgoing:
         self._flush()
         held = self._present
         if self._is_urgent:
-            self._present, self._is_urgent, self._is_quiet = _Held(), False, False
+            self._present = _Held()
+            self._is_urgent = False
+            self._is_quiet = False
             held.awaited = self._written + 1
             self._waiting.append(held)
             self._write(is_idle=is_idle)
@@ -184,13 +187,16 @@ class Outgoing:
         self.submit()
 
     def _write(self, *, is_idle: bool = False) -> None:
-        records, self._records, self._record_bytes = self._records, [], 0
+        records = self._records
+        self._records = []
+        self._record_bytes = 0
         self._written += 1
         self._disk.append(records, self._written, is_idle=is_idle)
 
     def on_synced(self, number: int) -> None:
         """The writes to the WAL up to this number are durable."""
-        was_full, self._synced = self.is_full, max(self._synced, number)
+        was_full = self.is_full
+        self._synced = max(self._synced, number)
         while self._waiting and self._waiting[0].awaited <= self._synced:
             self._release(self._waiting.popleft())
         self._flush()
@@ -208,7 +214,8 @@ class Outgoing:
 
     def _flush(self) -> None:
         if self._unflushed:
-            unflushed, self._unflushed = self._unflushed, {}
+            unflushed = self._unflushed
+            self._unflushed = {}
             for connection in unflushed:
                 connection.transport.flush()
                 self._connections.on_written(connection.transport)

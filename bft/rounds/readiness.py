@@ -40,7 +40,9 @@ class Readiness:
         """Returns when to call again; times are monotonic."""
         if not (self._proposals.waiting or self._due_ns):
             return None
-        core, earlier, self._due_ns = self._core, self._due_ns, {}
+        core = self._core
+        earlier = self._due_ns
+        self._due_ns = {}
         for proposal, call in self._proposals.roll_calls(self._executor.time_ns):
             name = proposal.digest, call.clock_ns
             self._due_ns[name] = earlier.get(name, now_ns)
@@ -59,9 +61,11 @@ class Readiness:
 
     def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now: Instant) -> None:
         """As a backup, take a peer's READY if it would count.  A correct primary orders it, whatever it says."""
-        message, now_ns = statement.message, now.monotonic_ns
+        message = statement.message
+        now_ns = now.monotonic_ns
         self._paused_until_ns = {name: until for name, until in self._paused_until_ns.items() if until > now_ns}
-        proposal, name = self._proposals.waiting.get(message.operations[0]), (sender, message.operations[0])
+        proposal = self._proposals.waiting.get(message.operations[0])
+        name = (sender, message.operations[0])
         call = proposal.roll_call if proposal and proposal.is_open(self._executor.time_ns) else None
         is_wanted = call is not None and call.counts(message, now.wall_ns, Spans.of(self._executor.parameters))
         if is_wanted and name not in self._paused_until_ns:

@@ -65,7 +65,9 @@ class Receipts:
 
     def _of_event(self, remote: Remote, question: AskEventReceipt) -> EventReceipt | Unproven:
         """The refusal is the same for an offset without an event as for an event that the client may not see."""
-        core, state, offset = self._core, self._state, question.offset
+        core = self._core
+        state = self._state
+        offset = question.offset
         if offset >= state.position.next_offset and core.last_prepared <= core.last_executed:
             return Unproven.NOT_HAPPENED
         if offset < state.position.lost_offsets.stop:  # before a restore, so in another cluster's journal
@@ -88,7 +90,8 @@ class Receipts:
 
     def _batch_of(self, offset: int) -> Seq:
         """The first kept batch that ends after the offset.  Raises NotKept."""
-        firsts, head = self._files.firsts, self._segments.head
+        firsts = self._files.firsts
+        head = self._segments.head
         place = bisect_right(firsts, offset, key=lambda first: head(first).entries[-1].next_offset)
         if place == len(firsts):
             raise NotKept

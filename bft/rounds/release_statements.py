@@ -44,7 +44,8 @@ class ReleaseStatements:
 
     def say_if_due(self, now_ns: int) -> int | None:
         """Returns when to call again; times are monotonic."""
-        core, in_force = self._core, self._in_force
+        core = self._core
+        in_force = self._in_force
         if not in_force.own.code:
             return None
         if in_force.may_execute:
@@ -91,7 +92,8 @@ class ReleaseStatements:
         return True
 
     def _on_answer(self, sender: ReplicaId, answer: IsApproved) -> None:
-        own, weak = self._in_force.own, self._core.quorums.weak
+        own = self._in_force.own
+        weak = self._core.quorums.weak
         if self._in_force.may_execute or answer.code != own.code:
             return
         self._approved_at[sender] = answer.seq

@@ -151,8 +151,11 @@ class Rounds:
         return Instant(self._clock.monotonic_ns(), self._clock.time_ns())
 
     def _settle(self) -> None:
-        core, now, began_ns = self._core, self._now, self._clock.monotonic_ns()
-        if (throttled := self.shares.throttled(began_ns).keys()) != self._throttled:
+        core = self._core
+        now = self._now
+        began_ns = self._clock.monotonic_ns()
+        throttled = self.shares.throttled(began_ns).keys()
+        if throttled != self._throttled:
             self._throttled = frozenset(throttled)
             self._local.append(Throttled(self._throttled))
         if measured := self.saves.measure_if_due(began_ns, core.last_executed):
@@ -162,7 +165,8 @@ class Rounds:
             self._gather(event, core.absorb(event, now))
         if effects := core.settle(now):
             self._gather(None, effects)
-        if (due_ns := core.next_deadline_ns) is not None and due_ns <= began_ns:
+        due_ns = core.next_deadline_ns
+        if due_ns is not None and due_ns <= began_ns:
             tick = Tick(self._turns.backlog_ns(core.quorums.weak, began_ns))
             self._gather(tick, core.step(tick, self._read_clock()))
             self.outgoing.on_tick()

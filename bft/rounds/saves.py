@@ -45,9 +45,11 @@ class Saves:
 
     def on_recovered(self, certificate: CheckpointCertificate) -> None:
         """The state that was on the disk at the start."""
-        self.durable, self._stable = certificate.seq, certificate
+        self.durable = certificate.seq
+        self._stable = certificate
         self._measure(0)  # before the replay writes to the journal
-        if (state := self._certified_state()) is not None:
+        state = self._certified_state()
+        if state is not None:
             self._journal.on_certified(state)
 
     @property
@@ -64,7 +66,8 @@ class Saves:
         if now_ns < self._measured[0] and last_executed == self._executed:
             return None
         self._executed = last_executed
-        disk, unstored_bytes = self._disk, self._state.unstored_bytes
+        disk = self._disk
+        unstored_bytes = self._state.unstored_bytes
         written = disk.wal_bytes + disk.unsaved_bytes + unstored_bytes
         if now_ns < self._measured[0] and abs(written - self._measured[1]) < _MEASURED_EVERY_BYTES:
             return None
@@ -76,7 +79,8 @@ class Saves:
         return DiskMeasured(use)
 
     def _measure(self, unstored_bytes: int) -> DiskUse | None:
-        if (use := self._disk.measure(unstored_bytes=unstored_bytes)) is not None:
+        use = self._disk.measure(unstored_bytes=unstored_bytes)
+        if use is not None:
             self._journal.kept.on_measured(use)
         return use
 
@@ -111,15 +115,19 @@ class Saves:
             return None
         if now_ns < self._next_ns and (self._written is None or self._is_disk_full):
             return self._next_ns
-        self._commit, self._next_ns = (self._written, self._disk.wal_bytes), now_ns + _FETCHED_EVERY_NS
+        self._commit = (self._written, self._disk.wal_bytes)
+        self._next_ns = now_ns + _FETCHED_EVERY_NS
         self._disk.commit()
         return None
 
     def on_committed(self) -> None:
         """The commit is durable.  It has only the checkpoint that was written when the commit began."""
-        (seq, wal_bytes), self._commit, self._is_disk_full = self._commit or (None, 0), None, False
+        seq, wal_bytes = self._commit or (None, 0)
+        self._commit = None
+        self._is_disk_full = False
         if seq is not None:
-            self.durable, self._wal_bytes = seq, wal_bytes
+            self.durable = seq
+            self._wal_bytes = wal_bytes
             self._written = None if self._written == seq else self._written
             self._post(SnapshotSaved(seq))
         self._wake()

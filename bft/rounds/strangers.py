@@ -74,7 +74,8 @@ class Strangers:
             self._counts[counted] -= 1
             if not self._counts[counted]:
                 del self._counts[counted]
-        if (ready := self._ready.get(place[0])) is not None:
+        ready = self._ready.get(place[0])
+        if ready is not None:
             ready.pop(stranger, None)
             if not ready:
                 del self._ready[place[0]]
@@ -100,14 +101,16 @@ class Strangers:
             stranger.advance()
             if stranger.buffered_bytes:
                 self._make_room(0)
-            before_ns, now_ns = now_ns, self._clock.monotonic_ns()
+            before_ns = now_ns
+            now_ns = self._clock.monotonic_ns()
             self._allowance.charge(now_ns - before_ns, part=_PART, now_ns=now_ns)
         until_ns = self._allowance.throttled_until_ns
         return None if not self._ready else until_ns if until_ns > now_ns else 0
 
     def _make_room(self, size: int) -> None:
         """Evict from the network with most strangers, there from the address with most: a silent one, or the oldest."""
-        places, counts = self._places, self._counts
+        places = self._places
+        counts = self._counts
         size += sum([STRANGER_BYTES + stranger.buffered_bytes for stranger in places])
         while places and size > self._bytes_max:
             evicted = max(places, key=lambda each: (counts[places[each][0]], counts[places[each][1]], each.is_silent))

@@ -115,7 +115,8 @@ class Turns:
 
     def _peer_turn(self, connection: AccountedConnection) -> int:
         """Returns the time that the peer pays for.  Reading goes ahead, so that frames show when they arrived."""
-        began_ns, encoded_bytes = self._now_ns, self._outgoing.encoded_bytes
+        began_ns = self._now_ns
+        encoded_bytes = self._outgoing.encoded_bytes
         has_room = self._read(connection)
         reading_ns = self._now_ns - began_ns
         if not connection.frames:
@@ -136,7 +137,9 @@ class Turns:
         The tenants get as much time as other work kept them waiting.  Otherwise a faulty primary with expensive batches
         could make a correct client's frame wait one long round for each hostile tenant.
         """
-        ready, shares, clock = self._accounts.ready_tenants, self._shares, self._clock
+        ready = self._accounts.ready_tenants
+        shares = self._shares
+        clock = self._clock
         began_ns = self._now_ns
         since_ns = {each: max(each.ready_ns, self._throttled_until_ns(each)) for each in ready}
         able = deque([each for each in ready if since_ns[each] <= began_ns])
@@ -144,7 +147,8 @@ class Turns:
             return
         owed_ns = began_ns - max(min(since_ns.values()), self._tenants_served_ns)
         times = 1 if len(ready) > 1 or shares.is_contended else LONGER_ALONE
-        until_ns, answering_ns = began_ns + max(times * TENANTS_NS, owed_ns), max(ANSWERING_NS, owed_ns)
+        until_ns = began_ns + max(times * TENANTS_NS, owed_ns)
+        answering_ns = max(ANSWERING_NS, owed_ns)
         began_cpu_ns = cpu_ns = clock.thread_time_ns()
         while able and self._now_ns < until_ns and answering_ns > 0:
             account = able.popleft()
@@ -153,7 +157,9 @@ class Turns:
             ready.move_to_end(account)
             encoded_bytes = self._outgoing.encoded_bytes
             work = self._tenant_turn(_next_connection(account))
-            before_ns, cpu_ns, self._now_ns = cpu_ns, clock.thread_time_ns(), clock.monotonic_ns()
+            before_ns = cpu_ns
+            cpu_ns = clock.thread_time_ns()
+            self._now_ns = clock.monotonic_ns()
             took_ns = cpu_ns - before_ns + _SENDING_NS * (self._outgoing.encoded_bytes - encoded_bytes)
             account.charged_ns += took_ns
             shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (Work.USEFUL, Work.ASKED))
@@ -184,7 +190,9 @@ class Turns:
 
     def _read(self, connection: AccountedConnection) -> bool:
         """Read until a frame is complete, or for `READING_NS`; False if the account has no room."""
-        accounts, transport, until_ns = self._accounts, connection.transport, self._now_ns + READING_NS
+        accounts = self._accounts
+        transport = connection.transport
+        until_ns = self._now_ns + READING_NS
         while transport.is_readable and self._now_ns < until_ns:
             if not connection.reserved_bytes:
                 size = transport.unfinished_bytes
@@ -193,20 +201,22 @@ class Turns:
                 if size:
                     connection.reserved_bytes = size
                     accounts.add(connection, INCOMING, size)
-            frames, arrived_ns, began_ns = transport.read(), connection.readable_ns, connection.frame_began_ns
+            frames = transport.read()
+            arrived_ns = connection.readable_ns
+            began_ns = connection.frame_began_ns
             self._now_ns = connection.readable_ns = self._clock.monotonic_ns()
             unfinished = transport.unfinished_bytes
             if not frames and unfinished == connection.reserved_bytes > 0:
                 continue
             connection.frame_began_ns = arrived_ns if unfinished else None
-            size, connection.reserved_bytes = -connection.reserved_bytes, 0
-            receiving_ns, arrived_ns = (
-                0 if began_ns is None else arrived_ns - began_ns,
-                arrived_ns - connection.account.charged_ns,
-            )
+            size = -connection.reserved_bytes
+            connection.reserved_bytes = 0
+            receiving_ns = 0 if began_ns is None else arrived_ns - began_ns
+            arrived_ns = arrived_ns - connection.account.charged_ns
             for kind, body in frames:
                 connection.frames.append(Frame(kind, body, arrived_ns, receiving_ns))
-                size, receiving_ns = size + len(body) + _FRAME_BYTES, 0
+                size = size + len(body) + _FRAME_BYTES
+                receiving_ns = 0
             accounts.add(connection, INCOMING, size)
             if frames:
                 break

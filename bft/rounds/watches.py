@@ -122,8 +122,11 @@ class Watches:
 
         A denial waits for the prepared batches: a call that gave the client the right may have returned already.
         """
-        watch, connection, executed = watching.watch, watching.connection, self._core.last_executed
-        watcher, remote = self.watchers[connection], connection.remote
+        watch = watching.watch
+        connection = watching.connection
+        executed = self._core.last_executed
+        watcher = self.watchers[connection]
+        remote = connection.remote
         poll = self._state.reads.poll_events if watch.is_subscription else self._state.reads.poll
         answer, quiet = poll(watch.operation, watching.since, client=remote.key, client_name=remote.subject.name)
         if quiet is None and not (executed < watching.prepared and has_code(answer, DENIED)):
@@ -155,7 +158,8 @@ class Watches:
 
     def _keep(self, watching: _Watching, quiet: Quiet | None = None) -> bool:
         """Charge the connection for a watch that waits; if its account has no room, answer so and return False."""
-        watch, connection = watching.watch, watching.connection
+        watch = watching.watch
+        connection = watching.connection
         watching.size = _WATCH_BYTES + len(watch.operation) + (len(quiet.start) + len(quiet.end or b"") if quiet else 0)
         if not self._accounts.has_room(connection.account, WAITING, watching.size):
             self._answer(watching, encode_refusal(RefusalKind.TOO_MANY_WATCHES.error(), self._state.in_force.rules))
@@ -179,7 +183,8 @@ class Watches:
         source = self._sources[watching.watch.is_subscription]
         source.position = min(source.position, quiet.next) if source.quiet else quiet.next
         source.quiet.add(watching, quiet.start, quiet.end)
-        watching.since, watching.polled_at = quiet.next, self._core.last_executed
+        watching.since = quiet.next
+        watching.polled_at = self._core.last_executed
         if watching.watch.is_subscription:
             self.watchers[watching.connection].subscriptions[watching] = None
 
@@ -200,7 +205,8 @@ class Watches:
     def announce(self, now_ns: int, *, sweep: bool) -> None:
         """Match the new changes, and give a turn to the connections with due watches.  `sweep`: also tell progress."""
         executed = self._core.last_executed if self._core.readable else None
-        is_news, self._announced = executed != self._announced or self.is_behind, executed
+        is_news = executed != self._announced or self.is_behind
+        self._announced = executed
         if is_news and executed is not None:
             self._match()
         for connection, watcher in tuple(self.watchers.items()) if is_news or sweep else ():
@@ -218,7 +224,8 @@ class Watches:
 
     def _match(self) -> None:
         """If the changes are not known any more, as after a long state transfer, each watch has to look for itself."""
-        is_permitted, self._policy = self._state.in_force.policy is self._policy, self._state.in_force.policy
+        is_permitted = self._state.in_force.policy is self._policy
+        self._policy = self._state.in_force.policy
         for source in self._sources:
             if not source.quiet:
                 continue
@@ -227,7 +234,8 @@ class Watches:
                 for position, key in changes.keys:
                     if concerned := holding(key):
                         self._wake(concerned, position)
-                source.position, source.is_behind = changes.next, changes.has_more
+                source.position = changes.next
+                source.is_behind = changes.has_more
             if not (changes and is_permitted):
                 self._wake(source.quiet, source.position)
 
@@ -242,6 +250,7 @@ class Watches:
         keys, events = [source.position if source.quiet else 0 for source in self._sources]
         unchecked = [each for each in islice(watcher.subscriptions, RECHECKED_MAX) if each.polled_at != executed]
         if None not in watcher.due and (unchecked or watcher.unnamed or watcher.progress != (keys, events)):
-            watcher.progress, watcher.progress_ns = (keys, events), now_ns + PROGRESS_NS
+            watcher.progress = (keys, events)
+            watcher.progress_ns = now_ns + PROGRESS_NS
             self._wake(unchecked, events)
             watcher.due[None] = None

@@ -66,7 +66,8 @@ class Batcher:
         """Take a relayed request, whatever the pool holds; False for a second copy, or beyond the backup's budget."""
         relay = self._relays.get(request.digest)
         if relay is None:
-            estimate, budget = self._expected.estimate(request, now_ns), self._budgets[backup]
+            estimate = self._expected.estimate(request, now_ns)
+            budget = self._budgets[backup]
             if now_ns < max(budget.allowed_from_ns(estimate), self._stale_until_ns.get(estimate.tenant, 0)):
                 return False
             size = self._relayed_bytes[backup, estimate.is_small] + footprint.of_request(request)
@@ -114,7 +115,8 @@ class Batcher:
         cost_max = batch_declared_max(self._parameters)
         for request, tenant in self._candidates(now_ns, written_max):
             own = declared(request)
-            size, cost = size + len(request.payload), cost + own
+            size = size + len(request.payload)
+            cost = cost + own
             is_full = cost > cost_max or len(taken) == self._parameters.batch_requests_max
             if taken and (is_full or size > bytes_max):
                 break
@@ -164,7 +166,8 @@ class Batcher:
         """The requests are in a batch of this view."""
         for request_id in request_ids:
             self._in_flight.add(request_id)
-            if (pending := self._pool.get(request_id)) is not None:
+            pending = self._pool.get(request_id)
+            if pending is not None:
                 self._pool.dequeue(pending)
 
     def on_executed(self, executed: Iterable[RequestId], ordered: Sequence[RequestId]) -> None:

@@ -79,7 +79,8 @@ class ExpectedCosts:
 
     def note(self, tenant: Tenant, found: int, now_ns: int) -> bool:
         """A request of the tenant had a surplus; True if the tenant's requests thereby cease to be small."""
-        was_expensive, remembered_ns = self.is_expensive(tenant, now_ns), _REMEMBERED_TIMEOUTS * self.timeout_ns
+        was_expensive = self.is_expensive(tenant, now_ns)
+        remembered_ns = _REMEMBERED_TIMEOUTS * self.timeout_ns
         own = self._until_ns[tenant] = self._until_ns.pop(tenant, {})
         own[1 << found.bit_length() - 1] = now_ns + remembered_ns
         least_recent = next(iter(self._until_ns))

@@ -137,7 +137,8 @@ class DiskGuard:
         """A silent peer is no help: with one replica of four down, the cluster cannot afford to lose another."""
         heard = [room for room, at_ns in self._reports.values() if now_ns - at_ns <= self._silence_max_ns]
         rooms = sorted([self.own, *heard])
-        self.room, self.least = rooms[: self._quorum][-1], rooms[-1]
+        self.room = rooms[: self._quorum][-1]
+        self.least = rooms[-1]
         if not self.is_low:
             self.added.clear()
             self._unforeseen.clear()
@@ -160,7 +161,8 @@ class DiskGuard:
         A request takes no more than is left.  Otherwise writes that were under way when the space became low would
         keep their tenant from a compaction.
         """
-        if (tenant := disk_cost.tenant) is None:
+        tenant = disk_cost.tenant
+        if tenant is None:
             return
         added = self._added_by(disk_cost)
         counted = max(-self.added[tenant], min(added, self._left(tenant, added)))
@@ -176,5 +178,6 @@ class DiskGuard:
     def _left(self, tenant: Tenant, added: int) -> int:
         """The rest of the tenant's allowance, or of the allowance of all tenants, for a write of this size."""
         quarters = 5 if added <= _TINY_WRITE_BYTES else 4
-        own, shared = _TENANT_BYTES * quarters // 4, _ALL_TENANTS_BYTES * quarters // 4
+        own = _TENANT_BYTES * quarters // 4
+        shared = _ALL_TENANTS_BYTES * quarters // 4
         return max(0, min(own - self.added[tenant], shared - self._added_by_all))

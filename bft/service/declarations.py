@@ -74,7 +74,8 @@ def _of_kind(kind: str, old: dict[str, dict[str, Any]], new: dict[str, dict[str,
 def _of_table_parts(kind: str, noun: str, old: Declarations, new: Declarations) -> Iterator[Change]:
     """An index or a migration changes what a table writes, so it needs a version unless the table is new too."""
     for name in sorted(old[kind].keys() | new[kind].keys()):
-        before, after = old[kind].get(name), new[kind].get(name)
+        before = old[kind].get(name)
+        after = new[kind].get(name)
         if after is None:
             advice = "keep it under this name, because the rows depend on it; an index can have `retired=NEXT`"
             yield Change(f"the {noun} {name} is gone", advice)

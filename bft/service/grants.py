@@ -58,7 +58,8 @@ class Grants:
 
     def alike(self, access: Access, key: bytes) -> Range:
         """Return the longest range around `key` in which every key is granted, or none."""
-        if (granted := self.around(access, key)) is not None:
+        granted = self.around(access, key)
+        if granted is not None:
             return granted
         starts, ends = self._ranges[access]
         place = bisect_right(starts, key)

@@ -43,7 +43,8 @@ def predicate_for(schema: Schema) -> Predicate:
     """
     members = alternatives(schema)
     if len(members) == 1:
-        expected, allows = _PYTHON_TYPES[members[0]["type"]], _of_member(members[0])
+        expected = _PYTHON_TYPES[members[0]["type"]]
+        allows = _of_member(members[0])
         return lambda value: type(value) is expected and allows(value)
     predicates = [predicate_for(member) for member in members]
     return lambda value: any(predicate(value) for predicate in predicates)
@@ -69,15 +70,18 @@ def _of_member(schema: Schema) -> Predicate:
 
 def _of_string(schema: Schema) -> Predicate:
     if "contentEncoding" in schema:
-        least, most = schema.get("x-minBytes", 0), schema.get("x-maxBytes", inf)
+        least = schema.get("x-minBytes", 0)
+        most = schema.get("x-maxBytes", inf)
         return lambda text: least <= len(b64decode(text)) <= most
-    least, most = schema.get("minLength", 0), schema.get("maxLength", inf)
+    least = schema.get("minLength", 0)
+    most = schema.get("maxLength", inf)
     search = re.compile(schema.get("pattern", "")).search
     return lambda text: least <= len(text) <= most and search(text) is not None
 
 
 def _of_array(schema: Schema) -> Predicate:
-    least, most = schema.get("minItems", 0), schema.get("maxItems", inf)
+    least = schema.get("minItems", 0)
+    most = schema.get("maxItems", inf)
     if "items" in schema:
         allows = predicate_for(schema["items"])
         return lambda items: least <= len(items) <= most and all(map(allows, items))
@@ -89,8 +93,10 @@ def _of_object(schema: Schema) -> Predicate:
     if "properties" in schema:
         fields = {name: predicate_for(field) for name, field in schema["properties"].items()}
         return lambda record: all(name in fields and fields[name](item) for name, item in record.items())
-    least, most = schema.get("minProperties", 0), schema.get("maxProperties", inf)
-    allows_key, allows = predicate_for(schema["propertyNames"]), predicate_for(schema["additionalProperties"])
+    least = schema.get("minProperties", 0)
+    most = schema.get("maxProperties", inf)
+    allows_key = predicate_for(schema["propertyNames"])
+    allows = predicate_for(schema["additionalProperties"])
     return lambda items: (
         least <= len(items) <= most and all(map(allows_key, items)) and all(map(allows, items.values()))
     )

@@ -408,7 +408,8 @@ def _alternative(value: Any, schema: Schema, where: str) -> Schema:
         raise Mismatch(TypedRefusal.WRONG_TYPE, where=where, types=" or ".join(expected))
     if len(fitting) == 1:
         return fitting[0]
-    field, tags = next(iter(fitting[0]["properties"])), [_tag(each) for each in fitting]
+    field = next(iter(fitting[0]["properties"]))
+    tags = [_tag(each) for each in fitting]
     if value.get(field) not in tags:
         raise Mismatch(TypedRefusal.WRONG_CHOICE, where=f"{where}.{field}", choices=", ".join(map(quoted_name, tags)))
     return fitting[tags.index(value[field])]

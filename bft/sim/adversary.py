@@ -93,7 +93,8 @@ class Adversary:
     def receive(self, key: ClientKey, reply: Any) -> None:
         """Learn a tenant's new session from the first reply."""
         if isinstance(reply, Reply) and reply.outcome.session == 0 and reply.outcome.status is ReplyStatus.EXECUTED:
-            session, known = int.from_bytes(reply.outcome.results[0], "big"), self._sessions[key]
+            session = int.from_bytes(reply.outcome.results[0], "big")
+            known = self._sessions[key]
             if not known or session > known[-1]:
                 known.append(session)
 
@@ -102,7 +103,8 @@ class Adversary:
 
     def burst(self, stream: RequestStream, key: ClientKey | None = None, place: int = 0) -> Iterator[Addressed]:
         """The next burst of the stream, with the receivers; the arguments are those of `request`."""
-        primary, n = self._primary(), self._options.n
+        primary = self._primary()
+        n = self._options.n
         backups = [(primary + step) % n for step in range(1, n)]
         receivers = {"all": [primary, *backups], "primary": [primary], "backups": backups, "one backup": backups[:1]}
         for _ in range(stream.count):
@@ -140,7 +142,8 @@ class Adversary:
         operations: tuple[bytes, ...] = (Padded(b"%d" % serial, size, work), *[b""] * (stream.operations - 1))
         if stream.kind == "upgrade":
             command = (str(self._options.versions) if serial % 5 else _UNKNOWN_VERSIONS).encode()
-            kind, operations = RequestKind.PROPOSAL, (self._members.propose(HOSTILE, CommandKind.UPGRADE, command)[1],)
+            kind = RequestKind.PROPOSAL
+            operations = (self._members.propose(HOSTILE, CommandKind.UPGRADE, command)[1],)
         return self._registry.mint(Request(key, session, number, max(0, number - self._window), kind, operations))
 
 
@@ -194,9 +197,11 @@ class Saboteur(Behaviour):
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         message = effect.message
-        if (new_view := own_statement(message, context, NewView)) is not None:
+        new_view = own_statement(message, context, NewView)
+        if new_view is not None:
             if new_view.view > self._view:
-                self._view, self._gap = new_view.view, None
+                self._view = new_view.view
+                self._gap = None
                 self._next_seq = 1 + max([context.stable, *[header.message.seq for header in new_view.pre_prepares]])
                 self._new_view = message, self._scheduler.now_ns
                 self._relayed.clear()
@@ -235,8 +240,11 @@ class Saboteur(Behaviour):
     def _propose(self, context: BehaviourContext) -> Iterator[Effect]:
         if not self._leads(context):
             return
-        plan, adversary, parameters = self._plan, self._adversary, context.parameters
-        now_ns, percent_ns = self._scheduler.now_ns, parameters.request_timeout_ns // 100
+        plan = self._plan
+        adversary = self._adversary
+        parameters = context.parameters
+        now_ns = self._scheduler.now_ns
+        percent_ns = parameters.request_timeout_ns // 100
         held_since_ns = now_ns - plan.hold_percent * percent_ns
         if self._new_view is not None:
             if self._new_view[1] <= held_since_ns:
@@ -246,7 +254,8 @@ class Saboteur(Behaviour):
         due = [request for request, since_ns in self._waiting.values() if since_ns <= held_since_ns]
         if due and now_ns >= self._batch_due_ns:
             self._batch_due_ns = now_ns + plan.pace_percent * percent_ns
-            seq, self._gap = self._gap or self._take_seq(), None
+            seq = self._gap or self._take_seq()
+            self._gap = None
             yield from self._order(seq, due[: plan.batch_requests], context)
         elif plan.favours and (own := [r for r, _ in self._waiting.values() if adversary.is_hostile(r.message.client)]):
             yield from self._order(self._take_seq(), own, context)
@@ -266,7 +275,8 @@ class Saboteur(Behaviour):
         self, seq: Seq, requests: list[Authenticated[Request]], context: BehaviourContext, *, commits: bool = True
     ) -> Iterator[Effect]:
         """Propose as many of the requests as fit into a batch, and the padding if it fits too."""
-        parameters, now_ns = context.parameters, self._scheduler.now_ns
+        parameters = context.parameters
+        now_ns = self._scheduler.now_ns
         taken: list[Authenticated[Request]] = []
         size = 0
         for request in requests[: parameters.batch_requests_max - 1]:

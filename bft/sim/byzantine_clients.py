@@ -188,7 +188,8 @@ def _garbage_certificate(context: ClientContext) -> Strike:
 
 def _writing_query(context: ClientContext) -> Strike:
     """Writes to the keys of correct clients, sent as ordered queries."""
-    key, value = b"key-%d" % context.random.randrange(KEYS), b"written by a query " + context.random.randbytes(8)
+    key = b"key-%d" % context.random.randrange(KEYS)
+    value = b"written by a query " + context.random.randbytes(8)
     return _in_session(context, RequestKind.QUERY, kv.encode_put(key, value))
 
 
@@ -207,7 +208,8 @@ def _trespass(context: ClientContext) -> Strike:
     """Writes and reads the other members' keys, and writes a key of its own."""
     if not context.members.are_several:  # the owner's policy may allow everything
         return []
-    key, tag = b"key-%d" % context.random.randrange(KEYS), context.random.randbytes(8)
+    key = b"key-%d" % context.random.randrange(KEYS)
+    tag = context.random.randbytes(8)
     operations = (
         kv.encode_put(key, TRESPASS + tag),
         kv.encode_cas(key, None, TRESPASS + tag),

@@ -99,13 +99,16 @@ class Epoch(Carrier):
             chance = random.Random(f"liar's replica {options.seed} {replica}")
             behaviour = LiarsReplica(self.liar, chance, wrong_readings=options.wrong_readings)
             return Together(behaviour, LyingReplies(split=True)) if chance.random() < 0.2 else behaviour
-        if (text := dict(options.byzantine).get(replica)) is not None:
+        text = dict(options.byzantine).get(replica)
+        if text is not None:
             return self._world.behaviour_of(text)
         return Behaviour() if replica in options.twins else None
 
     def _new_clock(self) -> SimulatedClock:
-        chance, options = self._world.scheduler.random, self.options
-        bound, drift = options.clock_offset_ns, options.clock_drift_ppm
+        chance = self._world.scheduler.random
+        options = self.options
+        bound = options.clock_offset_ns
+        drift = options.clock_drift_ppm
         return SimulatedClock(
             chance,
             wall_offset_ns=chance.randint(-bound, bound),
@@ -148,7 +151,8 @@ class Epoch(Carrier):
 
     def to_replica(self, host: Host, transport: SimulatedTransport, frame: Sealed) -> None:
         """A position on a connection is the time at which the link has sent everything before."""
-        targets, size = self.instances[transport.dialled or 0], frame.size
+        targets = self.instances[transport.dialled or 0]
+        size = frame.size
         if self.options.liars and not frame.is_seen:
             frame.is_seen = True
             self.liar.see(host.id, frame.message)

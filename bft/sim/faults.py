@@ -157,7 +157,8 @@ class Faults:
         )
         for kind, count, strike in kinds:
             for index in range(count):
-                if (name := f"{kind} {index}") not in options.omitted:
+                name = f"{kind} {index}"
+                if name not in options.omitted:
                     chance = random.Random(f"{name} of {options.seed}")
                     is_standing = kind == "blind-spot" and chance.random() < 0.7
                     if is_standing:
@@ -246,12 +247,14 @@ class Faults:
 
     def _strike(self, kind: str, chance: random.Random, strike: Callable[[], None]) -> None:
         """Every fault has a separate random generator, so that omitting a fault changes no other fault."""
-        self._random, self._kind = chance, kind
+        self._random = chance
+        self._kind = kind
         strike()
 
     def _some_span(self, least_ns: int, most_ns: int) -> int:
         """How long a fault lasts.  In a dense run a few beats, a few timeouts and the whole run are equally likely."""
-        options, chance = self._options, self._random
+        options = self._options
+        chance = self._random
         if not options.beat_ns:
             return chance.randrange(least_ns, most_ns)
         timeout_ns = options.request_timeout_ns
@@ -260,13 +263,15 @@ class Faults:
         )
 
     def _while_faulty(self, delay_ns: int, call: Callable[..., None], *args: object) -> None:
-        chance, kind = self._random, self._kind
+        chance = self._random
+        kind = self._kind
         self.active_faults.begin(kind)
 
         def unless_healed() -> None:
             if not self.is_healed:
                 self.active_faults.end(kind)
-                self._random, self._kind = chance, kind
+                self._random = chance
+                self._kind = kind
                 call(*args)
 
         if self._options.beat_ns and chance.random() < _UNTIL_AN_OCCASION:
@@ -313,7 +318,8 @@ class Faults:
         """Hold back or drop some kinds of messages on their way to some replicas, or from them."""
         if self.is_healed:
             return
-        chance, replicas = self._random, self._replicas
+        chance = self._random
+        replicas = self._replicas
         everybody = [*[host.address for host in replicas], self._epochs[-1].next_address]
         some = {self._scapegoat if chance.random() < 0.5 else self._victim().address}
         if chance.random() < 0.4:
@@ -335,7 +341,8 @@ class Faults:
         """Lose one phase of the next batch on its way to most replicas, until some replica leaves the view."""
         if self.is_healed:
             return
-        chance, everybody = self._random, [host.address for host in self._replicas]
+        chance = self._random
+        everybody = [host.address for host in self._replicas]
         kind = chance.choice((MessageType.PROPOSAL, MessageType.PREPARE, MessageType.PREPARE, MessageType.COMMIT))
         spared = chance.choice((0, chance.randint(0, self._epochs[-1].quorums.f)))
         targets = sorted(chance.sample(everybody, len(everybody) - spared))
@@ -359,7 +366,8 @@ class Faults:
     def _release(self, hold: Hold, what: str) -> None:
         if not self.is_healed:
             self._note(f"let pass {what}")
-            if len(targets := {target for (_, target), _, _ in hold.frames}) == 1:
+            targets = {target for (_, target), _, _ in hold.frames}
+            if len(targets) == 1:
                 self._volley(targets.pop())
             self._network.release(hold)
 
@@ -383,7 +391,8 @@ class Faults:
         if not self._volleys_left or not self._epochs[-1].liar.is_active:
             return
         self._volleys_left -= 1
-        chance, beat_ns = self._volley_random, self._options.beat_ns
+        chance = self._volley_random
+        beat_ns = self._options.beat_ns
         moves = list(self._epochs[0].liar.moves)
         for name in chance.sample(moves, len(moves)):
             move = partial(self._move, chance, [name], [address], is_direct=True)
@@ -464,7 +473,8 @@ class Faults:
 
     def _plan_power_loss(self) -> None:
         """Any replicas, or all, lose power together: now, or right after the next late vote of one of them."""
-        chance, hosts = self._random, self.machines
+        chance = self._random
+        hosts = self.machines
         victims = hosts if chance.random() < 0.4 else chance.sample(hosts, chance.randint(1, len(hosts)))
         if self._options.beat_ns and chance.random() < 0.6:  # one more than a cluster can do without
             running = [host for host in hosts if host.up]

@@ -220,7 +220,8 @@ class SimOptions:
         odds = ((Family.LOW_DISK, space, 0.25), (Family.PLANNED_STOP, planned, 0.3), (Family.POWER_LOSS, power, 0.4))
         on |= {family for family, own, likelihood in odds if own.random() < likelihood and family in families}
         store = random.Random(f"store {seed} {n}")
-        round_, batches = random.Random(f"round {seed} {n}"), random.Random(f"batches {seed} {n}")
+        round_ = random.Random(f"round {seed} {n}")
+        batches = random.Random(f"batches {seed} {n}")
         large = batches.random() < 0.2  # a proposal then waits until the batch is worth a round of votes
         interval = chance.choice((2, 4, 8))
         clients = chance.choice((1, 2, 4))

@@ -80,7 +80,8 @@ class Readers:
 
     def _lie(self, answers: list[tuple[Seq, bytes]]) -> tuple[Seq, bytes]:
         """Mostly back the correct replica that is furthest behind; otherwise lie about the state or the result."""
-        (lowest, oldest), (highest, _) = answers[0], answers[-1]
+        lowest, oldest = answers[0]
+        highest, _ = answers[-1]
         self._first_lie = self._first_lie or oldest
         if self._random.random() < _BACKING_PART:
             return lowest, oldest
@@ -108,5 +109,6 @@ class Readers:
     def _ask_again(self, attempt: _Attempt) -> None:
         """Late answers to the earlier attempts still count."""
         if attempt.collector.undecided:
-            designated, failed = (attempt.designated + 1) % self._options.n, attempt.failed_attempts + 1
+            designated = (attempt.designated + 1) % self._options.n
+            failed = attempt.failed_attempts + 1
             self._ask(replace(attempt, designated=designated, failed_attempts=failed, answered=set()))

@@ -6,14 +6,18 @@ from bft.sim.options import RunKind, SimOptions
 
 def replay_command(options: SimOptions) -> str:
     """One line for a shell: `bft sim` if the seed draws these options, and otherwise a Python program."""
-    seed, n = options.seed, options.n
+    seed = options.seed
+    n = options.n
     command = f"bft sim --seed {seed} -n {n}"
     if options.beat_ns:
-        kind, drawn = RunKind.DENSE, draw_dense(seed, n)
+        kind = RunKind.DENSE
+        drawn = draw_dense(seed, n)
     elif options.timely:
-        kind, drawn = RunKind.TIMELY, SimOptions.draw_timely(seed, n)
+        kind = RunKind.TIMELY
+        drawn = SimOptions.draw_timely(seed, n)
     else:
-        kind, drawn = RunKind.FAULTS, SimOptions.draw(seed, n)
+        kind = RunKind.FAULTS
+        drawn = SimOptions.draw(seed, n)
     if options == drawn:
         return command if kind is RunKind.of(seed) else f"{command} --kind {kind}"
     if options.families and options == SimOptions.draw(seed, n, options.families):

@@ -121,7 +121,8 @@ def shrink(
                 return failure
             found = attempt(candidate)
             if found is not None and found.signature == failure.signature:
-                failure, smaller = found, True
+                failure = found
+                smaller = True
                 progress(failure)
                 break
     return failure
@@ -165,7 +166,8 @@ def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
 def _fewer_moves(options: SimOptions) -> Iterator[Mapping[str, object]]:
     for stream in dict.fromkeys(stream for streams in options.tenants for stream in streams):
         yield {"tenants": tuple(tuple(s for s in streams if s != stream) for streams in options.tenants)}
-    if (plan := options.sabotage) is not None:
+    plan = options.sabotage
+    if plan is not None:
         yield {"sabotage": None}
         yield from ({"sabotage": replace(plan, relays=(relay,))} for relay in plan.relays)
         yield from ({"sabotage": replace(plan, **{field.name: field.default})} for field in fields(plan))  # type: ignore[arg-type]

@@ -205,7 +205,8 @@ class Simulation:
         return violation
 
     def _begin(self) -> None:
-        options, scheduler = self.options, self.scheduler
+        options = self.options
+        scheduler = self.scheduler
         chance = scheduler.random
         for host in self.hosts:
             scheduler.after(chance.randrange(options.beat_ns or 100 * MS), host.start)
@@ -227,7 +228,8 @@ class Simulation:
 
     def _run_prologue(self) -> None:
         """Faults from the very start often keep a short run from getting anywhere."""
-        options, scheduler = self.options, self.scheduler
+        options = self.options
+        scheduler = self.scheduler
         while not self._acknowledged or (options.changes and not self._is_approved(self.epochs[0])):
             if scheduler.now_ns >= options.liveness_timeout_ns:
                 raise self._violation(self._why_stuck("the cluster does not begin to work"))
@@ -248,7 +250,8 @@ class Simulation:
         self.clients[0].propose(CommandKind.SETTINGS, encode_settings(values | {"leases_per_tenant": 50_000}))
 
     def _run(self) -> Run:
-        options, scheduler = self.options, self.scheduler
+        options = self.options
+        scheduler = self.scheduler
         self._begin()
         scheduler.run_until(scheduler.now_ns + options.fault_phase_ns)
         self._faults.heal()
@@ -270,10 +273,12 @@ class Simulation:
 
     def _check_journal(self) -> None:
         """All correct replicas come to have the whole journal, with every acknowledged result."""
-        journal, files = self.checker.journal, [host.disk.journal for host in self.correct]
+        journal = self.checker.journal
+        files = [host.disk.journal for host in self.correct]
         journal.may_have_gaps |= any(each.has_lost for each in files)
         journal.may_have_gaps |= bool(self._first_options.crash_stop or self._faults.outsiders)
-        interval, size = self.options.parameters.checkpoint_interval, self._certified_size
+        interval = self.options.parameters.checkpoint_interval
+        size = self._certified_size
         if self.options.parameters.journal_interval_ns < _JOURNAL_TIMEOUT_NS // 4 and self._is_calm:
             size = -(-journal.acknowledged_until // interval) * interval
         self._await(lambda: f"an idle cluster reaches no checkpoint at {size}" if self._certified_size < size else "")
@@ -299,7 +304,8 @@ class Simulation:
 
     def _settle(self) -> None:
         """Run until the correct replicas have done all that is due; each epoch has the whole time for that."""
-        scheduler, self._target = self.scheduler, None
+        scheduler = self.scheduler
+        self._target = None
         deadline_ns = scheduler.now_ns + self.options.liveness_timeout_ns * (1 + self.options.changes)
         while lacking := self._lacking():
             if scheduler.now_ns >= deadline_ns:
@@ -393,7 +399,8 @@ class Simulation:
 
     def _begin_next_epoch(self, epoch: Epoch, core: Replica) -> None:
         """The first replica has reached the end.  The others stay in their epoch until they reach it or learn of it."""
-        chance, addresses = self.scheduler.random, self._faults.faulty()
+        chance = self.scheduler.random
+        addresses = self._faults.faulty()
         epoch.end = core.stable
         self._check_convictions(epoch, core)
         previous = draw_previous(
@@ -462,7 +469,8 @@ class Simulation:
     def _lacking(self) -> str:  # noqa: PLR0911 (one demand after the other)
         """The first demand for progress that is not met yet; empty if all are."""
         options = self.options
-        hosts, cores = self.correct, self._cores
+        hosts = self.correct
+        cores = self._cores
         if not all(client.done for client in self.clients):
             return "a client has no result"
         if options.changes:
@@ -487,7 +495,8 @@ class Simulation:
 
     def _has_leases(self) -> bool:
         """Whether a key has yet to expire that nobody can keep: a faulty primary need not order the empty batch."""
-        time, hosts = self.checker.time, self.correct
+        time = self.checker.time
+        hosts = self.correct
         if not time.has_leases:
             return False
         time.check_leases(max(hosts, key=lambda host: host.executor.last_executed), is_news=False)
@@ -525,7 +534,8 @@ class Simulation:
             raise self._violation(trouble)
 
     def _report(self) -> Run:
-        cores, checkers = self._cores, [epoch.checker for epoch in self.epochs]
+        cores = self._cores
+        checkers = [epoch.checker for epoch in self.epochs]
         coverage = Counter(self._first_options.behaviours)
         for checker in checkers:
             coverage.update(checker.coverage.buckets)
@@ -589,7 +599,8 @@ class Simulation:
                 epoch.liar.see(None, request)
             if epoch.checker.delays is not None:
                 epoch.checker.delays.on_sent(request.message)
-        if (later := epoch.hosts[replica].shown_epoch) is not None:
+        later = epoch.hosts[replica].shown_epoch
+        if later is not None:
             self._show_epoch(epoch.hosts[replica], sender, later)
         self._to_host(epoch, FIRST_CLIENT + index, client, replica, request)
 
@@ -610,13 +621,15 @@ class Simulation:
 
     def behaviour_of(self, text: str) -> Behaviour:
         """The named behaviour, after the run's sabotage if there is any."""
-        if (sabotage := self.options.sabotage) is not None:
+        sabotage = self.options.sabotage
+        if sabotage is not None:
             return Together(Saboteur(sabotage, self._adversary, self.scheduler), parse(text))
         return parse(text)
 
     def _on_accepted(self, client: SimulatedClient, request: Request, accepted: AcceptedOutcome) -> None:
         self._note(f"client {request.client[:4].hex()} has the outcome of {request.session}/{request.number}")
-        epoch, options = self._epoch_of[client], self._first_options
+        epoch = self._epoch_of[client]
+        options = self._first_options
         epoch.checker.on_accepted(request, accepted)
         self._done_ns = self.scheduler.now_ns
         if accepted.outcome.seq > self._acknowledged:

@@ -96,7 +96,8 @@ class Blocks:
     def node(self, name: bytes) -> TreeNode:
         """A node that a state refers to, which the caller must not change.  Raises StateDamage."""
         cache = self._cache
-        if (cached := cache.get(name)) is not None:
+        cached = cache.get(name)
+        if cached is not None:
             cache.move_to_end(name)
             return cached
         node = cache[name] = self._decoded(name, self.read(name))

@@ -38,7 +38,8 @@ class GarbageCollector:
         while sum(map(len, self._waiting.values())) > WAITING_BYTES_MAX:
             longest = max(self._waiting.values(), key=len)  # so a snapshot that is kept for long crowds out no other
             del longest[len(longest) // NAME_BYTES // 2 * NAME_BYTES :]
-        left, self._dropped = max(_NAMES_MIN, 2 * self._dropped) * NAME_BYTES, 0
+        left = max(_NAMES_MIN, 2 * self._dropped) * NAME_BYTES
+        self._dropped = 0
         for released in sorted(self._waiting.keys() - kept):
             older = max([generation for generation in kept if generation < released], default=-1)
             names = self._waiting[released]

@@ -149,8 +149,10 @@ class KeySpace:
         self._charge_paths([low, high, *written])
         size, keys = self._tree.usage(low, high)
         for key in written:
-            old, new = self._tree.size_of(key), self._changed[key][1]
-            size, keys = size + (new or 0) - (old or 0), keys + (new is not None) - (old is not None)
+            old = self._tree.size_of(key)
+            new = self._changed[key][1]
+            size = size + (new or 0) - (old or 0)
+            keys = keys + (new is not None) - (old is not None)
         return keys, size + keys * STORE_KEY_OVERHEAD_BYTES
 
     def _read(self, key: bytes) -> bytes | None:
@@ -169,7 +171,9 @@ class KeySpace:
 
     def _records(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Yield the tree's records and the records that were written before the first step, with their values now."""
-        changed, tree, strip = self._changed, self._tree, len(self._prefix)
+        changed = self._changed
+        tree = self._tree
+        strip = len(self._prefix)
         prices = self.rules.prices
         runs = tree.runs(low, high, reverse=reverse)
         if self._paid is not None:
@@ -280,7 +284,8 @@ class KeySpace:
 
     def commit(self) -> None:
         """Close the operation, and give the writes to the tree.  Raises StorageFailure if the disk fails."""
-        tree, writes = self._tree, sorted(self._changed.items())
+        tree = self._tree
+        writes = sorted(self._changed.items())
         if self.written is not None:
             self.written += writes
         for key, (value, size) in writes:
@@ -331,7 +336,10 @@ class KeySpace:
         return [(key, value) for key, (value, _) in sorted(self._changed.items())]
 
     def _close(self) -> None:
-        self._changed, self._ordered, self._read_records, self._is_open = {}, [], {}, False
+        self._changed = {}
+        self._ordered = []
+        self._read_records = {}
+        self._is_open = False
         self._undo = None
 
     # --- quotas -------------------------------------------------------------------------------------------------------
@@ -357,7 +365,8 @@ class KeySpace:
         for uncounted in self._uncounted:
             if uncounted.startswith(prefix):
                 without = self._tree.usage(uncounted, _end_of(uncounted))
-                size, keys = size - without.bytes, keys - without.keys
+                size = size - without.bytes
+                keys = keys - without.keys
         return Usage(size + keys * STORE_KEY_OVERHEAD_BYTES, keys)
 
     # --- a dry run ----------------------------------------------------------------------------------------------------
@@ -365,7 +374,10 @@ class KeySpace:
     def scratch(self, overlay: Overlay) -> Self:
         """A copy whose committed writes stay in the overlay of the tree.  Not during a batch."""
         scratch: Self = copy(self)
-        scratch._tree, scratch._was_too_much, scratch.deferred, scratch.written = overlay, False, [], None
+        scratch._tree = overlay
+        scratch._was_too_much = False
+        scratch.deferred = []
+        scratch.written = None
         scratch._quotas = None if self._quotas is None else self._quotas.copy()
         scratch._close()
         return scratch

@@ -42,7 +42,8 @@ def prove(snapshot: Snapshot, key: bytes) -> tuple[bytes, ...]:
 
 
 def _path_to(snapshot: Snapshot, key: bytes) -> list[bytes]:
-    outlines, name = [], snapshot.name
+    outlines = []
+    name = snapshot.name
     while True:
         outlines.append(outline_of(snapshot.blocks.read(name)))
         node = snapshot.blocks.node(name)
@@ -75,11 +76,13 @@ def verify_proof(root: bytes, key: bytes, proof: tuple[bytes, ...]) -> bytes | N
 
 def _read_path(root: bytes, parts: tuple[bytes, ...]) -> tuple[_Path, tuple[bytes, ...]]:
     """Verify the path at the beginning of `parts`; return the path and the remaining parts.  Raises ValueError."""
-    hashes, places = [root], []
+    hashes = [root]
+    places = []
     for depth, outline in enumerate(parts):
         at = hashes.index(sha256(outline).digest())
         places.append((at, len(hashes) - 1 - at))
-        kind, shown = outline[:1], outline[1:-HASH_BYTES]
+        kind = outline[:1]
+        shown = outline[1:-HASH_BYTES]
         if kind == RECORD:
             return _Path(shown, outline[-HASH_BYTES:], places), parts[depth + 1 :]
         width = _LINK_BYTES.get(kind, len(outline) + 1)

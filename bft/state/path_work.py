@@ -33,12 +33,15 @@ class PaidNodes:
 
     def pay(self, path: list[TreeNode], *, is_write: bool) -> int:
         """Return the work of a path, and note that its nodes are paid for."""
-        paid, read, written = self._paid, 0, 0
+        paid = self._paid
+        read = 0
+        written = 0
         if len(paid) > PAID_NODES_MAX:
             paid.clear()
         for node in reversed(path):
             place = node.height, node.keys[0]
-            if (before := paid.get(place)) in (True, is_write):
+            before = paid.get(place)
+            if before in (True, is_write):
                 break  # and so are the nodes above
             paid[place] = is_write
             size = node.disk_bytes

@@ -172,7 +172,8 @@ class Remnants:
         for name, key in passed:
             if not any(self._find(top, name, key) for top in in_use):
                 self.blocks.delete(name)
-        is_behind, self._owed_bytes = self._owed_bytes <= 0, 0
+        is_behind = self._owed_bytes <= 0
+        self._owed_bytes = 0
         return is_behind
 
     def _limits(self, in_use: Sequence[bytes | TreeNode]) -> list[tuple[Remnant, bytes]]:
@@ -239,7 +240,8 @@ class Remnants:
         if is_old_enough and (block := self.blocks.store.get(name)) is not None:
             key = self._key_in(name, block)
             for each in self._all:
-                if (found := self._find(each.top, name, key)) is not None and found[1] > each.swept:
+                found = self._find(each.top, name, key)
+                if found is not None and found[1] > each.swept:
                     return True
         self._nodes.pop(name, None)
         return False
@@ -251,7 +253,9 @@ class Remnants:
 
         With `_key_in` the block, the answer is exact.  With another tree's `low`, a block may be missed.
         """
-        link, low, high = top, b"", END
+        link = top
+        low = b""
+        high = END
         while link != name:
             if isinstance(link, bytes) and link[:GENERATION_BYTES] < name[:GENERATION_BYTES]:
                 return None  # no block is older than a block below
@@ -262,7 +266,9 @@ class Remnants:
             if not node.height:
                 value = node.values[at]
                 return (key, key + b"\0") if type(value) is int and name_of(value, node.links[at]) == name else None
-            link, low, high = node.links[at], node.keys[at], node.keys[at + 1] if at + 1 < len(node.keys) else high
+            link = node.links[at]
+            low = node.keys[at]
+            high = node.keys[at + 1] if at + 1 < len(node.keys) else high
         return low, high
 
     def _key_in(self, name: bytes, block: bytes) -> bytes:
@@ -274,7 +280,8 @@ class Remnants:
 
     def _node(self, name: bytes) -> TreeNode | None:
         """None if the block is missing or wrong, which in a remnant is no damage."""
-        if (node := self._nodes.get(name)) is not None:
+        node = self._nodes.get(name)
+        if node is not None:
             self._nodes.move_to_end(name)
             return node
         block = self.blocks.store.get(name)

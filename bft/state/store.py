@@ -160,7 +160,8 @@ class Store:
         self.latest = snapshot
         # The blocks of later generations are the working tree's from now on.
         self.pinned = {seq: each for seq, each in self.pinned.items() if each.generation <= snapshot.generation}
-        self.remnants.target, self.remnants.outdated_until = None, snapshot.generation
+        self.remnants.target = None
+        self.remnants.outdated_until = snapshot.generation
         self.blocks.clear_cache()
         self._garbage.clear()
         self._tree = WorkingTree(self.blocks, snapshot, self._garbage.on_drop)

@@ -46,7 +46,8 @@ class StateSync:
         self._search_bytes = 0  # left until the next answer
         self._received = 0
         remnants.target = None
-        if (top := remnants.complete_top(root)) is not None:
+        top = remnants.complete_top(root)
+        if top is not None:
             self._target = remnants.aim_at(top)
             self._note_reach()
 
@@ -120,9 +121,11 @@ class StateSync:
             return False
         if name == TOP:
             self._target = self._remnants.aim_at(top_name_of(block))
-            span, is_ahead = Span(b"", END, self._target.top), False
+            span = Span(b"", END, self._target.top)
+            is_ahead = False
         else:
-            span, is_ahead = self._absent.pop(name), name not in self._outstanding
+            span = self._absent.pop(name)
+            is_ahead = name not in self._outstanding
             self._outstanding.discard(name)
         self._blocks.write(span.name, block)
         self._remnants.on_fetched(block)

@@ -62,7 +62,8 @@ class Tree:
 
     def usage(self, low: bytes = b"", high: bytes | None = None) -> Usage:
         """Count the records in a range and the bytes that they count as, by reading two paths."""
-        before, until = self._usage_before(low), self._usage_before(high)
+        before = self._usage_before(low)
+        until = self._usage_before(high)
         return Usage(until.bytes - before.bytes, until.keys - before.keys)
 
     def path_work(self, key: bytes, paid: PaidNodes, *, is_write: bool) -> int:
@@ -103,7 +104,8 @@ class Tree:
             return Usage(sum(node.sizes), node.count)
         while node.height:
             at = child_for(node, key)
-            size, count = size + sum(node.sizes[:at]), count + sum(node.counts[:at])
+            size = size + sum(node.sizes[:at])
+            count = count + sum(node.counts[:at])
             node = self._node(node.links[at])
         at = bisect_left(node.keys, key)
         return Usage(size + sum(node.sizes[:at]), count + at)

@@ -97,11 +97,14 @@ class WorkingTree(Tree):
 
     def foresee(self, writes: Mapping[bytes, bytes | None]) -> tuple[int, int]:
         """About how much these writes (None: a delete) would add to `grown`, and at most to `replaced`."""
-        grown, replaced, leaves = 0, 0, set()
+        grown = 0
+        replaced = 0
+        leaves = set()
         for key, value in writes.items():
             leaf = self._leaf_for(key)
             at = bisect_left(leaf.keys, key)
-            if (first := tuple(leaf.keys[:1])) not in leaves:
+            first = tuple(leaf.keys[:1])
+            if first not in leaves:
                 leaves.add(first)
                 replaced += leaf.disk_bytes
             if at < len(leaf.keys) and leaf.keys[at] == key:
@@ -126,7 +129,8 @@ class WorkingTree(Tree):
         """
         size = len(key) + len(value) if size is None else size
         hot = self._hot
-        if (held := hot.get(key)) is not None and len(held[0]) == len(value) and held[1] == size:
+        held = hot.get(key)
+        if held is not None and len(held[0]) == len(value) and held[1] == size:
             hot[key] = value, size
             return
         leaf = self._leaf_for(key)
@@ -193,7 +197,8 @@ class WorkingTree(Tree):
             self._grow(leaf, more_bytes)
         if link is not None:
             self.blocks.write(name_of(self.generation, link), encode_record(leaf.keys[at], value))
-        leaf.values[at], leaf.links[at] = value if link is None else self.generation, link
+        leaf.values[at] = value if link is None else self.generation
+        leaf.links[at] = link
 
     def _drop_long_value(self, leaf: TreeNode, at: int) -> int:
         """Return the value's length."""
@@ -218,7 +223,8 @@ class WorkingTree(Tree):
         self._remove_entries(node, slice(at, at + 1))
         while not node.keys and (parent := self._changed[node]) is not None:
             self._forget(node)
-            node, at = parent, child_for(parent, key)
+            node = parent
+            at = child_for(parent, key)
             self._remove_entries(node, slice(at, at + 1))
         if at == 0 and node.keys:
             self._shorten_separators(node, key)
@@ -280,9 +286,11 @@ class WorkingTree(Tree):
 
         Otherwise deleted keys would stay as separators, and take space that no limit counts.
         """
-        first, at = node.keys[0], 0
+        first = node.keys[0]
+        at = 0
         while at == 0 and (parent := self._changed[node]) is not None:
-            node, at = parent, child_for(parent, deleted)
+            node = parent
+            at = child_for(parent, deleted)
             if not first.startswith(node.keys[at]):
                 separator = _separator(node.keys[at], first)
                 self._grow(node, len(separator) - len(node.keys[at]))
@@ -343,7 +351,8 @@ class WorkingTree(Tree):
     def snapshot(self) -> Snapshot:
         """Return the tree as it is now.  If anything has changed since the last snapshot, a new generation begins."""
         name = self.top_name()
-        self.generation, self.replaced = generation_of(name) + 1, 0
+        self.generation = generation_of(name) + 1
+        self.replaced = 0
         return Snapshot(self.blocks, name)
 
     def _store_node(self, node: TreeNode) -> bytes:
@@ -354,14 +363,16 @@ class WorkingTree(Tree):
 
     def _write_node(self, node: TreeNode) -> bytes:
         """Hash a changed node, after its changed descendants, write its block, and return its name."""
-        links, at = node.links, -1
+        links = node.links
+        at = -1
         if node.height:
             for child in [link for link in links if type(link) is TreeNode]:
                 self._store_node(child)
         else:
             for _ in range(links.count(None)):
                 key = node.keys[at := links.index(None, at + 1)]
-                if (hot := self._hot.pop(key, None)) is not None:
+                hot = self._hot.pop(key, None)
+                if hot is not None:
                     node.values[at] = hot[0]
                 links[at] = sha256(record_outline(key, node.values[at])).digest()
         name, block = encode_node(node)

@@ -79,7 +79,8 @@ class Archive:
 
     def root_at(self, size: int) -> Digest:
         """The root of the first `size` batches, if the archive has batch `size` or the next, or the hashes."""
-        if (proven := self.proven_root(size)) is None:
+        proven = self.proven_root(size)
+        if proven is None:
             raise VerificationFailed(f"the archive does not have batch {size}")
         return proven.root
 

@@ -174,7 +174,8 @@ class Published(NamedTuple):
 def _verify_public_note(public: Path, note: bytes, epochs: Epochs) -> ProvenCheckpoint:
     """Without the archive's own line, which a replica could spoil by choosing a key with the same short id."""
     with _collecting([]):
-        if (own := load_own_key(public)) is not None:
+        own = load_own_key(public)
+        if own is not None:
             note = note.replace(own.signed_line(*split_note(note)), b"")
     with naming(public / CHECKPOINT):
         return verify_checkpoint(note, epochs)

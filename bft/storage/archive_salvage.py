@@ -18,7 +18,8 @@ from bft_crypto.merkle import Edge
 def salvage_stretches(archive: Path, found: Salvaged) -> list[Stretch]:
     """In ascending order, and apart.  Raises TwoHistories, or EnvironmentFailure about a file."""
     candidates = [stretch for copy in found.copies for stretch in copy]
-    if (signed := _under_checkpoint(archive, found, candidates)) is not None:
+    signed = _under_checkpoint(archive, found, candidates)
+    if signed is not None:
         candidates.append(signed)
     kept: list[Stretch] = []
     for stretch in sorted(candidates, key=lambda each: (each.end.size, not each.proof.steps)):
@@ -31,7 +32,8 @@ def _add(kept: list[Stretch], stretch: Stretch, segments: ArchivedSegments) -> N
         earlier = kept[-1]
         proven = segments.edge_at(earlier.end.size)
         if proven is None:
-            if (rest := _from_first_proven(stretch, segments, earlier.end.size + segments.interval)) is not None:
+            rest = _from_first_proven(stretch, segments, earlier.end.size + segments.interval)
+            if rest is not None:
                 kept.append(rest)
             return
         compare(proven[1], earlier.proof)
@@ -43,7 +45,8 @@ def _add(kept: list[Stretch], stretch: Stretch, segments: ArchivedSegments) -> N
 
 def _under_checkpoint(archive: Path, found: Salvaged, listed: list[Stretch]) -> Stretch | None:
     """The range that ends with the public checkpoint, if a segment or the hashes have the tree there."""
-    if (checkpoint := found.checkpoint) is None:
+    checkpoint = found.checkpoint
+    if checkpoint is None:
         return None
     unproven = ArchivedSegments(archive, found.epochs, [])
     edges = []

@@ -140,7 +140,8 @@ class ArchivedSegments:
         if stretch is None:
             raise VerificationFailed(f"the archive does not have batch {seq}")
         for head in self._possible_heads(seq):
-            if (proven := self.prove(head.after, stretch.proof)) is not None:
+            proven = self.prove(head.after, stretch.proof)
+            if proven is not None:
                 return head, proven
         self.unproven_head(seq)
         raise VerificationFailed(f"{self.path(seq)} or the hashes above it are damaged, so nothing proves batch {seq}")
@@ -158,12 +159,14 @@ class ArchivedSegments:
             return stretch.end, later
         for node in self._nodes:
             with suppress(NotKept):
-                if (proven := self.prove(edge := Edge(size, merkle.full_subtrees(0, size, node)), later)) is not None:
+                proven = self.prove(edge := Edge(size, merkle.full_subtrees(0, size, node)), later)
+                if proven is not None:
                     return edge, proven
         if size >= stretch.start:
             with suppress(VerificationFailed):
                 head, _ = self.head(min(size + 1, stretch.end.size))
-                if (proven := self.prove(head.after, later)) is not None:
+                proven = self.prove(head.after, later)
+                if proven is not None:
                     return head.edge_at(size), proven.within(head, size)
         return None
 
@@ -211,7 +214,8 @@ class ArchivedSegments:
         try:
             return self._segments.head(seq)
         except NotKept as error:
-            path, batches = self.path(seq), self.batches_of(seq)
+            path = self.path(seq)
+            batches = self.batches_of(seq)
             if isinstance(error.__cause__, OSError):
                 raise EnvironmentFailure.of_file(path, error.__cause__) from error
             trouble = "damaged" if path.exists() else "missing"

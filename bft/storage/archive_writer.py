@@ -63,7 +63,8 @@ _BUFFER_BYTES: Final = 256 << 10
 
 def published_keys(epochs: Epochs) -> bytes:
     """The file `keys.json`: for each epoch the sizes that its keys may sign, and how many lines a checkpoint takes."""
-    origin, begins = origin_of(epochs.current.cluster), [config.parameters.begins.seq for config in epochs.configs]
+    origin = origin_of(epochs.current.cluster)
+    begins = [config.parameters.begins.seq for config in epochs.configs]
     listed = [
         {
             "epoch": config.epoch,
@@ -171,7 +172,8 @@ class ArchiveWriter:
             return
         for path in epoch_files(self.path):
             self.epochs = load_proofs(path, self.epochs)
-        if (ranges := self._public / RANGES).exists():
+        ranges = self._public / RANGES
+        if ranges.exists():
             self.stretches = load_stretches(ranges, self.epochs, read_stretches(ranges))
         elif (self.path / PRIVATE / RANGES).exists():
             raise VerificationFailed(f"{ranges} is missing")

@@ -214,7 +214,8 @@ def _decode_proof(proof: bytes, path: Path) -> tuple[Provenance, bytes, tuple[by
 
 def _root_of(blocks: Iterator[bytes]) -> Digest | None:
     """Verify all blocks against the first.  Raises ValueError."""
-    if (top := next(blocks, None)) is None:
+    top = next(blocks, None)
+    if top is None:
         return None
     named = named_blocks(chain([top], blocks))
     name, _ = next(named)
@@ -226,12 +227,16 @@ def _root_of(blocks: Iterator[bytes]) -> Digest | None:
 def _stored(entry: bytes, path: Path, end: int, epochs: Epochs) -> StoredBatch:
     config, proven = _open_batch(entry, epochs.configs)
     if isinstance(proven, CertifiedBatch):
-        seq, view, signers = proven.seq, proven.view, [vote.message.replica for vote in proven.commits]
+        seq = proven.seq
+        view = proven.view
+        signers = [vote.message.replica for vote in proven.commits]
     else:
         header = proven.certificate.header.message
-        seq, view = header.seq, header.view
+        seq = header.seq
+        view = header.view
         signers = [header.replica, *[vote.message.replica for vote in proven.certificate.prepares]]
-    place, is_committed = (end - len(entry), len(entry)), isinstance(proven, CertifiedBatch)
+    place = (end - len(entry), len(entry))
+    is_committed = isinstance(proven, CertifiedBatch)
     return StoredBatch(path, place, config, seq, view, proven.batch.digest, is_committed, tuple(signers))
 
 
@@ -285,7 +290,8 @@ def read_genesis(path: Path) -> Iterator[bytes]:
 
 
 def _write(file: BinaryIO, proof: bytes, *sections: Iterable[bytes]) -> int:
-    checksum, size = 0, 0
+    checksum = 0
+    size = 0
     buffer = bytearray(_HEADER.pack(_MAGIC, FORMAT_VERSION, len(proof)) + proof)
     for section in sections:
         for item in section:

@@ -189,7 +189,8 @@ class BlockFile:
         if self._commit is None and self._waiting:
             room = self._index_bytes + 4 * self._waiting_bytes + _MAP_BYTES // 2
             self._writing, self._writing_bytes = self._waiting, self._waiting_bytes
-            self._waiting, self._waiting_bytes = {}, 0
+            self._waiting = {}
+            self._waiting_bytes = 0
             try:
                 if room > self._env.info()["map_size"]:
                     self._remap(2 * room)
@@ -280,7 +281,8 @@ class BlockFile:
         Blocks take their places in the order of the writes.  That is mostly the order of the keys, so a range or a
         state transfer reads the file from front to back.
         """
-        rows, placed = {}, []
+        rows = {}
+        placed = []
         for name, content in self._writing.items():
             if content is None:
                 continue
@@ -321,11 +323,14 @@ class BlockFile:
             self.before_commit()
 
     def _end_commit(self) -> None:
-        commit, self._commit = self._commit, None
+        commit = self._commit
+        self._commit = None
         if commit is None:
             return
         error = commit.exception()
-        written, self._writing, self._writing_bytes = self._writing, {}, 0
+        written = self._writing
+        self._writing = {}
+        self._writing_bytes = 0
         if error is None:
             self._reader.abort()
             self._reader = self._env.begin()
@@ -354,7 +359,8 @@ class BlockFile:
     @property
     def _space(self) -> Space:
         """Of the last commit.  Raises StateDamage."""
-        if (content := self.saved(SPACE)) is not None:
+        content = self.saved(SPACE)
+        if content is not None:
             return Space.decode(content)
         if self._reader.stat()["entries"]:
             raise StateDamage(f"{self.path}: the index does not say which space is free")
@@ -363,7 +369,8 @@ class BlockFile:
     @property
     def sizes(self) -> Sizes:
         """Raises StateDamage or OSError."""
-        stat, space = self._reader.stat(), self._space
+        stat = self._reader.stat()
+        space = self._space
         index_used = (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]) * stat["psize"]
         index, blocks = [(self.path / name).stat().st_size for name in (INDEX_FILE, BLOCKS_FILE)]
         return Sizes(index + blocks, index_used + space.size - space.free, index - index_used + space.slivers)

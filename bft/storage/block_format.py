@@ -110,7 +110,8 @@ def present_file(directory: Path, name: str) -> Path:
 
 def finish_replacing(directory: Path) -> None:
     """To be called before the files are opened.  Raises OSError."""
-    if (new := directory / _NEXT).exists():
+    new = directory / _NEXT
+    if new.exists():
         sync_directory(directory.parent)  # otherwise half of the copy might come back under its old name
         sync_directory(directory)
         for file in sorted(new.iterdir()):

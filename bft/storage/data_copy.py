@@ -69,14 +69,17 @@ def copy_state(data: Path, blocks: Blocks) -> tuple[bytes, Snapshot] | None:
     state = data / STATE
     if not present_file(state, INDEX_FILE).exists():
         return None
-    remnants, head, failures = Remnants(blocks), b"", 0
+    remnants = Remnants(blocks)
+    head = b""
+    failures = 0
     found: list[bytes] | None = None
     with closing(RowReader(state)) as rows:
         while failures < _ATTEMPTS:
             found = rows.read([HEAD])
             if found and found[0]:
                 head, failures = found[0], failures if found[0] == head else 0
-                if (snapshot := _copy(top_name_in(head, state), rows, remnants)) is not None:
+                snapshot = _copy(top_name_in(head, state), rows, remnants)
+                if snapshot is not None:
                     return head, snapshot
             failures += 1
     if found == [b""] and not head:
@@ -106,13 +109,15 @@ def later_batches(entries: Sequence[StoredEntry], configs: Sequence[ClusterConfi
     Raises ForeignDataError or StorageFailure.
     """
     for config in configs:
-        limits, begins = Limits.of(config.parameters), config.parameters.begins.seq
+        limits = Limits.of(config.parameters)
+        begins = config.parameters.begins.seq
         by_seq: dict[Seq, list[StoredEntry]] = {}
         for entry in _of_epoch(entries, begins):
             if entry.type in _WANTED and entry.seq > max(after, begins):
                 by_seq.setdefault(entry.seq, []).append(entry)
         for seq in sorted(by_seq):
-            if (best := _best(by_seq[seq], limits)) is not None:
+            best = _best(by_seq[seq], limits)
+            if best is not None:
                 yield LaterBatch(config.epoch, best)
 
 
@@ -132,7 +137,8 @@ def _best(entries: Sequence[StoredEntry], limits: Limits) -> CertifiedBatch | Pr
     prepared: list[PreparedCertificate] = []
     for entry in segments.load(entries):
         record = decode_record(entry, limits)
-        if (found := batch_in(record)) is not None:
+        found = batch_in(record)
+        if found is not None:
             bodies[found[1].digest] = found[1]
         if isinstance(record, Fetched):
             return record.certified

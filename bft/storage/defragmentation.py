@@ -40,7 +40,8 @@ async def defragment(file: BlockFile, scratch: Path, disk_space: DiskSpace) -> N
 
     Raises NotDefragmented if the copy fails, and as `BlockFile.flush` if the files do.
     """
-    loop, worker = asyncio.get_running_loop(), ThreadPoolExecutor(1, thread_name_prefix="defragment")
+    loop = asyncio.get_running_loop()
+    worker = ThreadPoolExecutor(1, thread_name_prefix="defragment")
     copy = _Copy(file, scratch)
     file.on_commit = copy.note_changed
     try:
@@ -97,7 +98,8 @@ class _Copy:
     def slice(self) -> Callable[[], None]:
         """Begin a commit with the next rows; return its end, for another thread.  A damaged block stays missing."""
         copy: BlockFile = self._copy
-        until, size = time.monotonic() + self.longer * _SLICE_S, 0
+        until = time.monotonic() + self.longer * _SLICE_S
+        size = 0
         while not self.is_complete and (not size or (size < self.longer * _SLICE_BYTES and time.monotonic() < until)):
             self._gain += -1 if self._stale else 1
             if self._stale:

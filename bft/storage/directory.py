@@ -226,7 +226,8 @@ class DataDirectory:
             wal.append((epoch_begins(begins_after),)).add_done_callback(_ignore)  # precedes all statements
             entries = ()
         _end_first_start(marker, volume)
-        if (damage := salvage_if_reported(path)) is not None:
+        damage = salvage_if_reported(path)
+        if damage is not None:
             _log.warning("the state's sound blocks were copied to a new file", damage=damage)
         snapshots = SnapshotStore(path, identity, limits, sync=sync)
         try:

@@ -56,7 +56,8 @@ class Gaps:
             self._size += length
             return self._size - length, length
         key = self._cursor.key()
-        found, start = int.from_bytes(key[2:10]), int.from_bytes(key[10:])
+        found = int.from_bytes(key[2:10])
+        start = int.from_bytes(key[10:])
         if found < length or start + found > self._size:
             raise StateDamage("the index has a gap that the file of blocks has not")
         self._remove(start, found)
@@ -67,7 +68,8 @@ class Gaps:
 
     def give(self, start: int, length: int) -> None:
         """Make a gap of bytes that were taken, and join it with the gaps before and after."""
-        cursor, end = self._cursor, start + length
+        cursor = self._cursor
+        end = start + length
         neighbours = []
         is_found = cursor.set_range(_BY_END + start.to_bytes(8))
         while is_found and (key := cursor.key()).startswith(_BY_END):
@@ -81,7 +83,8 @@ class Gaps:
             is_found = other_end == start and cursor.next()
         for other_start, other_end in neighbours:
             self._remove(other_start, other_end - other_start)
-            start, end = min(start, other_start), max(end, other_end)
+            start = min(start, other_start)
+            end = max(end, other_end)
         self._add(start, end - start)
 
     def _add(self, start: int, length: int) -> None:
@@ -100,11 +103,14 @@ class Gaps:
 
 def are_gaps_sound(transaction: Any, space: Space) -> bool:
     """Whether each gap has its two rows, and the gaps add up to `space`.  Reads them all; raises lmdb.Error."""
-    cursor, free, rows = transaction.cursor(), 0, 0
+    cursor = transaction.cursor()
+    free = 0
+    rows = 0
     for key, value in cursor.iternext() if cursor.set_range(SPACE + b"\0") else ():
         if key.startswith(_BY_LENGTH):
             rows -= 1
-            length, start = int.from_bytes(key[2:10]), int.from_bytes(key[10:])
+            length = int.from_bytes(key[2:10])
+            start = int.from_bytes(key[10:])
             if start + length > space.size or transaction.get(_BY_END + (start + length).to_bytes(8)) != key[2:10]:
                 return False
         else:

@@ -100,7 +100,8 @@ class JournalWriter(JournalDirectory):
         try:
             super().__init__(data)
             for path in self.path.glob("*.*"):
-                if (name := _UNPROVEN.fullmatch(path.name)) and int(name[1]) not in self.unproven:
+                name = _UNPROVEN.fullmatch(path.name)
+                if name and int(name[1]) not in self.unproven:
                     self.unproven[int(name[1])] = UnprovenSegment(bytes.fromhex(name[2]), path.stat().st_size)
                 elif name or path.suffix == _OPEN:
                     path.unlink()
@@ -110,7 +111,8 @@ class JournalWriter(JournalDirectory):
 
     def append(self, first: Seq, data: bytes) -> None:
         try:
-            if (file := self._open.get(first)) is None:
+            file = self._open.get(first)
+            if file is None:
                 self._make_directory()
                 file = self._open[first] = os.fdopen(files.create(self._path(first, _OPEN)), "wb", _BUFFER_BYTES)
             file.write(data)
@@ -124,7 +126,8 @@ class JournalWriter(JournalDirectory):
             self._unsynced.append(self.path.parent)
 
     def discard(self, first: Seq) -> None:
-        if (file := self._open.pop(first, None)) is not None:
+        file = self._open.pop(first, None)
+        if file is not None:
             with suppress(OSError):
                 file.close()
             with suppress(OSError):
@@ -170,7 +173,8 @@ class JournalWriter(JournalDirectory):
     def _on_sealed(self, first: Seq, size: int) -> None:
         if first not in self.sizes:
             insort(self.firsts, first)
-        self.sizes[first], self.failure = size, ""
+        self.sizes[first] = size
+        self.failure = ""
 
     def remove(self, first: Seq) -> None:
         del self.sizes[first], self.firsts[bisect_left(self.firsts, first)]

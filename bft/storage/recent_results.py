@@ -59,7 +59,8 @@ class RecentResults:
         self._replayed: list[BatchTrace] | None = []  # that the files lack; None after the replay
         self._has_failed = False
         for path in () if data is None else data.glob(f"{_NAME}*"):
-            if (first := path.name.removeprefix(_NAME)).isdecimal():
+            first = path.name.removeprefix(_NAME)
+            if first.isdecimal():
                 self._load(int(first))
 
     # --- the replay
@@ -79,7 +80,8 @@ class RecentResults:
 
     def end_replay(self) -> None:
         """The replica starts: only now do the files change."""
-        replayed, self._replayed = self._replayed or [], None
+        replayed = self._replayed or []
+        self._replayed = None
         for trace in replayed:
             self._write(trace)
 
@@ -148,7 +150,8 @@ class RecentResults:
             raise StorageFailure.of_file(self._path(first), error) from error
         self._ends[first] = 0
         for offset, payload in _frames(content):
-            if (trace := _read_frame(payload)[1]) is None:
+            trace = _read_frame(payload)[1]
+            if trace is None:
                 for seq in self._entries.keys() & range(first, first + self._interval):
                     self._entries[seq] = self._entries[seq]._replace(is_binding=False)
             elif self._first_of(trace.seq) == first:
@@ -163,7 +166,8 @@ class RecentResults:
 
     def _write(self, trace: BatchTrace) -> None:
         payload = pack((self._runtime, trace))
-        if (offset := self._append(self._first_of(trace.seq), payload)) is not None:
+        offset = self._append(self._first_of(trace.seq), payload)
+        if offset is not None:
             self._entries[trace.seq] = _Entry(offset, len(payload), _digest(trace), is_binding=False)
 
     def _append(self, first: Seq, payload: bytes) -> int | None:
@@ -209,7 +213,8 @@ def describe(seq: Seq, step: Step) -> str:
     """A step for people, without the arguments."""
     if not step.client_name:
         return f"a timer or the end of batch {seq}"
-    name, others = name_of(step.operation), and_others(step.operations)
+    name = name_of(step.operation)
+    others = and_others(step.operations)
     return f"request {step.number} of {step.client_name}{f' ({name}{others})' * bool(name)} in batch {seq}"
 
 

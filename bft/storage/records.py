@@ -157,7 +157,8 @@ class BatchIndex:
         """The next record; returns the sequence number and the digest of its batch, if it has one."""
         if isinstance(record, Stable):
             self._places = {place for place in self._places if place[0] > record.certificate.seq}
-        if (found := batch_in(record)) is None:
+        found = batch_in(record)
+        if found is None:
             return None
         self._places.add(place := (found[0], found[1].digest))
         return place

@@ -108,7 +108,8 @@ def _read_state(directory: Path, identity: Identity, limits: Limits, truncated: 
                 f"{state}: the saved state is damaged: its head or a block is not what was written"
             )
         with closing(SnapshotStore(directory, identity, limits)) as store:
-            if (saved := store.load()) is not None:
+            saved = store.load()
+            if saved is not None:
                 _check_blocks(store, saved)
                 seq = saved.certificate.seq
     if seq < truncated:

@@ -45,13 +45,15 @@ class RowReader:
         with suppress(BrokenPipeError):
             if process.stdin and process.stdout:
                 _send(process.stdin, names)
-                if (contents := _receive(process.stdout)) is not None:
+                contents = _receive(process.stdout)
+                if contents is not None:
                     return contents or None
         self.close()
         return None
 
     def close(self) -> None:
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None:
             process.kill()
             process.communicate()

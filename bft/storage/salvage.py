@@ -62,7 +62,8 @@ def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
     size = (source / INDEX_FILE).stat().st_size
     try:
         env = lmdb.open(str(source), map_size=max(size, 1 << 20), readonly=True, lock=False)
-        if (head := env.begin().get(HEAD)) is not None:
+        head = env.begin().get(HEAD)
+        if head is not None:
             yield HEAD, checked(HEAD, head)
     except (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError):
         yield HEAD, None

@@ -65,7 +65,9 @@ def salvage_if_reported(directory: Path) -> str | None:
 
     The caller holds the directory's lock.  Raises OSError or EnvironmentFailure.
     """
-    report, state, copy = directory / DAMAGE_REPORT, directory / STATE, directory / _REWRITTEN
+    report = directory / DAMAGE_REPORT
+    state = directory / STATE
+    copy = directory / _REWRITTEN
     report.touch(mode=0o600)
     text = report.read_text(errors="replace")
     if not text:
@@ -144,7 +146,8 @@ class SnapshotStore:
 
     async def defragment(self) -> None:
         """Give the gaps back to the file system.  Raises as `bft.storage.defragmentation.defragment`."""
-        if (lacking := lacking_for_copy(self.disk_use())) > 0:
+        lacking = lacking_for_copy(self.disk_use())
+        if lacking > 0:
             raise NotDefragmented(
                 f"a copy of the state needs {(lacking >> 20) + 1} MiB more than the disk has left: delete more data, "
                 "or enlarge the disk"
@@ -161,7 +164,8 @@ def _damaged(path: Path, damage: str) -> DataDirectoryError:
 
 
 def _fields(row: bytes, path: Path) -> tuple[int, Seq, bytes, int, int]:
-    if (version := int.from_bytes(row[:4])) != FORMAT_VERSION:
+    version = int.from_bytes(row[:4])
+    if version != FORMAT_VERSION:
         raise ForeignDataError(other_format(path, version, FORMAT_VERSION))
     return _HEAD.unpack_from(row)
 
@@ -187,7 +191,8 @@ def decode_head(row: bytes, path: Path, identity: Identity, limits: Limits) -> S
             f"{identity.replica} of {identity.cluster}, whose WAL is beside it: put its own state "
             "back, or run `bft replica repair --force` to set both aside and rejoin from the others"
         )
-    root, is_salvaged = name[GENERATION_BYTES:], (path / _SALVAGED).exists()
+    root = name[GENERATION_BYTES:]
+    is_salvaged = (path / _SALVAGED).exists()
     if 0 < seq <= limits.parameters.begins.seq:  # certified by an earlier epoch's replicas
         return Saved(CheckpointCertificate((), Beginning(seq, root)), name, is_salvaged)
     record = decode_record(WalEntry(RecordType.STABLE, seq, row[certificate_at:]), limits)

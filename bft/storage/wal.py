@@ -193,7 +193,8 @@ class FileWal:
             for part in reversed(parts):
                 positions = [at for at in reversed(part.positions) if at.seq == seq and at.type in types]
                 for entry in segments.load([StoredEntry(at.type, seq, part.path, at) for at in positions]):
-                    if (found := match(entry)) is not None:
+                    found = match(entry)
+                    if found is not None:
                         return found
         return None
 
@@ -308,7 +309,8 @@ class FileWal:
         self._sealed = kind != GroupKind.DATA
         following = self._next
         if following is not self._checked and following.done():
-            if (error := following.exception()) is not None and not is_disk_full(error):
+            error = following.exception()
+            if error is not None and not is_disk_full(error):
                 raise error  # the disk failed; a full disk does no harm before the next segment is needed
             self._checked = following
 
@@ -350,7 +352,8 @@ class FileWal:
         count = len(kept) - 1
         if not count:
             return
-        old, superseded = self._base, self._closed[:count]
+        old = self._base
+        superseded = self._closed[:count]
         paths = [old.path, *(segment.path for segment in superseded)]
         entries = [entry for path, part in zip(paths, kept, strict=True) for entry in segments.read_entries(path, part)]
         following = (*self._closed, self._active)[count]

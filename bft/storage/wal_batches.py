@@ -26,7 +26,8 @@ class WalBatches:
 
     def note(self, record: Record, entry: WalEntry) -> None:
         """The record's entry will be appended to the WAL."""
-        if (place := self.index.note(record)) is not None:
+        place = self.index.note(record)
+        if place is not None:
             self._unwritten[place] = entry
 
     def holds(self, seq: Seq, digest: Digest) -> bool:

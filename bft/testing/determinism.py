@@ -105,7 +105,8 @@ def check_determinism(
     calls += [_Step(each) for each in operations]
     steps = [*calls, *[_Step(1 << wait) for wait in range(_WAITS)]]
     expected = _execute(name, steps, senders, reference)
-    if all(refusals := [refusal for _, _, refusal, _ in expected[: len(calls)]]):
+    refusals = [refusal for _, _, refusal, _ in expected[: len(calls)]]
+    if all(refusals):
         why = f"every operation is refused, the first with {refusals[0]}" if refusals else "there is no operation"
         raise ValueError(f"nothing of {name} was checked: {why}; if the operations need roles, name them in `roles`")
     for condition in others:
@@ -183,7 +184,8 @@ def _difference(name: str, steps: Sequence[_Step], senders: _Senders, first: Con
     where = f"{name} is not deterministic: {_named(len(steps) - 1, steps[-1])},"
     if result != other_result:
         return f"{where} gives {_short(result)} with {first.name} and {_short(other_result)} with {second.name}"
-    mine, theirs = dict(state), dict(other_state)
+    mine = dict(state)
+    theirs = dict(other_state)
     for key in sorted(mine.keys() | theirs.keys()):
         if mine.get(key) != theirs.get(key):
             what = f"key {_short(key[1:])}" if key.startswith(application_key(b"")) else "an event"
@@ -211,7 +213,9 @@ def _run(name: str, steps: Sequence[_Step], senders: _Senders, restart_every: in
     length = restart_every or len(steps)
     count = sum(isinstance(step.action, bytes) for step in steps)
     trail: list[Any] = []
-    result, blocks, records = b"", None, []
+    result = b""
+    blocks = None
+    records = []
     for first in range(0, len(steps), length):
         some = list(enumerate(steps[first : first + length], first))
         done, result, blocks, records = _in_a_process(name, some, senders, count, blocks)
@@ -259,10 +263,13 @@ def _run_incarnation(
             seconds = (operations - 1) // _BATCH + 1 + step.action
             state.pass_time(seq=number + 1, time_ns=_EPOCH_NS + seconds * 10**9)
             state.finish_batch()
-            result, refusal = b"", ""
+            result = b""
+            refusal = ""
         else:
-            seq, client = number // _BATCH + 1, list(senders)[number % len(senders)]
-            key, time_ns = sha256(client.encode()).digest(), _EPOCH_NS + seq * 10**9
+            seq = number // _BATCH + 1
+            client = list(senders)[number % len(senders)]
+            key = sha256(client.encode()).digest()
+            time_ns = _EPOCH_NS + seq * 10**9
             result = state.apply(step.action, client=key, client_name=client, seq=seq, time_ns=time_ns)
             refusal = "" if isinstance(told := decode_result(result), Ok) else f"{told.code}: {told.message}"
         if bugs:
@@ -278,7 +285,8 @@ def _run_incarnation(
 
 def main() -> None:
     """Execute the task on standard input; the answer goes to standard output, whatever the service prints."""
-    answer, sys.stdout = sys.stdout.buffer, sys.stderr
+    answer = sys.stdout.buffer
+    sys.stdout = sys.stderr
     name, steps, senders, restart_every, is_cached, items = unpack(sys.stdin.buffer.read())
     # Once, so that each incarnation begins with the freshly imported module.
     with closing(LoadedService(name, as_cached=is_cached)) as code:

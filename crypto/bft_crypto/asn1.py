@@ -17,7 +17,8 @@ ORGANIZATION: Final = "bft"
 
 _SIGNATURE_HEAD: Final = ED25519 + bytes.fromhex("034100")  # a BIT STRING of 64 bytes follows
 _NUMBER_BITS_MAX: Final = 159  # 20 bytes with the sign.  RFC 5280 §4.1.2.2, §5.2.3
-_UTC_TIME, _GENERALIZED_TIME = 0x17, 0x18
+_UTC_TIME = 0x17
+_GENERALIZED_TIME = 0x18
 
 
 # --- writing
@@ -81,7 +82,8 @@ def signed(body: bytes, signature: bytes) -> bytes:
 
 def split(data: bytes) -> list[bytes]:
     """The elements inside the element `data`."""
-    found, at = [], _bounds(data, 0)[0]
+    found = []
+    at = _bounds(data, 0)[0]
     while at < len(data):
         end = _bounds(data, at)[1]
         found.append(data[at:end])
@@ -109,7 +111,8 @@ def read_time(data: bytes) -> datetime:
         digits = (b"20" if digits < b"50" else b"19") + digits
     if len(digits) != 14 or not digits.isdigit():
         raise ValueError("no time")
-    year, rest = int(digits[:4]), [int(digits[at : at + 2]) for at in range(4, 14, 2)]
+    year = int(digits[:4])
+    rest = [int(digits[at : at + 2]) for at in range(4, 14, 2)]
     return datetime(year, rest[0], rest[1], rest[2], rest[3], rest[4], tzinfo=UTC)
 
 

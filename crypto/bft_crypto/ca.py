@@ -89,11 +89,14 @@ class CertificateAuthority:
     @classmethod
     def load(cls, directory: Path) -> Self:
         """Open the CA that `create` made.  Raises InvalidKey, InvalidCertificate or OSError."""
-        key, public, path = open_key(directory / KEY_FILE), read_public(directory), directory / CERTIFICATE_FILE
+        key = open_key(directory / KEY_FILE)
+        public = read_public(directory)
+        path = directory / CERTIFICATE_FILE
         certificate = x509.load_der_x509_certificate(public.der)
         if public.public_raw != key.public.raw:
             raise InvalidCertificate(f"{path} does not belong to {KEY_FILE}")
-        if (now := datetime.now(UTC)) < certificate.not_valid_before_utc:
+        now = datetime.now(UTC)
+        if now < certificate.not_valid_before_utc:
             raise InvalidCertificate(f"the clock is wrong: it says {now.date()}, when {path} was not made yet")
         return cls(public, certificate, key, directory)
 

@@ -43,7 +43,8 @@ _OF_HOLDER = (
     asn1.extension(19, bytes.fromhex("3000"), critical=True),
     asn1.extension(15, bytes.fromhex("03020780"), critical=True),
 )
-_CLIENT_AUTH, _SERVER_AUTH = bytes.fromhex("06082b06010505070302"), bytes.fromhex("06082b06010505070301")
+_CLIENT_AUTH = bytes.fromhex("06082b06010505070302")
+_SERVER_AUTH = bytes.fromhex("06082b06010505070301")
 _DNS_NAME, _URI_NAME, _IP_ADDRESS = 0x82, 0x86, 0x87  # tags of subject alternative names
 
 
@@ -241,7 +242,8 @@ def _read(der: bytes) -> tuple[Certificate, tuple[str, bytes]]:
 
 def _host(name: bytes) -> bytes:
     """A replica's host as the CA writes the host.  Raises ValueError."""
-    tag, host = name[0], asn1.content_of(name)
+    tag = name[0]
+    host = asn1.content_of(name)
     if (tag == _DNS_NAME and host and host.isascii()) or (tag == _IP_ADDRESS and len(host) in (4, 16)):
         return asn1.element(tag, host)
     raise ValueError("no host")

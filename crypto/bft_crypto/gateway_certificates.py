@@ -35,7 +35,8 @@ class GatewayCertificate(NamedTuple):
         lists = [each.value for each in parsed.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
         hosts = tuple([str(host.value) for listed in lists for host in listed])
         not_after = int(parsed.not_valid_after_utc.timestamp()) * 10**9
-        key, der = _usable(parsed.public_key()), parsed.public_bytes(Encoding.DER)
+        key = _usable(parsed.public_key())
+        der = parsed.public_bytes(Encoding.DER)
         return cls(str(name.value), hosts, key, not_after, parsed.serial_number, der)
 
     @classmethod

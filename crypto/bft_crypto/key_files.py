@@ -178,7 +178,8 @@ def _encrypt(key: PrivateKey, passphrase: bytes) -> bytes:
 
     `cryptography` reads this format, but writes PKCS#8 only with 2,048 rounds of PBKDF2, which hardly slow a guesser.
     """
-    salt, iv = secrets.token_bytes(16), secrets.token_bytes(16)
+    salt = secrets.token_bytes(16)
+    iv = secrets.token_bytes(16)
     plain = load_pem_private_key(key.to_pem(), None).private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
     padder = PKCS7(128).padder()
     encryptor = Cipher(algorithms.AES(Scrypt(salt, 32, *_SCRYPT_COST).derive(passphrase)), modes.CBC(iv)).encryptor()

@@ -155,14 +155,16 @@ def verify_consistency(old_size: int, old_root: bytes, size: int, new_root: byte
         return old_size in (0, size) and size >= 0 and not proof and old_root == expected
     path = [old_root] * (old_size.bit_count() == 1) + split(proof)
     shift = (old_size & -old_size).bit_length() - 1
-    index, last = (old_size - 1) >> shift, (size - 1) >> shift
+    index = (old_size - 1) >> shift
+    last = (size - 1) >> shift
     old = new = path[0] if path else b""
     used = 1
     while last:
         if index & 1 or index < last:
             if used >= len(path):
                 return False
-            sibling, used = path[used], used + 1
+            sibling = path[used]
+            used = used + 1
             old = sha256(_NODE + sibling + old).digest() if index & 1 else old
             new = sha256(_NODE + sibling + new if index & 1 else _NODE + new + sibling).digest()
         index >>= 1
@@ -172,7 +174,9 @@ def verify_consistency(old_size: int, old_root: bytes, size: int, new_root: byte
 
 def _siblings(left: Edge, size: int, subtree: Subtree, is_end: Callable[[int, int], bool]) -> list[bytes]:
     """From the root down towards leaf number `left.size`, as far as the node that `is_end` names."""
-    siblings, start, end = [], 0, size
+    siblings = []
+    start = 0
+    end = size
     while not is_end(start, end):
         middle = start + (1 << (end - start - 1).bit_length() - 1)
         if left.size < middle:

@@ -37,14 +37,17 @@ def choose_passphrase(path: Path, variable: str) -> bytes:
 def with_passphrase(path: Path, decrypt: Callable[[bytes], _T | None]) -> _T:
     """The result of `decrypt`, which returns None for a wrong passphrase.  Raises InvalidKey."""
     if given := _given(PASSPHRASE):
-        if (result := decrypt(given)) is None:
+        result = decrypt(given)
+        if result is None:
             raise InvalidKey(f"the passphrase in {PASSPHRASE} does not open {path}")
         return result
     for remembered in _passphrases.values():
-        if (result := decrypt(remembered)) is not None:
+        result = decrypt(remembered)
+        if result is not None:
             return result
     typed = _ask(f"passphrase for {path}", PASSPHRASE)
-    if (result := decrypt(typed)) is None:
+    result = decrypt(typed)
+    if result is None:
         raise InvalidKey(f"this passphrase does not open {path}")
     _passphrases[PASSPHRASE] = typed
     return result

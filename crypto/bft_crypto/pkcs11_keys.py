@@ -107,7 +107,8 @@ class TokenKey:
                 public_template={attribute.EC_PARAMS: _CURVE},
                 private_template={attribute.PRIVATE: True, attribute.SENSITIVE: True, attribute.EXTRACTABLE: False},
             )
-            if (made := _made.get(None)) is not None:
+            made = _made.get(None)
+            if made is not None:
                 made.append(uri)
             point = bytes(public[attribute.EC_POINT])
         # Some tokens wrap the point in DER.  The length tells, because a bare point may begin with the same two bytes.
@@ -130,7 +131,8 @@ class TokenKey:
 def no_keys_left_on_failure() -> Iterator[None]:
     """If the block raises, destroy the keys that it made in tokens, and no others.  Blocks may be nested."""
     made: list[Uri] = []
-    outer, before = _made.get([]), _made.set(made)
+    outer = _made.get([])
+    before = _made.set(made)
     try:
         yield
     except BaseException:

@@ -607,10 +607,7 @@ MUTANTS = (
         ":",
     ),
     Mutant(
-        "no peer is sent missing proofs",
-        _RETRANSMISSION,
-        "if (proof := self._context.guilty.first_besides(status.accused)) is not None:",
-        "if (proof := self._context.guilty.first_besides(status.accused)) is not None and False:",
+        "no peer is sent missing proofs", _RETRANSMISSION, "if proof is not None:", "if proof is not None and False:"
     ),
     Mutant(
         "the digest of a batch does not bind its evidence",
@@ -801,8 +798,8 @@ MUTANTS = (
     Mutant(
         "members: all members share one capacity for proposals",
         _PENDING_COMMANDS,
-        "count, size = len(own) + 1,",
-        "count, size = len(self._held) + 1,",
+        "count = len(own) + 1",
+        "count = len(self._held) + 1",
     ),
     Mutant(
         "members: a new key counts without a proof",
@@ -932,8 +929,8 @@ MUTANTS = (
     Mutant(
         "a crash ends the recovery",
         _AMNESIA,
-        "self.amnesiac, self.until, self.above = True, until, above",
-        "self.amnesiac, self.until, self.above = False, until, above",
+        "                self.amnesiac = True\n",
+        "                self.amnesiac = False\n",
     ),
     Mutant(
         "a second restart hides that the WAL was rolled back",
@@ -1947,8 +1944,8 @@ MUTANTS = (
     Mutant(
         "state: an operation's writes reach the tree in any order",
         _KEY_SPACE,
-        "self._tree, sorted(self._changed.items())",
-        "self._tree, list(self._changed.items())",
+        "writes = sorted(self._changed.items())",
+        "writes = list(self._changed.items())",
     ),
     Mutant("state: a proof may have any value", _MERKLE_PROOF, " and sha256(rest[0]).digest() == first.value_hash", ""),
     Mutant("state: any two keys prove absence between them", _MERKLE_PROOF, " and _are_neighbours(first, second)", ""),
@@ -2085,7 +2082,7 @@ MUTANTS = (
     Mutant("dry run: marks the real session", _EXECUTOR, "replace(session, outcomes={})", "session"),
     Mutant("dry run: a result of any size", _EXECUTOR, " or size > EARLY_RESULT_BYTES_MAX", ""),
     Mutant("dry run: a range misses earlier writes", _EXECUTOR, " or not dry_run.is_exact", ""),
-    Mutant("dry run: writes to the real tree", _KEY_SPACE, "overlay, False", "self._tree, False"),
+    Mutant("dry run: writes to the real tree", _KEY_SPACE, "scratch._tree = overlay", "scratch._tree = self._tree"),
     Mutant("dry run: prices a path after a write", "bft/state/overlay.py", "&= not self._written", "&= True"),
     Mutant(
         "work: a restart forgets the long keys", _STATE, 'long_keys=int.from_bytes(long_keys or b"")', "long_keys=0"
@@ -2266,8 +2263,8 @@ MUTANTS = (
     Mutant(
         "rounds: the newest checkpoint counts as durable",
         _SAVES,
-        "self._commit or (None, 0), None",
-        "(self._written, 0), None",
+        "seq, wal_bytes = self._commit or (None, 0)",
+        "seq, wal_bytes = self._written, 0",
     ),
     Mutant(
         "rounds: a state that is not the certified one is saved",

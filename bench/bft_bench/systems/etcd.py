@@ -152,7 +152,8 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         return int((await self._status(self._leader))["raftTerm"])
 
     def backup_commands(self, scratch: Path) -> dict[str, list[str]]:
-        etcdctl, file = self._etcdctl(self._leader), str(scratch / "backup")
+        etcdctl = self._etcdctl(self._leader)
+        file = str(scratch / "backup")
         return {
             "backup": [*etcdctl, "snapshot", "save", file],
             "verify": [*etcdctl, "snapshot", "status", file],
@@ -186,7 +187,8 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         raise EnvironmentFailure("etcd lost its leader during the start: run again on a quieter machine")
 
     def _write_files(self, base: int) -> None:
-        authority, key = CertificateAuthority.create(self.directory, "bench"), PrivateKey.generate()
+        authority = CertificateAuthority.create(self.directory, "bench")
+        key = PrivateKey.generate()
         key.save(self.directory / "peer.key")
         (self.directory / "peer.crt").write_bytes(authority.issue_replica(key.public, ["127.0.0.1"]))
         for name, hosts in (("server", ["127.0.0.1"]), ("client", [])):
@@ -208,7 +210,8 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
 
     def _command(self, number: int) -> list[str]:
         """The command line of a member."""
-        peers, url = [self._peer_url(member) for member in range(_MEMBERS)], self._client_url(number)
+        peers = [self._peer_url(member) for member in range(_MEMBERS)]
+        url = self._client_url(number)
         options: dict[str, object] = {
             "name": f"m{number}",
             "data-dir": self.directory / f"m{number}",

@@ -128,7 +128,8 @@ class PbftSystem(ManagedSystem):
 
     def session(self, client: int) -> contextlib.AbstractAsyncContextManager[SdkSession]:
         """Connect with the settings under which calls that wait together become bundles of the wanted size."""
-        options, settings = self.options, None
+        options = self.options
+        settings = None
         if options.bundle is not None:
             settings = ClientSettings(
                 bundles_max=options.concurrency_of(client) // options.bundle,
@@ -176,7 +177,8 @@ class PbftSystem(ManagedSystem):
 
     async def kill(self, replica: int) -> None:
         """`kill -9`; returns when the process is gone."""
-        if (pid := self.pid(replica)) is not None:
+        pid = self.pid(replica)
+        if pid is not None:
             os.kill(pid, signal.SIGKILL)
         while self.pid(replica) is not None:  # noqa: ASYNC110 - nothing tells of it
             await asyncio.sleep(_GONE_S)
@@ -219,7 +221,8 @@ class PbftSystem(ManagedSystem):
         return max([status["view"] for status in await self.statuses() if status is not None], default=0)
 
     def backup_commands(self, scratch: Path) -> dict[str, list[str]]:
-        cluster, file = str(self.directory), str(scratch / "backup")
+        cluster = str(self.directory)
+        file = str(scratch / "backup")
         return {
             "backup": [*BFT, "backup", cluster, "--out", file, "--fresh"],
             "verify": [*BFT, "backup", "verify", file, "--cluster", cluster],

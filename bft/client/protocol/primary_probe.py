@@ -37,7 +37,8 @@ class PrimaryProbe:
     @property
     def fraction(self) -> float:
         """The fraction of requests that go to all now."""
-        known, unknown = self._smoothed.get(True), self._smoothed.get(False)
+        known = self._smoothed.get(True)
+        unknown = self._smoothed.get(False)
         if known is not None and unknown is not None and _is_longer(unknown, known):
             return _SUSPECTED
         return _SLOW if self._quickest is not None and _is_longer(self._latest, self._quickest) else _USUAL

@@ -71,7 +71,8 @@ class ReadCollector:
         for place in self.undecided:
             voters: dict[bytes, set[ReplicaId]] = {}
             for replica, said in recent:
-                if (vote := said.get(place)) is not None:
+                vote = said.get(place)
+                if vote is not None:
                     (agreeing := voters.setdefault(vote, set())).add(replica)
                     if len(agreeing) >= needed:
                         if vote in self._large or not is_digest(vote):

@@ -72,7 +72,8 @@ class Complaints:
         """Whether to leave the view."""
         if not self.has_complained or self._context.recovering:
             return False
-        complainers, quorums = self._complainers(), self._context.quorums
+        complainers = self._complainers()
+        quorums = self._context.quorums
         return len(complainers) >= quorums.weak and len(complainers | self._old_peers) >= quorums.quorum
 
     def _complainers(self) -> set[ReplicaId]:

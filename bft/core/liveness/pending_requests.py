@@ -74,7 +74,8 @@ class PendingRequests:
 
     def on_request(self, request: Authenticated[Request], tenant: Tenant, *, is_administrator: bool) -> None:
         """A request from the client's own connection."""
-        context, client = self._context, request.message.client
+        context = self._context
+        client = request.message.client
         is_command = is_administrator and request.message.kind not in SERVICE_KINDS
         account = tenant + OF_ADMINISTRATORS if is_command else tenant
         reason = self.refusal(request) or self._admit(request, tenant, account)
@@ -98,7 +99,8 @@ class PendingRequests:
             return self._add(request, tenant, account)
         if self._repair.under_way:
             return Rejection.OVERLOADED
-        if (foreseen := self._executor.foresee(request)) is None:
+        foreseen = self._executor.foresee(request)
+        if foreseen is None:
             return Rejection.NO_SESSION
         return self._add(request, tenant, account, foreseen) if self.disk.admits(foreseen) else Rejection.DISK_FULL
 
@@ -208,7 +210,8 @@ class PendingRequests:
             if pending is not None and pending.request.digest != request.digest:
                 pending = None
             size = _REQUEST_BYTES + len(request.payload) + executed.event_bytes.get(place, 0)
-            if (outcome := outcomes.get(request.digest)) is not None:
+            outcome = outcomes.get(request.digest)
+            if outcome is not None:
                 size += outcome.result_bytes + _RESULT_BYTES * len(outcome.results)
                 if pending is not None:
                     shares.setdefault(request.digest, (pending.account, size))

@@ -91,7 +91,8 @@ class RequestTimers:
 
     def _start_timers(self, timeout_ns: int) -> list[int]:
         """Start each tenant's next timer, the longest ready first; returns when further timers may start."""
-        now_ns, pool = self._context.now_ns, self._pool
+        now_ns = self._context.now_ns
+        pool = self._pool
         self._paced_until_ns = {
             tenant: until_ns
             for tenant, until_ns in self._paced_until_ns.items()
@@ -125,7 +126,8 @@ class RequestTimers:
         now_ns = self._context.now_ns
         transfer_ns = 16 * len(pending.request.payload) // _BYTES_A_TIMEOUT * self._timeout_ns // 16
         work_ns = 2 * pace_ns(estimate.surplus // 4, self._timeout_ns) if estimate.surplus >= SMALL else 0
-        sent_ns, length_ns = now_ns + transfer_ns + work_ns, timeout_ns + transfer_ns
+        sent_ns = now_ns + transfer_ns + work_ns
+        length_ns = timeout_ns + transfer_ns
         timer = RequestTimer(pending.request, estimate, sent_ns, length_ns, sent_ns + length_ns, sent_ns)
         self.running[pending.id] = timer
         self._pool.dequeue(pending)
@@ -167,7 +169,8 @@ class RequestTimers:
         grace_ns = self._context.now_ns + self._timeout_ns // 4
         for timer in self.running.values():
             if timer.due_ns < grace_ns and not timer.was_paused:
-                timer.due_ns, timer.was_paused = grace_ns, True
+                timer.due_ns = grace_ns
+                timer.was_paused = True
 
     def has_waited(self, *, part: int) -> bool:
         """Whether a request has used up 1 / ``part`` of its time."""

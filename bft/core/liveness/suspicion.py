@@ -53,7 +53,8 @@ class Suspicion:
     def enter_view(self) -> None:
         """A view begins.  A timeout that was noted earlier in this round belongs to the view before."""
         self._new_view_due_ns = self._stuck_since_ns = self.timed_out = None
-        self._calm_since_ns, self._was_calm = self._context.now_ns, False
+        self._calm_since_ns = self._context.now_ns
+        self._was_calm = False
 
     def _shrink_timeouts(self) -> None:
         """Time shrinks the timeouts, not work.  Otherwise a liar could lengthen an idle cluster's, view after view."""
@@ -61,7 +62,8 @@ class Suspicion:
         if not self._current.active or self._has_waited(part=4):
             self._calm_since_ns = now_ns
         elif now_ns >= self._calm_since_ns + self.request_timeout_ns:
-            self._calm_since_ns, self._was_calm = now_ns, True
+            self._calm_since_ns = now_ns
+            self._was_calm = True
             self._doublings = max(0, self._doublings - 1)
 
     def _has_waited(self, *, part: int) -> bool:
@@ -82,7 +84,8 @@ class Suspicion:
         """A quorum sent VIEW-CHANGEs, so the NEW-VIEW is due; before that, peers may still wait for a request."""
         if self._new_view_due_ns is None and not self._context.recovering:
             timeout_ns = self._lengthened(self._context.parameters.view_change_timeout_ns)
-            self._new_view_due_ns, self._was_paused = self._context.now_ns + timeout_ns, False
+            self._new_view_due_ns = self._context.now_ns + timeout_ns
+            self._was_paused = False
 
     @property
     def new_view_due_ns(self) -> int | None:
@@ -110,9 +113,11 @@ class Suspicion:
 
     def on_tick(self, backlog_ns: int) -> None:
         """Note in ``timed_out`` which of the two timeouts is over."""
-        now_ns, self._backlog_ns = self._context.now_ns, backlog_ns
+        now_ns = self._context.now_ns
+        self._backlog_ns = backlog_ns
         self._shrink_timeouts()
-        if (due_ns := self.request_due_ns) is not None and due_ns <= now_ns:
+        due_ns = self.request_due_ns
+        if due_ns is not None and due_ns <= now_ns:
             self.timed_out = ViewChangeCause.REQUEST_TIMEOUT
         elif (due_ns := self.new_view_due_ns) is not None and due_ns <= now_ns:
             self.timed_out = ViewChangeCause.NEW_VIEW_TIMEOUT

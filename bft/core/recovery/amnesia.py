@@ -93,9 +93,14 @@ class AmnesiaGuard:
             case effects.Asked():
                 self._at_start = record
             case effects.Amnesia(until, above):
-                self.amnesiac, self.until, self.above = True, until, above
+                self.amnesiac = True
+                self.until = until
+                self.above = above
             case effects.SigningResumed():
-                self.amnesiac, self.until, self.above, self._at_start = False, 0, 0, None
+                self.amnesiac = False
+                self.until = 0
+                self.above = 0
+                self._at_start = None
 
     def begin(self, nonce: int | None, *, amnesiac: bool) -> None:
         """Begin to recover and query the peers; without a nonce the replica has certainly never signed anything."""
@@ -235,7 +240,9 @@ class AmnesiaGuard:
         A late vote that is in doubt counts as known, because the replica abstains there.  Otherwise one power loss
         could make amnesiacs of all replicas.
         """
-        me, low, in_doubt = self._context.id, self._ordering.log.low, self._ordering.late_votes.in_doubt
+        me = self._context.id
+        low = self._ordering.log.low
+        in_doubt = self._ordering.late_votes.in_doubt
         slots = list(self._ordering.log) if self._current.active else []
         return effects.Asked(
             self._current.view,
@@ -259,7 +266,8 @@ class AmnesiaGuard:
         quorums = self._context.quorums
         if len(self._answers) < quorums.quorum:
             return
-        until, above = self.until, self.above
+        until = self.until
+        above = self.above
         if until == 0:
             highest = max(self._checkpoints.stable.seq, *(answer.stable for answer in self._answers.values()))
             until = highest + 2 * self._context.parameters.window
@@ -269,7 +277,8 @@ class AmnesiaGuard:
         if self.until == 0:
             above = max(above, self._current.view)
         if (until, above) != (self.until, self.above):
-            self.until, self.above = until, above
+            self.until = until
+            self.above = above
             self._context.persist(effects.Amnesia(until, above))
             self._context.note(effects.AmnesiaDetected(until, above))
 

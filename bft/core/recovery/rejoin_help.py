@@ -73,7 +73,8 @@ class StragglerHelper:
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
         """Note whether the sender asks, or takes part."""
-        now_ns, parameters = self._context.now_ns, self._context.parameters
+        now_ns = self._context.now_ns
+        parameters = self._context.parameters
         peer = self._peers.setdefault(sender, Straggler(now_ns))
         pause_ns = now_ns - peer.heard_ns
         peer.heard_ns = now_ns
@@ -94,7 +95,8 @@ class StragglerHelper:
         view = self._current.view
         if not self._current.active or self._context.quorums.primary(view) != self._context.id:
             return None
-        now_ns, parameters = self._context.now_ns, self._context.parameters
+        now_ns = self._context.now_ns
+        parameters = self._context.parameters
         for asker, peer in sorted(self._peers.items()):
             wait_ns = parameters.straggler_wait_ns << peer.doublings
             gone = now_ns - peer.heard_ns > parameters.silence_max_ns
@@ -112,7 +114,8 @@ class StragglerHelper:
         message.  But then every replica's VIEW-CHANGE is for the current view, so only a replica that had asked for
         some time is charged.  Otherwise a deposed primary could charge any replica.
         """
-        now_ns, view = self._context.now_ns, self._last_active_view
+        now_ns = self._context.now_ns
+        view = self._last_active_view
         primary = self._context.quorums.primary(view)
         from_primary = sender == primary and vote.replica not in (primary, self._context.id)
         if from_primary and self._asked(vote.replica, view) is not None:
@@ -205,7 +208,8 @@ class AmnesiacHelper:
         view for which another peer sent a VIEW-CHANGE, and makes a V that is f + 2 higher credible.
         """
         peer = self._peers.get(sender)
-        view, quorums = self._current.view, self._context.quorums
+        view = self._current.view
+        quorums = self._context.quorums
         if peer is None or query.until != peer.until or not self._current.active:
             return None
         primary = quorums.primary(view)
@@ -229,7 +233,8 @@ class AmnesiacHelper:
         """The primary had the time to help and so is faulty; the backup helps alone."""
         place = (self._current.view, min(ordered, peer.until))
         if peer.waits_at != place:
-            peer.waits_at, peer.waits_since_ns = place, self._context.now_ns
+            peer.waits_at = place
+            peer.waits_since_ns = self._context.now_ns
         waited_ns = self._context.now_ns - peer.waits_since_ns
         if waited_ns < self._context.parameters.straggler_wait_ns or peer.alone >= 2 * (self._context.quorums.f - 1):
             return False

@@ -53,7 +53,8 @@ class Replay:
 
     def apply(self, record: Record) -> None:
         """Take the next record."""
-        if (found := effects.batch_in(record)) is not None:
+        found = effects.batch_in(record)
+        if found is not None:
             seq, batch = found
             self._bodies[seq, batch.digest] = self._known_body(seq, batch.digest) or self._held.hold(seq, batch)
         self._restore(record)
@@ -70,7 +71,8 @@ class Replay:
         match record:
             case effects.Accepted() | effects.AcceptedAgain():
                 header = record.header.message
-                if (body := self._body(header.seq, header.digest)) is not None:
+                body = self._body(header.seq, header.digest)
+                if body is not None:
                     ordering.restore_accepted(record, body)
                 else:
                     invariant(header.seq <= self._stable.seq, f"the WAL has a vote at {header.seq} without its batch")

@@ -190,7 +190,8 @@ class Retransmission:
     def on_status(self, sender: ReplicaId, status: Status) -> None:
         """Send a peer evidently missing messages, at most twice in a status interval; the peer fetches the batches."""
         self._backoff.on_status(sender, status)
-        now_ns, half_ns = self._context.now_ns, self._context.parameters.status_interval_ns // 2
+        now_ns = self._context.now_ns
+        half_ns = self._context.parameters.status_interval_ns // 2
         answered_ns = self._answered_ns.get(sender)
         if answered_ns is not None and now_ns < answered_ns + half_ns:
             return
@@ -204,7 +205,8 @@ class Retransmission:
         if status.stable < self._checkpoints.stable.seq:
             self._context.send(sender, StableCheckpoint(self._checkpoints.stable))
         # A single proof at a time: a proof may be large, and a liar may claim to lack all proofs.
-        if (proof := self._context.guilty.first_besides(status.accused)) is not None:
+        proof = self._context.guilty.first_besides(status.accused)
+        if proof is not None:
             self._context.send(sender, proof)
 
     def on_connected(self, peer: ReplicaId) -> None:
@@ -257,7 +259,8 @@ class Retransmission:
         If the rest is large, a new primary waits briefly, because those VIEW-CHANGEs are probably on their way from
         their senders.  The backups take turns after the primary, so that not each sends a large copy.
         """
-        message, acks = new_view.message, self._view_changes.acks
+        message = new_view.message
+        acks = self._view_changes.acks
         transit_ns = self._transit_ns(self._lacking_bytes(peer, message))
         turn = (self._context.id - message.replica) % self._context.quorums.n
         if turn == 0 and peer in acks.acknowledging_peers and self._announced_ns is not None:
@@ -316,14 +319,16 @@ class Retransmission:
                 self._context.broadcast(vote)
         for checkpoint in self._checkpoints.own_unstable():
             self._context.broadcast(checkpoint)
-        if (own := self._view_changes.own) is not None:
+        own = self._view_changes.own
+        if own is not None:
             for peer in peers:
                 self._repeat_view_change(peer, own)
         self.fetch_bodies()
 
     def _propose_again(self, slot: Slot, peers: list[ReplicaId]) -> int:
         """Returns the footprint of the batch, or 0 if no copy is due."""
-        header, batch = slot.header, slot.batch
+        header = slot.header
+        batch = slot.batch
         if header is None or batch is None:
             return 0
         due = [peer for peer in peers if self._large_backoff.may_resend(peer, batch.digest, batch.size)]

@@ -122,7 +122,8 @@ class CatchUp:
         if source.batches_asked_ns is not None:
             waited_ns = self._context.now_ns - source.batches_asked_ns
             if waited_ns >= max(self._context.parameters.status_interval_ns, 2 * source.batches_took_ns):
-                source.batches_asked_ns, source.batches_took_ns = None, waited_ns
+                source.batches_asked_ns = None
+                source.batches_took_ns = waited_ns
 
     def _claims(self) -> list[Seq]:
         """How far the peers claim to have executed, the highest claim first."""
@@ -149,15 +150,18 @@ class CatchUp:
         Progress alone proves nothing.  A faulty primary can give the next primary one batch in each interval, while the
         other backups execute a window of expensive batches, for which the next view then has to wait.
         """
-        reported, self._reported = self._reported, self._executed_by_correct_peer()
+        reported = self._reported
+        self._reported = self._executed_by_correct_peer()
         if last_executed >= self._reported:  # old times would let a liar hold up the next catch-up
             for source in self._sources.values():
-                source.batches_took_ns, source.was_useless = 0, False
+                source.batches_took_ns = 0
+                source.was_useless = False
         return last_executed < reported
 
     def _executed_by_correct_peer(self) -> Seq:
         """How far f + 1 peers claim to have executed."""
-        claims, weak = self._claims(), self._context.quorums.weak
+        claims = self._claims()
+        weak = self._context.quorums.weak
         return claims[weak - 1] if len(claims) >= weak else 0
 
     # --- certified batches
@@ -179,7 +183,8 @@ class CatchUp:
             and status.last_executed > last_executed
             and status.oldest_batch <= last_executed + 1
         ]
-        quorums, sources = self._context.quorums, self._sources
+        quorums = self._context.quorums
+        sources = self._sources
         if len(able) < (quorums.weak if state_at > last_executed else 1):
             self._unanswered = 0
             return False
@@ -236,7 +241,9 @@ class CatchUp:
             return []
         if source.batches_asked_ns is not None:
             source.batches_took_ns = self._context.now_ns - source.batches_asked_ns
-        source.batches_requested, source.batches_asked_ns, source.was_useless = False, None, True
+        source.batches_requested = False
+        source.batches_asked_ns = None
+        source.was_useless = True
         wanted: list[CertifiedBatch] = []
         for certified in message.batches:
             if not certified.commits or not self._context.quorums.proves_committed(certified):
@@ -266,7 +273,9 @@ class CatchUp:
 
     def _set_target(self, target: CheckpointCertificate) -> None:
         if self._target is None:
-            self._since_ns, self._nodes_received, self._bytes_received = self._context.now_ns, 0, 0
+            self._since_ns = self._context.now_ns
+            self._nodes_received = 0
+            self._bytes_received = 0
         self._target = target
         self._queries = {}
         self._ask_all_sources()
@@ -341,7 +350,8 @@ class CatchUp:
         self._target = None
         self._timeouts = 0
         for source in self._sources.values():
-            source.pace, source.is_silent = Pace(), False
+            source.pace = Pace()
+            source.is_silent = False
         self._queries = {}
         return target
 
@@ -349,7 +359,8 @@ class CatchUp:
 
     def on_state_chunk(self, sender: ReplicaId, chunk: StateChunk) -> None:
         """Nodes from a source.  The first name tells whether they answer the query, a probe, or an earlier query."""
-        target, query = self._target, self._queries.get(sender)
+        target = self._target
+        query = self._queries.get(sender)
         if target is None or query is None or chunk.seq != target.seq:
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
@@ -369,7 +380,8 @@ class CatchUp:
 
     def _end_query(self, sender: ReplicaId, chunk: StateChunk) -> None:
         """A source that answers without a true first node is not asked again, so no liar holds one node back."""
-        source, query = self._sources[sender], self._queries.pop(sender)
+        source = self._sources[sender]
+        query = self._queries.pop(sender)
         self._release(query)
         source.is_silent = False
         if not chunk.nodes or self._state.wants_node(chunk.nodes[0][0]):
@@ -387,7 +399,8 @@ class CatchUp:
 
     def _note_progress(self, target: CheckpointCertificate) -> None:
         _, wanted = self._state.sync_progress()
-        received, size = self._nodes_received, self._bytes_received
+        received = self._nodes_received
+        size = self._bytes_received
         self._context.note(effects.CatchingUp(target.seq, received, size, wanted, self._since_ns))
 
     @property
@@ -417,7 +430,8 @@ class CatchUp:
         self._ask_nodes()
 
     def _probe_ns(self, peer: ReplicaId) -> int:
-        query, parameters = self._queries[peer], self._context.parameters
+        query = self._queries[peer]
+        parameters = self._context.parameters
         wait_ns = max(parameters.transfer_timeout_ns, 2 * self._sources[peer].pace.slowest_ns)
         return query.probed_ns + min(wait_ns << min(query.probes, 3), self._silence_max_ns)
 
@@ -444,7 +458,8 @@ class CatchUp:
         A node is asked of a second peer only if it is overdue, or if that costs little and the peer has nothing else to
         send.  So a silent liar holds a transfer up for one timeout, and is then asked for little.
         """
-        target, now_ns = self._target, self._context.now_ns
+        target = self._target
+        now_ns = self._context.now_ns
         if target is None:
             return
         for peer in self._idle():
@@ -452,7 +467,8 @@ class CatchUp:
             for query in self._owed():
                 if query.asked_ns <= overdue_ns:
                     self._release(query)
-            if not (sizes := self._missing_for(peer)):
+            sizes = self._missing_for(peer)
+            if not sizes:
                 for query in self._owed():
                     if query.size <= self._cheap_bytes:
                         self._release(query)

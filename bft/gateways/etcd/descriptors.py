@@ -83,12 +83,14 @@ def _describe(declaration: type[Message], package: str, message: Any) -> None:
         if kind in _SCALARS:
             field.type = _SCALARS[kind]
         elif issubclass(kind, IntEnum):
-            field.type, field.type_name = _Field.TYPE_ENUM, f".{package}.{message.name}.{kind.__name__}"
+            field.type = _Field.TYPE_ENUM
+            field.type_name = f".{package}.{message.name}.{kind.__name__}"
             values = message.enum_type.add(name=kind.__name__).value
             for member in kind:
                 values.add(name=member.name, number=member.value)
         else:
-            field.type, field.type_name = _Field.TYPE_MESSAGE, f".{package}.{kind.__name__}"
+            field.type = _Field.TYPE_MESSAGE
+            field.type_name = f".{package}.{kind.__name__}"
         if oneof:
             if oneof not in oneofs:
                 oneofs.append(oneof)

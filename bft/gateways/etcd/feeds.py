@@ -190,7 +190,8 @@ class _Feed:
 
     def add(self, subscription: FeedSubscription) -> None:
         self._subscriptions.add(subscription, *subscription.keys)
-        ((start, end), previous), (low, high) = self._scope, subscription.keys
+        ((start, end), previous) = self._scope
+        low, high = subscription.keys
         keys = min(start, low), None if end is None or high is None else max(end, high)
         if self._following is None or (keys, previous or subscription.previous) != self._scope:
             self._scope = keys, previous or subscription.previous
@@ -201,7 +202,8 @@ class _Feed:
     def remove(self, subscription: FeedSubscription) -> bool:
         """Return whether subscriptions are left; otherwise the feed ends."""
         self._subscriptions.remove(subscription)
-        if not (is_used := bool(self._subscriptions)) and self._following is not None:
+        is_used = bool(self._subscriptions)
+        if not is_used and self._following is not None:
             self._following.cancel()
         return is_used
 
@@ -260,7 +262,8 @@ class _Feed:
         for subscription in self._subscriptions:
             if subscription.is_behind(self._swept):
                 subscription.on_gap(self.position)
-        self._swept, self._delivered_bytes = self.position, 0
+        self._swept = self.position
+        self._delivered_bytes = 0
 
     def _skip_to(self, revision: int) -> None:
         if revision > self.position:

@@ -12,7 +12,9 @@ from bft.gateways.etcd.messages import Empty, HealthRequest, HealthResponse
 
 PROBE_INTERVAL_S: Final = 1.0
 _SILENT_INTERVALS_MAX: Final = 3  # etcd, too, waits for three election timeouts
-_SERVING, _NOT_SERVING, _SERVICE_UNKNOWN = 1, 2, 3
+_SERVING = 1
+_NOT_SERVING = 2
+_SERVICE_UNKNOWN = 3
 
 Probe = Callable[[Empty], Awaitable[object]]
 
@@ -68,7 +70,8 @@ class HealthService:
         try:
             told, refused = 0, await obstacle(self._probe)
             while True:
-                if (status := _NOT_SERVING if refused else _SERVING) != told:
+                status = _NOT_SERVING if refused else _SERVING
+                if status != told:
                     await send(HealthResponse(status=(told := status)))
                 if self._next is None or self._next.done():
                     self._next = asyncio.create_task(self._probe_later())

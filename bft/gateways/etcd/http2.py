@@ -105,7 +105,8 @@ class Http2Stream:
 
     def send_headers(self, headers: Headers, *, is_last: bool = False) -> None:
         self.is_begun = True
-        if (session := self._connection.sending(self._id)) is not None:
+        session = self._connection.sending(self._id)
+        if session is not None:
             session.send_response(self._id, headers, end_stream=is_last)
 
     def send_data(self, data: bytes, *, is_last: bool = False) -> None:
@@ -113,7 +114,8 @@ class Http2Stream:
         self._queue(data, is_last=is_last)
 
     def _queue(self, data: bytes, *, is_last: bool) -> None:
-        if (session := self._connection.sending(self._id)) is not None:
+        session = self._connection.sending(self._id)
+        if session is not None:
             if self.queued <= OWN_BYTES < self.queued + len(data):  # a short response starves nobody
                 with suppress(ngh2.NGH2Error):  # the client has cancelled the call already
                     session.set_stream_priority(self._id, _IN_TURNS, ignore_client_signal=True)
@@ -121,7 +123,8 @@ class Http2Stream:
             session.send_data(self._id, data, end_stream=is_last)
 
     def send_trailers(self, trailers: Headers) -> None:
-        if (session := self._connection.sending(self._id)) is not None:
+        session = self._connection.sending(self._id)
+        if session is not None:
             session.send_trailers(self._id, trailers)
 
     async def respond(self, status: int, content_type: str, body: bytes) -> None:
@@ -319,7 +322,8 @@ class Http2Connection(asyncio.Protocol):
     def _reset_unread(self) -> None:
         """Reset each stream whose client has taken nothing of the response since the last look."""
         self._timer = self._loop.call_later(limits.IDLE_S, self._reset_unread)
-        before, self._sent = self._sent, {}
+        before = self._sent
+        self._sent = {}
         for stream_id, (stream, _) in list(self._streams.items()):
             if not self._is_over and (unsent := self._session.queued_body_size(stream_id)):
                 self._sent[stream_id] = stream.queued - unsent

@@ -119,7 +119,8 @@ class Etcd:
 
     async def pages(self, revision: int) -> AsyncIterator[list[_Pair]]:
         """Yield all keys at a revision.  Pages begin small and grow, because the sizes of the values are unknown."""
-        start, limit = _ALL_KEYS, 1
+        start = _ALL_KEYS
+        limit = 1
         while True:
             try:
                 page = await self._ask(
@@ -161,7 +162,9 @@ class Etcd:
         return self._decoded(status, body, kind)
 
     async def _post(self, path: str, request: dict[str, Any], headers: dict[str, str]) -> tuple[int, bytearray]:
-        url, data, body = f"{self._url}/v3/{path}", msgspec.json.encode(request), bytearray()
+        url = f"{self._url}/v3/{path}"
+        data = msgspec.json.encode(request)
+        body = bytearray()
         try:
             async with self._session.post(url, data=data, headers=headers, allow_redirects=False) as response:
                 async for part in response.content.iter_any():
@@ -252,7 +255,8 @@ async def import_store(
         raise BftError(f"etcd's revision is above {IMPORTED_REVISION_MAX}: copy the keys with `etcdctl make-mirror`")
     while not kv.decode_import_begin(await _execute(call, kv.encode_import_begin(revision))):
         pass
-    done, attached = 0, set[int]()
+    done = 0
+    attached = set[int]()
     async for page in etcd.pages(revision):
         for items in _in_operations(page):
             await _execute(call, kv.encode_import(revision, items, (), holder=holder))
@@ -291,7 +295,8 @@ def _in_operations(page: list[_Pair]) -> Iterator[list[tuple[bytes, kv.Entry]]]:
             raise _too_long(f"the value of key {_shown(pair.key)}", kv.VALUE_BYTES_MAX)
         if items and (len(items) == _OPERATION_KEYS_MAX or size + _bytes_of(pair) > _OPERATION_BYTES_MAX):
             yield items
-            items, size = [], 0
+            items = []
+            size = 0
         entry = kv.Entry(pair.value, pair.mod_revision, pair.create_revision, pair.version, lease=pair.lease)
         items.append((pair.key, entry))
         size += _bytes_of(pair)

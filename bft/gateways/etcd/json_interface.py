@@ -55,7 +55,8 @@ class JsonInterface:
     async def serve(self, exchange: HttpExchange) -> None:
         """Serve one request."""
         path, _, query = exchange.target.partition("?")
-        route, page = self._routes.get(path), self._pages.get(path)
+        route = self._routes.get(path)
+        page = self._pages.get(path)
         if refusal := self._listener.refusal(exchange.headers):
             await exchange.respond(HTTPStatus.FORBIDDEN, TEXT, f"{refusal}\n".encode())
         elif page is not None and exchange.method in _PAGE_METHODS:
@@ -174,7 +175,8 @@ def _needs_leader(exchange: HttpExchange) -> bool:
 def _parsed(body: bytes, kind: type[Message]) -> Iterator[Message]:
     """The requests that follow each other in a body. Raises Refused."""
     try:
-        text, position = body.decode().strip(), 0
+        text = body.decode().strip()
+        position = 0
         while position < len(text):
             document, position = json.JSONDecoder().raw_decode(text, position)
             request: Message = ParseDict(_known(document, kind.DESCRIPTOR), kind())  # type: ignore[attr-defined]

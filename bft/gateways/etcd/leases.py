@@ -46,7 +46,8 @@ class LeaseService:
             revision = kv.decode_lease_grant(await self._gateway.call(kv.encode_lease_grant(lease, ttl))).revision
         else:
             granted = kv.decode_lease_new(await self._gateway.call(kv.encode_lease_new(ttl)))
-            lease, revision = granted.lease, granted.revision
+            lease = granted.lease
+            revision = granted.revision
         return LeaseGrantResponse(header=self._gateway.header(revision), ID=lease, TTL=ttl)
 
     async def revoke(self, request: LeaseRequest) -> HeaderOnly:

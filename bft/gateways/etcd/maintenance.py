@@ -76,7 +76,8 @@ class MaintenanceService:
         pages = self._gateway.pages(kv.Range(revision=max(request.revision, 0)))
         while True:
             with current.get().child():  # only one page is in memory
-                if (page := await anext(pages, None)) is None:
+                page = await anext(pages, None)
+                if page is None:
                     break
             for key, entry in page.items:
                 for part in (key, entry.value, b"%d %d %d" % (entry.mod_revision, entry.version, entry.lease)):

@@ -66,7 +66,8 @@ class Monitoring:
         return Page(HTTPStatus.OK, TEXT, b"ok\n")
 
     async def _readyz(self, _: Query) -> Page:
-        if (refused := await obstacle(self._maintenance.status)) is None:
+        refused = await obstacle(self._maintenance.status)
+        if refused is None:
             return Page(HTTPStatus.OK, TEXT, b"ok\n")
         why = "the cluster does not answer" if refused is NO_LEADER else refused.text
         return Page(HTTPStatus.SERVICE_UNAVAILABLE, TEXT, f"[-]linearizable_read failed: {why}\n".encode())

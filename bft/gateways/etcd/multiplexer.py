@@ -137,7 +137,8 @@ class _Accepted(asyncio.Protocol):
         self._transport.abort()
 
     def _choose_protocol(self) -> None:
-        first, self._first = self._first, b""
+        first = self._first
+        self._first = b""
         if first.startswith(http2.PREFACE_BEGINS):
             self._inner = http2.Http2Connection(self._port.serve, self._port.tasks)
         elif self._port.is_draining:

@@ -59,8 +59,10 @@ async def fill_range(
     if request.sort_order or request.sort_target:
         found = sorted(found, key=_SORTED[request.sort_target], reverse=request.sort_order == SortOrder.DESCEND)
     if 0 < request.limit < (len(found) if is_filtered else count):
-        found, answer.more = found[: request.limit], True
-    pairs, with_value = answer.kvs, not request.keys_only
+        found = found[: request.limit]
+        answer.more = True
+    pairs = answer.kvs
+    with_value = not request.keys_only
     for key, entry in found:
         fill(added(pairs), key, entry, with_value=with_value)
 

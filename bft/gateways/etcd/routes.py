@@ -90,8 +90,11 @@ Route = Unary[Any] | Blocking[Any] | ServerStream[Any] | BidiStream[Any]
 
 def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
     """All methods of a gateway."""
-    kv, leases, feeds = KVService(gateway), LeaseService(gateway), Feeds(gateway)
-    watches, locks = WatchService(gateway, feeds), LockService(gateway, feeds, leases)
+    kv = KVService(gateway)
+    leases = LeaseService(gateway)
+    feeds = Feeds(gateway)
+    watches = WatchService(gateway, feeds)
+    locks = LockService(gateway, feeds, leases)
     health = HealthService(maintenance.status)
     return [
         Unary("etcdserverpb.KV/Range", "kv/range", m.RangeRequest, kv.range),

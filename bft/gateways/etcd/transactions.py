@@ -107,7 +107,8 @@ async def _fill_operation(gateway: Gateway, operation: RequestOp, done: _Done, r
             if operation.request_delete_range.prev_kv:
                 answer.prev_kvs.extend(await _previous(gateway, done))
             deletion = next(done)[1]
-            answer.header.revision, answer.deleted = deletion.revision, deletion.deleted
+            answer.header.revision = deletion.revision
+            answer.deleted = deletion.deleted
         case _:
             response.response_txn.header.SetInParent()
             nested, result = next(done)

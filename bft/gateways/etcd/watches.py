@@ -105,10 +105,12 @@ class _Stream:
     async def on_request(self, request: WatchRequest) -> None:
         """Ask the cluster at once, so that many requests share a round trip.  Raises Exhausted."""
         try:
-            hold, refusal = self._hold.child(Limited.WATCH if request.HasField("create_request") else Limited.CALL), ""
+            hold = self._hold.child(Limited.WATCH if request.HasField("create_request") else Limited.CALL)
+            refusal = ""
         except Exhausted as error:  # the stream's other watches go on
             # The text is frozen, because etcd's clients match it.
-            hold, refusal = self._hold.child(Limited.CALL), f"etcdserver: too many requests: {error}"
+            hold = self._hold.child(Limited.CALL)
+            refusal = f"etcdserver: too many requests: {error}"
         hold.add(request.ByteSize())
         await self._requests.put(_Asked(request, hold, self._tasks.create_task(self._status_for(request, refusal))))
 
@@ -129,7 +131,8 @@ class _Stream:
 
     async def _status_for(self, request: WatchRequest, refusal: str) -> tuple[kv.StoreStatus, str]:
         if request.HasField("create_request") and not refusal:
-            key, end = request.create_request.key or _FIRST_KEY, request.create_request.range_end
+            key = request.create_request.key or _FIRST_KEY
+            end = request.create_request.range_end
             refusal = "mvcc: watcher range is empty"  # etcd's text: frozen
             if end in {b"", b"\0"} or key < end:
                 try:
@@ -169,14 +172,16 @@ class _Stream:
             return
         self._taken.pop(number).close()
         async with self._sending:  # in one step, because progress notifications cover the watch until the response
-            if (watcher := self._watchers.pop(number, None)) is not None:
+            watcher = self._watchers.pop(number, None)
+            if watcher is not None:
                 watcher.task.cancel()
             await self._send(self._response(revision, number, canceled=True))
 
     def _end(self, number: int) -> None:
         """The history lacks a watch's events.  Not every client cancels such a watch, so it counts no more."""
         self._watchers.pop(number, None)
-        if (hold := self._taken.get(number)) is not None:
+        hold = self._taken.get(number)
+        if hold is not None:
             hold.close()
             self._ended.append((number, hold))
         if len(self._ended) > _ENDED_MAX:
@@ -216,8 +221,10 @@ class _Stream:
                 watcher.sent = changes[-1].revision
 
     def _frames(self, watcher: _Watcher, changes: list[Change], revision: int) -> Iterator[WatchResponse]:
-        request, header = watcher.request, self._gateway.header(revision)
-        frame, size = WatchResponse(header=header, watch_id=watcher.number), 0
+        request = watcher.request
+        header = self._gateway.header(revision)
+        frame = WatchResponse(header=header, watch_id=watcher.number)
+        size = 0
         for change in changes:
             for each in change.events:
                 if (FilterType.NODELETE if each.entry is None else FilterType.NOPUT) in request.filters:
@@ -227,7 +234,8 @@ class _Stream:
                     if size and size + event.ByteSize() > FRAME_BYTES_MAX:
                         frame.fragment = True
                         yield frame
-                        frame, size = WatchResponse(header=header, watch_id=watcher.number), 0
+                        frame = WatchResponse(header=header, watch_id=watcher.number)
+                        size = 0
                     size += event.ByteSize()
                 frame.events.append(event)
         if frame.events:
@@ -269,12 +277,14 @@ class _Stream:
         A notification never names the revision of the watch's last event: Go's client of etcd 3.4 resumes with the
         notified revision and not after it, and would get that event twice.
         """
-        left, revision = list(self._watchers.values()), 0
+        left = list(self._watchers.values())
+        revision = 0
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
                 revision = await self._catch_up(left) if left else 0
         while left:
-            watchers, left = left, []
+            watchers = left
+            left = []
             for watcher in watchers:
                 async with self._sending:
                     is_told = watcher.sent >= (revision or watcher.subscription.revision)
@@ -315,7 +325,8 @@ def _event(change: kv.Event, *, with_previous: bool) -> Event:
     event = Event()
     if change.entry is None:
         event.type = EventType.DELETE
-        event.kv.key, event.kv.mod_revision = change.key, change.revision
+        event.kv.key = change.key
+        event.kv.mod_revision = change.revision
     else:
         fill(event.kv, change.key, change.entry)
     if with_previous and change.previous is not None:

@@ -203,7 +203,8 @@ class HttpInterface:
     async def _typed(self, request: web.Request) -> web.Response:
         """What the known interface refuses is tried with the present one, because an upgrade may have added it."""
         login = await self._login(request)
-        name, known = request.match_info["operation"], self._interface
+        name = request.match_info["operation"]
+        known = self._interface
         interface = known if known is not None and name in known.operations else await self._fetch_interface()
         if interface is None or name not in interface.operations:
             raise web.HTTPMethodNotAllowed(request.method, ["GET"]) if name in _GET_ONLY else web.HTTPNotFound
@@ -233,7 +234,8 @@ class HttpInterface:
         return response
 
     async def _openapi(self, _: web.Request) -> web.Response:
-        if (interface := await self._fetch_interface()) is None:
+        interface = await self._fetch_interface()
+        if interface is None:
             raise HttpFailure(HTTPStatus.NOT_FOUND, "not_found", "only a typed service has an OpenAPI document")
         return web.json_response(document_of(interface, None if self._users is None else self._users.discovery_url))
 
@@ -254,11 +256,13 @@ class HttpInterface:
             return await _body(request)
 
     async def _execute(self, operation: bytes, form: str | None, content_type: str, *, is_query: bool) -> web.Response:
-        client, proving = self._client, self._client.with_receipt
+        client = self._client
+        proving = self._client.with_receipt
         async with self._until_stopped(GRACE_S, unknown_outcome(f"{_STOPS}; the operation may have executed")):
             try:
                 if form is None:
-                    result, proof = await (client.query if is_query else client.call)(operation), None
+                    result = await (client.query if is_query else client.call)(operation)
+                    proof = None
                 else:
                     result, proof = await (proving.query if is_query else proving.call)(operation)
             except ValueError as error:
@@ -426,7 +430,8 @@ def _number(name: str, text: str, least: int, most: int) -> int:
 async def _frames(events: AsyncGenerator[ServiceEvent | Progress, None]) -> AsyncGenerator[tuple[bytes, int], None]:
     """Server-sent events, each with its `id`, and a comment with 0 when nothing comes for a while. Closes `events`."""
     async with aclosing(events):
-        following, wait_s = asyncio.ensure_future(anext(events)), OPENING_S
+        following = asyncio.ensure_future(anext(events))
+        wait_s = OPENING_S
         try:
             while True:
                 await asyncio.wait([following], timeout=wait_s)

@@ -181,7 +181,8 @@ class _Components:
         return [leaf for each in extracted for leaf in each.get("anyOf", [each])]
 
     def _reference(self, title: str, schema: Schema) -> Schema:
-        name, number = title, 1
+        name = title
+        number = 1
         while self.schemas.setdefault(name, schema) != schema:
             number += 1
             name = f"{title}{number}"

@@ -38,9 +38,12 @@ class Phases:
         """A record is about to be written."""
         match record:
             case Accepted() | AcceptedAgain():
-                seq, now_ns = record.header.message.seq, time.monotonic_ns()
+                seq = record.header.message.seq
+                now_ns = time.monotonic_ns()
                 if seq <= self.timed or (not self.timed and now_ns >= self._next_ns):  # a new view restarts a batch
-                    self.timed, self._stamps_ns, self._next_ns = seq, [now_ns], now_ns + TIMED_EVERY_NS
+                    self.timed = seq
+                    self._stamps_ns = [now_ns]
+                    self._next_ns = now_ns + TIMED_EVERY_NS
             case Prepared(commit=commit):
                 self.passed(commit.message.seq, Phase.PREPARED)
             case Committed(commits):

@@ -28,8 +28,10 @@ class SpareTime:
     def expected_ns(self) -> int:
         """How long a thread that has nothing to do now can expect to stay idle."""
         now_ns = time.monotonic_ns()
-        if (took_ns := now_ns - self._since_ns) >= _PERIOD_NS:
+        took_ns = now_ns - self._since_ns
+        if took_ns >= _PERIOD_NS:
             used_ns = time.thread_time_ns()
             self._is_light = 2 * (used_ns - self._used_ns) < took_ns
-            self._since_ns, self._used_ns = now_ns, used_ns
+            self._since_ns = now_ns
+            self._used_ns = used_ns
         return SPARE_WHEN_LIGHT_NS if self._is_light else SPARE_NS

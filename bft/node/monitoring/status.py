@@ -64,7 +64,8 @@ def first_to_expire(clients: Iterable[Remote]) -> list[CertificateEnd]:
     """The names whose certificates end first, a few of each member, so that no member hides another's."""
     of_members: defaultdict[str, dict[str, int]] = defaultdict(dict)
     for client in sorted(clients, key=lambda each: each.not_after):
-        if len(ends := of_members[client.subject.member]) < CERTIFICATES_MAX:
+        ends = of_members[client.subject.member]
+        if len(ends) < CERTIFICATES_MAX:
             ends.setdefault(client.subject.name, max(0, client.not_after // SECOND))
     return [{"name": name, "not_after": end} for ends in of_members.values() for name, end in ends.items()]
 
@@ -143,9 +144,15 @@ class StatusReport:
 
     def document(self) -> StatusDocument:
         """The status as JSON: numbers, texts, lists and objects.  The caller adds `state_root`, which is costly."""
-        core, counters, config = self.core, self.observations.counters, self.config
-        state, log, rounds, network = self.executor.state, self.data.wal, self.rounds, self.network
-        gate, connections = rounds.gate, rounds.connections
+        core = self.core
+        counters = self.observations.counters
+        config = self.config
+        state = self.executor.state
+        log = self.data.wal
+        rounds = self.rounds
+        network = self.network
+        gate = rounds.gate
+        connections = rounds.connections
         revocations = self.executor.admin_commands.revocations.encoded
         refused = {port: dict(listener.refused) for port, listener in network.listeners.items()}
         file_bytes, used_bytes, _ = (0, 0, 0) if self.data.snapshots is None else self.data.snapshots.blocks.sizes
@@ -275,7 +282,8 @@ class StatusReport:
 
     def _journal(self) -> JournalExtent:
         journal = self.rounds.journal
-        kept, interval = journal.kept, journal.kept.segments.interval
+        kept = journal.kept
+        interval = journal.kept.segments.interval
         firsts = kept.files.firsts[: bisect_right(kept.files.firsts, kept.certified.size)]
         since_ns = 0
         with suppress(NotKept):

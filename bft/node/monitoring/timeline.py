@@ -33,7 +33,8 @@ class Timeline:
 
     def take_sample(self, standing: Standing) -> None:
         """End the current interval.  A replica that was paused has no samples for the pause."""
-        ends, now_ns = round(time.time() / INTERVAL_S) * INTERVAL_S, time.monotonic_ns()
+        ends = round(time.time() / INTERVAL_S) * INTERVAL_S
+        now_ns = time.monotonic_ns()
         if self.samples and self.samples[-1].time == ends:  # the timer was early or late: the interval goes on
             return
         throughput = round(self._operations * SECOND / max(1, now_ns - self._began_ns), 1)

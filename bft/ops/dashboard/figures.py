@@ -107,7 +107,9 @@ def _events(points: Sequence[_Point]) -> list[dict[str, Any]]:
     if not points:
         return []
     found = []
-    position, accused, disconnected = max(points[0].views, default=None), points[0].accused, points[0].disconnected
+    position = max(points[0].views, default=None)
+    accused = points[0].accused
+    disconnected = points[0].disconnected
     for point in points[1:]:
         news = [("bad", f"replica {replica} proven faulty") for _, replica in sorted(point.accused - accused)]
         accused = accused | point.accused

@@ -114,7 +114,8 @@ async def find_dissent(
 
     One of f + 1 replicas is correct, so faulty replicas cannot make a suspect look wrong.
     """
-    weak, asked = Quorums.of(config.parameters.n).weak, _Replicas(config, identity, replicas, own)
+    weak = Quorums.of(config.parameters.n).weak
+    asked = _Replicas(config, identity, replicas, own)
 
     def outvoted(said: Mapping[int, Hashable]) -> list[int]:
         vouched = {answer for answer, count in Counter(said.values()).items() if count >= weak}
@@ -159,7 +160,8 @@ class _Replicas:
         answers = {replica: answer.steps for replica, answer in (await self.examine(seq)).items() if answer.steps}
         rows = [dict(zip(answers, row, strict=True)) for row in zip_longest(*answers.values(), fillvalue=_Step())]
         for replica in sorted(self._own.keys() & answers.keys()):
-            if (trace := self._own[replica](seq)) is not None and len(trace.steps) == len(answers[replica]):
+            trace = self._own[replica](seq)
+            if trace is not None and len(trace.steps) == len(answers[replica]):
                 return _with_names(rows, replica, trace)
         return rows
 

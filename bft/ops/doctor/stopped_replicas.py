@@ -55,7 +55,8 @@ def _explained(
     cluster: ClusterDirectory, replica: int, data: Path, last: LastActivity | None, of_all: list[LastActivity | None]
 ) -> str:
     directory = cluster.replica(replica)
-    process, lines = launcher.find(directory), launcher.tail(directory / launcher.LOG_FILE, 1)
+    process = launcher.find(directory)
+    lines = launcher.tail(directory / launcher.LOG_FILE, 1)
     logged = f"; the last line of its log: {plain(message)}" if (message := last_message(lines)) else ""
     start = f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}` starts it"
     if process is not None and launcher.is_stopped(process):
@@ -100,7 +101,8 @@ def _place_in(lines: list[str], *, after: str) -> str:
     stack: list[tuple[str, int]] = []
     begins = next((at for at, line in enumerate(lines) if line.startswith(after)), len(lines))
     for line in lines[begins + 1 :]:
-        if (frame := _FRAME.match(line)) is None:
+        frame = _FRAME.match(line)
+        if frame is None:
             break
         stack.append((frame[1], int(frame[2])))
     return place_in(stack[::-1])

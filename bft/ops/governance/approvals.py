@@ -89,7 +89,8 @@ class Administrator:
 
         If the same command is already proposed, the member seconds that proposal, so that the approvals are not split.
         """
-        cluster, (time_ns, found) = self.cluster, await self.admin.proposals()
+        cluster = self.cluster
+        time_ns, found = await self.admin.proposals()
         in_force = await self.admin.policy()
         lasting_ns = time_ns + min(valid_ns // 2, _SHARED_NS_MIN)  # so that no member cuts another's time short
         equal = [
@@ -142,7 +143,8 @@ class Administrator:
 
     async def _after_roll_call(self, proposal: PendingCommand, wait_s: float) -> PendingCommand:
         """Give the replicas of an approved change of members time to answer."""
-        cluster, until = self.cluster, time.monotonic() + wait_s
+        cluster = self.cluster
+        until = time.monotonic() + wait_s
         while proposal.roll_call is not None and not proposal.outcome and time.monotonic() < until:
             await asyncio.sleep(_ROLL_CALL_POLL_S)
             try:
@@ -184,7 +186,8 @@ class Administrator:
                 raise BftError(f"proposal {name} was not approved in time")
         if proposal is None:
             raise BftError(f"proposal {name} is over, and forgotten: `bft audit` tells whether it was applied")
-        if not (proposal := await self._after_roll_call(proposal, self._timeout_s)).outcome:
+        proposal = await self._after_roll_call(proposal, self._timeout_s)
+        if not proposal.outcome:
             raise NoQuorum(
                 f"proposal {name} {state(proposal, proposal.since_ns, cluster)}; then give this command again"
             )

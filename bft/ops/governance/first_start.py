@@ -76,7 +76,8 @@ def judge_timing(epochs: Epochs, key: bytes, positions: Sequence[Position], *, i
     votes only in a later epoch.  So a quorum that reports neither shows that the replica has not voted yet.
     """
     cluster = epochs.current
-    quorums, begins = Quorums.of(len(cluster.replicas)), cluster.parameters.begins.seq
+    quorums = Quorums.of(len(cluster.replicas))
+    begins = cluster.parameters.begins.seq
     if epochs.had_earlier(key):
         return Timing.TOO_LATE
     if key in cluster.replica_keys:
@@ -146,7 +147,8 @@ class FirstStarts:
         of_all = await asyncio.gather(*[ask_position(cluster, each.id, self._identity) for each in cluster.replicas])
 
         async def order(number: int) -> None:
-            entry, position = expected.replicas[number], positions[number]
+            entry = expected.replicas[number]
+            position = positions[number]
             is_new_member = expected.member(entry.member) != cluster.member(entry.member)
             match judge_timing(epochs, entry.public_key, of_all, is_new_member=is_new_member):
                 case Timing.IN_TIME:
@@ -283,7 +285,8 @@ async def begin(directory: Path, *, identity: str = "admin", timeout_s: float = 
 
 def _with_own_member(directory: Path, epochs: Epochs) -> ClusterConfig:
     """The current epoch with the member and its replicas added, if it waits to be admitted; otherwise that epoch."""
-    cluster, card = epochs.current, joining_card(directory, epochs)
+    cluster = epochs.current
+    card = joining_card(directory, epochs)
     if card is None:
         return cluster
     others = [member for member in cluster.members if member.name != card.member.name]

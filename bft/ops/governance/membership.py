@@ -90,7 +90,8 @@ async def policy_beside(own: Administrator, change: MemberChange, file: Path | N
         difference = now.change_to(_policy_after(change, now, [member.name for member in own.cluster.members]))
     else:
         _, difference = await change_from_file(file, own.admin)
-    if len(encoded := difference.encode()) <= BESIDE_BYTES_MAX:
+    encoded = difference.encode()
+    if len(encoded) <= BESIDE_BYTES_MAX:
         return encoded if difference.removed or difference.added else b""
     if file is not None:
         raise ConfigurationError(f"{file}: the difference has more than 4 KiB: apply the rest with `bft policy apply`")
@@ -148,7 +149,8 @@ async def enact_card(
 
 async def rotate_administrator(own: Administrator) -> None:
     """Replace the administrator's key with a new one, which is protected in the same way."""
-    present, following = own.directory / ADMINISTRATOR_KEY, own.directory / NEXT_ADMINISTRATOR_KEY
+    present = own.directory / ADMINISTRATOR_KEY
+    following = own.directory / NEXT_ADMINISTRATOR_KEY
     key = open_key(following) if following.exists() else create_key(following, protection_of(present))
     if own.member.administrator != key.public.raw:
         await enact_card(own, next_card(own, member=replace(own.member, administrator=key.public.raw), key=key))
@@ -183,7 +185,8 @@ async def begin_ca_rotation(own: Administrator) -> list[str]:
 
 def _certify_again(own: Administrator) -> list[str]:
     """Only the keys that the old CA's directory lists: a thief's certificates end with the old CA."""
-    directory, registry = own.directory, CertificateRegistry(own.directory)
+    directory = own.directory
+    registry = CertificateRegistry(own.directory)
     old = directory / OLD_CA_DIRECTORY
     # The new CA has a list too if the command is given again after a revocation.
     lists = [ca.read_revocations(old, own.member.authorities[0]), registry.authority.revocations]
@@ -200,7 +203,8 @@ def _certify_again(own: Administrator) -> list[str]:
     (directory / RENEWED).mkdir(exist_ok=True)
     elsewhere = []
     for holder, certificate in valid.items():
-        subject, number = certificate.subject_identity, own.cluster.replica_of(certificate)
+        subject = certificate.subject_identity
+        number = own.cluster.replica_of(certificate)
         name = f"{subject.short_name}-{certificate.public_key.hex()[:8]}" if number is None else f"replica-{number}"
         path = here.get(holder, directory / RENEWED / f"{name}.crt")
         days = max(1, -(-(certificate.not_after - time.time_ns()) // _DAY_NS))
@@ -215,7 +219,8 @@ def _certify_again(own: Administrator) -> list[str]:
 
 async def finish_ca_rotation(own: Administrator) -> None:
     """Give up the old CA: its certificates no longer admit anybody."""
-    old, new = own.directory / OLD_CA_DIRECTORY, ca.read_public(own.directory / CA_DIRECTORY)
+    old = own.directory / OLD_CA_DIRECTORY
+    new = ca.read_public(own.directory / CA_DIRECTORY)
     if not old.exists():
         raise InvalidArgument("there is no old CA to give up: `bft member rotate ca` makes a new one first")
     holders = gateway_certificates.of_old_ca(own.directory)

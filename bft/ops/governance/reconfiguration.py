@@ -96,9 +96,11 @@ def replica_directories(directory: Path) -> dict[ReplicaEntry, Path]:
 
     Raises ConfigurationError or EnvironmentFailure.
     """
-    cluster, paths = local_epochs(directory).current, replicas_by_key(directory)
+    cluster = local_epochs(directory).current
+    paths = replicas_by_key(directory)
     replicas = list(cluster.replicas)
-    joining, card = _Joining.load(directory), own_card(directory)
+    joining = _Joining.load(directory)
+    card = own_card(directory)
     if joining is not None and joining.offer.public_key not in cluster.replica_keys:
         number = cluster.number_of(joining.replaces)
         number = len(replicas) if number is None else number
@@ -130,7 +132,8 @@ class OwnReplicas:
             await self._add(b"", left[0])
             left = left[1:] or left
         while len(self._own.cluster.replicas) > replicas:
-            if not (own := own_replicas(self._own)):
+            own = own_replicas(self._own)
+            if not own:
                 raise InvalidArgument(f"{self._own.member.name} has no replica left to remove")
             await self.remove(max([self._own.cluster.replica_keys.index(each.public_key) for each in own]))
 
@@ -143,7 +146,8 @@ class OwnReplicas:
         """The cluster's last replica takes over the removed one's number."""
         if await self._finish_removal(replica):
             return
-        key, n = self._entry(replica).public_key, len(self._own.cluster.replicas) - 1
+        key = self._entry(replica).public_key
+        n = len(self._own.cluster.replicas) - 1
         if not self._anyway and Quorums.of(n + 1).f and not Quorums.of(n).f:
             raise InvalidArgument(f"{n} replicas would tolerate no fault: use --replace {replica}, or give --anyway")
         card = next_card(self._own, replicas=self._without(key))
@@ -156,7 +160,8 @@ class OwnReplicas:
 
     async def _finish_removal(self, replica: int) -> bool:
         """Whether an interrupted command has removed the replica, whose number another replica may have by now."""
-        before, now = self._own.admin.epochs.configs[-2:][0], self._own.cluster
+        before = self._own.admin.epochs.configs[-2:][0]
+        now = self._own.cluster
         if replica >= len(before.replicas) or len(before.replicas) <= len(now.replicas):
             return False
         entry = before.replicas[replica]
@@ -206,7 +211,8 @@ class OwnReplicas:
     # --- adding a replica
 
     async def _add(self, replaces: bytes, site: Site) -> None:
-        cluster, joining = self._own.cluster, _Joining.load(self._directory)
+        cluster = self._own.cluster
+        joining = _Joining.load(self._directory)
         if joining is not None and (joining.replaces != replaces or not joining.is_at(site)):
             self._report(f"the new replica at {joining.offer.peer} is given up")
             await self.cancel()
@@ -219,7 +225,8 @@ class OwnReplicas:
             offer = await self._make(peer, site.listen, replaces)
             joining = _Joining(offer, replaces, site.base_port or 0, site.listen or peer.host)
             joining.save(self._directory)
-        offer, path = joining.offer, replicas_by_key(self._directory).get(joining.offer.public_key)
+        offer = joining.offer
+        path = replicas_by_key(self._directory).get(joining.offer.public_key)
         card = next_card(self._own, replicas=[*self._without(replaces), offer])
         change = planned(self._own, card=card, anyway=self._anyway)
         launch = launcher.start(path) if path is not None and self._is_here(offer.peer) else None
@@ -275,7 +282,8 @@ class OwnReplicas:
         number = None if joining is None else self._own.cluster.number_of(joining.offer.public_key)
         if joining is None or number is None:
             return None
-        key, usual = joining.offer.public_key, replica_directory(self._directory, number)
+        key = joining.offer.public_key
+        usual = replica_directory(self._directory, number)
         self._report(f"epoch {self._own.cluster.epoch}: replica {number} at {joining.offer.peer} is added")
         path = replicas_by_key(self._directory).get(key)
         is_here = path is not None and launcher.find(path) is not None
@@ -289,7 +297,8 @@ class OwnReplicas:
 
     async def _make(self, peer: Address, listen: str | None, replaces: bytes) -> CardReplica:
         """Write all files of the new replica, with a recent state, so that little is left to fetch after the join."""
-        cluster, authority = self._own.cluster, CertificateRegistry(self._directory).authority
+        cluster = self._own.cluster
+        authority = CertificateRegistry(self._directory).authority
         number = cluster.replica_keys.index(replaces) if replaces else len(cluster.replicas)
         path = replica_directory(self._directory, number)
         while path.exists():
@@ -334,10 +343,12 @@ class OwnReplicas:
     # --- the replicas that are there
 
     def _entry(self, replica: int) -> ReplicaEntry:
-        replicas, name = self._own.cluster.replicas, self._own.member.name
+        replicas = self._own.cluster.replicas
+        name = self._own.member.name
         if replica >= len(replicas):
             raise InvalidArgument(f"replica {replica}: the cluster has replicas 0 to {len(replicas) - 1}")
-        if (runs := replicas[replica].member) != name:
+        runs = replicas[replica].member
+        if runs != name:
             raise InvalidArgument(
                 f"replica {replica} is of {runs}: only a card of {runs} changes it (`bft member admit`)"
             )
@@ -386,7 +397,8 @@ class OwnReplicas:
 
     async def _wait_for_others(self, *, without: Collection[bytes], needed: int, joining: int = 0) -> list[Observation]:
         """Wait until a cluster of `needed` replicas would work with the `joining` ones and those that stay."""
-        waiting, quorum = _Waiting(self._report), Quorums.of(max(needed, 1)).quorum
+        waiting = _Waiting(self._report)
+        quorum = Quorums.of(max(needed, 1)).quorum
         while True:
             observations, progress, working = await self._observe()
             if progress and len(working.difference(without)) + joining >= quorum:
@@ -396,12 +408,17 @@ class OwnReplicas:
 
     async def _wait_for_journal(self, *, without: bytes, needed: int) -> None:
         """Before the replica with that key leaves, wait while others fetch its journal; warn if they do not."""
-        if (leaving := self._own.cluster.number_of(without)) is None:
+        leaving = self._own.cluster.number_of(without)
+        if leaving is None:
             return
-        waiting, before, deadline = _Waiting(self._report), None, 0.0
+        waiting = _Waiting(self._report)
+        before = None
+        deadline = 0.0
         while warning := endangered(observations := (await self._observe())[0], [leaving], n=needed):
-            if (fetched := fetching(observations, [leaving])) != before:
-                before, deadline = fetched, time.monotonic() + _FETCH_STALLED_S
+            fetched = fetching(observations, [leaving])
+            if fetched != before:
+                before = fetched
+                deadline = time.monotonic() + _FETCH_STALLED_S
             if self._anyway or not fetched or time.monotonic() > deadline:
                 self._report(f"warning: {warning}")
                 return
@@ -423,7 +440,8 @@ class OwnReplicas:
 
     async def _set_aside(self, key: bytes) -> None:
         """Stop the replica, if local, and move the replica's files aside."""
-        if (path := replicas_by_key(self._directory).get(key)) is not None:
+        path = replicas_by_key(self._directory).get(key)
+        if path is not None:
             await asyncio.to_thread(launcher.stop, [path])
             place = self._directory / _LEFT / f"{path.name}-epoch-{self._own.cluster.epoch}"
             place.parent.mkdir(mode=0o700, exist_ok=True)

@@ -200,5 +200,6 @@ def _wait(
 
 
 def _is_before(observation: Observation, wanted: UpgradeCommand) -> bool:
-    active, approved = claimed_versions(observation)[0], observation.get("approved_code") or ""
+    active = claimed_versions(observation)[0]
+    approved = observation.get("approved_code") or ""
     return active < wanted.versions or (active == wanted.versions and approved != wanted.code)

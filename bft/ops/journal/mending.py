@@ -142,10 +142,12 @@ def _lowest_known(segments: ArchivedSegments, gap: range) -> int:
 def _own_run(segments: ArchivedSegments, end: Edge, since: int) -> Run | None:
     """The last hashes of a trusted tree, from the file of hashes or from a segment that no range names."""
     with suppress(NotKept):
-        if (run := segments.hashes.run_before(end.size, since=since)).after == end:
+        run = segments.hashes.run_before(end.size, since=since)
+        if run.after == end:
             return run
     with suppress(VerificationFailed):
-        if (run := Run.of(segments.unproven_head(end.size))).after == end:
+        run = Run.of(segments.unproven_head(end.size))
+        if run.after == end:
             return run
     return None
 

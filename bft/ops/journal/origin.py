@@ -93,7 +93,8 @@ class _ReplicaFiles:
 
     async def note(self) -> bytes:
         try:
-            if (note := read_bounded(self._files.path / journal.CHECKPOINT, NOTE_BYTES_MAX)) != self._note:
+            note = read_bounded(self._files.path / journal.CHECKPOINT, NOTE_BYTES_MAX)
+            if note != self._note:
                 self._list()
         except OSError as error:
             raise BadResponse(f"{error.filename}: {error.strerror}") from error
@@ -104,7 +105,8 @@ class _ReplicaFiles:
         await asyncio.sleep(0)  # lets a signal end the sync
         while seq <= size:  # a damaged segment does not hide the later ones
             with suppress(NotKept):
-                if (head := self._segments.head_from(seq)).after.size > size:
+                head = self._segments.head_from(seq)
+                if head.after.size > size:
                     break
                 seq = head.first
                 return head.encode(), self._consistency_proof(head.after, size)

@@ -18,9 +18,11 @@ _Journal: TypeAlias = dict[str, Any]  # `journal` in a replica's status
 
 def journal_notes(observations: Sequence[Observation]) -> list[str]:
     """The doctor's notes, given an observation of each replica: first the reach, then whatever shortens it."""
-    journals, weak = _journals(observations), Quorums.of(len(observations)).weak
+    journals = _journals(observations)
+    weak = Quorums.of(len(observations)).weak
     kept = [journal for journal in journals.values() if journal["first"]]
-    notes, first = [], 0
+    notes = []
+    first = 0
     if len(kept) >= weak:
         first, since = (sorted([journal[part] for journal in kept])[weak - 1] for part in ("first", "since"))
         notes.append(f"the journal reaches back to batch {first}, of {moment(int(since) * SECOND)}")
@@ -74,9 +76,11 @@ def endangered(observations: Sequence[Observation], leaving: Collection[int], *,
 
     `n` is the number of replicas afterwards.
     """
-    journals, weak = _journals(observations), Quorums.of(n).weak
+    journals = _journals(observations)
+    weak = Quorums.of(n).weak
     gone = {replica: journal for replica, journal in journals.items() if replica in leaving}
-    if not (rare := _rare(gone, [journal for replica, journal in journals.items() if replica not in gone], weak)):
+    rare = _rare(gone, [journal for replica, journal in journals.items() if replica not in gone], weak)
+    if not rare:
         lacking = _lacking_hashes(observations, leaving)
         if lacking and len(journals) - len(gone) - len(lacking) < weak:
             return f"fewer than {weak} of the replicas that stay have all of the journal's hashes yet: sync an archive"

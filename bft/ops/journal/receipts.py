@@ -74,7 +74,8 @@ def _batch(archive: Archive, seq: Seq) -> JournalBatch:
 def _signed(archive: Archive, entry: JournalEntry) -> tuple[Provenance, SignedEntry]:
     """Under the latest checkpoint to which the archive has the hashes."""
     for checkpoint in [each.proof.checkpoint for each in reversed(archive.stretches) if each.end.size >= entry.seq]:
-        if (proof := archive.segments.inclusion_proof(entry.seq, checkpoint)) is not None:
+        proof = archive.segments.inclusion_proof(entry.seq, checkpoint)
+        if proof is not None:
             signed = SignedEntry(checkpoint.note, entry.encode(), proof)
             return archive.epochs.provenance(checkpoint.config.epoch), signed
     raise VerificationFailed(f"the archive lacks the hashes from batch {entry.seq} to a signed checkpoint: sync it")

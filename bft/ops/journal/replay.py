@@ -302,7 +302,8 @@ def require_same_journal(archive: Archive, seq: Seq, state: Snapshot) -> None:
 
 def execute_checked(run: Reexecution, recorded: JournalBatch, choice: ReleaseChoice | None = None) -> None:
     """Execute the next batch.  Raises JournalDiffers unless it is signed, and gives the entry that the archive has."""
-    entry, config = recorded.entry, run.epochs.config_at(run.seq + 1)
+    entry = recorded.entry
+    config = run.epochs.config_at(run.seq + 1)
     where = f"batch {entry.seq}, of {moment(entry.time_ns)}"
     if not run.can_go_on:
         text = f"the replicas of epoch {config.epoch} signed {where}, although their epoch had ended"

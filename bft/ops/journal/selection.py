@@ -94,7 +94,8 @@ def _selected(archive: Archive, part: range, wanted: Selection) -> Iterator[Item
 def items_of(batch: JournalBatch, config: ClusterConfig) -> Iterator[SelectedOperation | TimerEvent | Note]:
     """All that happened in a batch of the epoch in `config`."""
     entry = batch.entry
-    if (old := entry.follows) is not None:
+    old = entry.follows
+    if old is not None:
         text = f"restored from another cluster, after batch {old.size} of its journal, with the root {old.root.hex()}"
         yield Note(entry, "restore", text)
     if config.epoch and entry.seq == config.parameters.begins.seq + 1:

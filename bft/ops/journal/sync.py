@@ -182,7 +182,9 @@ class _Sync:
         while self._signed < at_least and time.monotonic() < deadline:
             await asyncio.sleep(POLL_S / 10)
             await self._survey()
-        until, ranges, before = self._signed, self._starts(), -1
+        until = self._signed
+        ranges = self._starts()
+        before = -1
         if repair:
             self._commit()
         await self._fill(gaps=gaps)
@@ -241,12 +243,14 @@ class _Sync:
                 is_troubled = True
                 gaps_at = -math.inf
             else:
-                if (news := (self._added, self._writer.note)) != told or gaps:
+                news = (self._added, self._writer.note)
+                if news != told or gaps:
                     tell(self.result())
                 told = news
                 is_troubled = False
                 refusals = 0
-            at_least, repair = 0, False
+            at_least = 0
+            repair = False
             await asyncio.sleep(POLL_S)
 
     async def _survey(self) -> None:
@@ -299,8 +303,10 @@ class _Sync:
             await asyncio.gather(asking, return_exceptions=True)
 
     async def _add(self, found: ProvenHead, checkpoints: list[ProvenRoot], known: ProvenRoot | None) -> None:
-        head, proof = found.head, found.proof
-        if (before := self._writer.root_at(head.before.size)) is not None and before.root != head.before.root:
+        head = found.head
+        proof = found.proof
+        before = self._writer.root_at(head.before.size)
+        if before is not None and before.root != head.before.root:
             compare(before, found.before)
         compare(proof, known)
         for each in checkpoints:
@@ -330,7 +336,8 @@ class _Sync:
         self._committed_at = time.monotonic()
 
     async def _publish(self) -> None:
-        if (found := self._writer.next_note()) is not None:
+        found = self._writer.next_note()
+        if found is not None:
             checkpoint, note = found
             note = await self._witnesses.cosign(
                 checkpoint, note, self._writer.own_key, partial(self._prove, checkpoint)

@@ -87,7 +87,8 @@ def verify_archive(
         if path.is_dir():
             for each in proofs:
                 epochs = load_proofs(each, epochs)
-        if (proof := path if path.is_file() else public / TWO_HISTORIES).is_file():
+        proof = path if path.is_file() else public / TWO_HISTORIES
+        if proof.is_file():
             raise _two_histories(proof, epochs)
         if is_whole and not (path / PRIVATE).is_dir():
             raise VerificationFailed(f"{path / PRIVATE}, with all records, is missing: name {public} to check the rest")
@@ -126,7 +127,8 @@ def _require_covered(path: Path, published: Published, readable: list[range], *,
     """The verdict has to hold for all that a reader would take."""
     if extra := without(readable, [each.batches for each in published.stretches]):
         raise VerificationFailed(f"{path} has the batches {extra[0][0]} to {extra[0][-1]}, which its public part omits")
-    size, end = published.checkpoint.size, published.stretches[-1].end.size
+    size = published.checkpoint.size
+    end = published.stretches[-1].end.size
     if needs_witness and end > size:
         raise VerificationFailed(
             f"{path} has the batches {size + 1} to {end} after its checkpoint, so no witness has cosigned them: let a "
@@ -253,7 +255,8 @@ class _Verifier:
         return ArchiveExtent.of(self._archive, self._checkpoint), apart
 
     def _verify_segment(self, first: Seq) -> None:
-        segments, batches = self._segments, self._segments.batches_of(first)
+        segments = self._segments
+        batches = self._segments.batches_of(first)
         self._advance(len(batches))
         is_given_up = without([batches], self._archive.ranges) == [batches]
         try:
@@ -277,7 +280,8 @@ class _Verifier:
         end = Edge() if found is None else found[0]
         with suppress(NotKept):
             while end.size > since:
-                if (run := self._segments.hashes.run_before(end.size, since=since)).after != end:
+                run = self._segments.hashes.run_before(end.size, since=since)
+                if run.after != end:
                     raise self._damaged_hashes()
                 self._take(run)
                 end = run.before
@@ -312,7 +316,8 @@ class _Verifier:
         while edge.size < stretch.end.size:
             before = edge
             bundle = Tile(BUNDLES, edge.size // WIDTH, min(WIDTH, stretch.end.size - edge.size))
-            if len(leaves := bundle.split(read_tile(self._public, bundle))) != bundle.width:
+            leaves = bundle.split(read_tile(self._public, bundle))
+            if len(leaves) != bundle.width:
                 raise VerificationFailed(f"{self._public / bundle.path} is missing, or lacks entries")
             for leaf in leaves:
                 edge = edge.extended(leaf)
@@ -378,7 +383,8 @@ class _Verifier:
     def _verify_tile(self, tile: Tile, items: list[bytes], *, is_due: bool = True) -> None:
         """The tile, and the narrower ones of earlier checkpoints."""
         path = self._public / tile.path
-        if (found := read_tile(self._public, tile)) != tile.join(items) and (found or is_due):
+        found = read_tile(self._public, tile)
+        if found != tile.join(items) and (found or is_due):
             raise VerificationFailed(f"{path} {'does not fit the entries' if found else 'is missing'}")
         self._files += path.exists()
         for narrower in [tile._replace(width=each) for each in partial_widths(self._public, tile) if each < tile.width]:

@@ -77,7 +77,8 @@ class WitnessClient:
             if old > size:
                 del self._sizes[witness]
                 raise NotCosigned(f"{name} has cosigned {old} batches already, and the archive has {size}: sync again")
-            if (proof := prove(old)) is None:
+            proof = prove(old)
+            if proof is None:
                 del self._sizes[witness]
                 self._retry_at[witness] = time.monotonic() + _RETRY_S
                 raise NotCosigned(f"{name} needs a proof from batch {old}, and the archive lacks the hashes for it")

@@ -48,7 +48,8 @@ class Described(NamedTuple):
 
 def describe(done: JournalOperation, config: ClusterConfig) -> Described:
     """`config` is that of the operation's epoch."""
-    kind, value = done.request.kind, done.result.value if isinstance(done.result, Ok) else None
+    kind = done.request.kind
+    value = done.result.value if isinstance(done.result, Ok) else None
     if kind not in SERVICE_KINDS:
         return _about_governance(done, value, config)
     how: Literal["call", "query"] = "query" if kind is RequestKind.QUERY else "call"
@@ -132,7 +133,8 @@ def typed_value(data: bytes) -> Any:
 
 def operation_lines(done: JournalOperation, described: Described) -> Iterator[str]:
     """What was asked and answered, and then what an admin command is about."""
-    arguments, what = described.arguments, []
+    arguments = described.arguments
+    what = []
     if described.kind == "admin":
         arguments = dict(arguments)
         what = arguments.pop("what", [])

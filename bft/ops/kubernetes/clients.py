@@ -64,7 +64,9 @@ class ClientObjects:
 
     def gateway(self, kind: str, identity: Path, tls: GatewayFiles, namespace: str) -> list[Manifest]:
         """A Deployment behind a Service.  `kind` is "etcd" or "http"; `identity` is the directory of a client."""
-        name, labels, port = self._name(kind), labels_of(self.cluster, f"bft-{kind}"), GATEWAY_PORTS[kind]
+        name = self._name(kind)
+        labels = labels_of(self.cluster, f"bft-{kind}")
+        port = GATEWAY_PORTS[kind]
         admitted = {f"admit-{place}.crt": read_file(path) for place, path in enumerate(tls.admitted)}
         own = {"gateway.crt": read_file(tls.certificate), "gateway.key": read_file(tls.key)}
         files = Files({**self.shared, **admitted}, _identity_files(identity) | own)
@@ -101,7 +103,8 @@ class ClientObjects:
 
     def archive(self, identity: Path, storage: str) -> list[Manifest]:
         """A pod that follows the journal into a volume of the size `storage`."""
-        name, labels = self._name("archive"), labels_of(self.cluster, "bft-archive")
+        name = self._name("archive")
+        labels = labels_of(self.cluster, "bft-archive")
         arguments = ["journal", "sync", f"{VOLUME}/archive", f"--cluster={_FILES}", f"--as={_FILES}", "--follow"]
         only = container("archive", self.image, files_at=_FILES, has_volume=True, args=arguments, resources=_RESOURCES)
         files = Files(self.shared, _identity_files(identity))
@@ -109,7 +112,8 @@ class ClientObjects:
 
     def backups(self, identity: Path, schedule: str, *, keep: int, storage: str) -> list[Manifest]:
         """A CronJob that keeps the latest `keep` backups in a volume of the size `storage`."""
-        name, labels = self._name("backups"), labels_of(self.cluster, "bft-backups")
+        name = self._name("backups")
+        labels = labels_of(self.cluster, "bft-backups")
         if not schedule.startswith("@") and len(schedule.split()) != _SCHEDULE_FIELDS:
             raise ConfigurationError(f'invalid schedule "{schedule}": expected one such as "0 3 * * *" or "@daily"')
         if load_identity(identity).subject.role is not Role.ADMIN:

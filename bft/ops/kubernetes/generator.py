@@ -54,13 +54,16 @@ def generate(
 
     With `base`, all objects except the Secrets are written to that directory.
     """
-    epochs, directories = local_epochs(directory), replica_directories(directory)
-    config, placement = epochs.current, Placement.load(directory)
+    epochs = local_epochs(directory)
+    directories = replica_directories(directory)
+    config = epochs.current
+    placement = Placement.load(directory)
     chosen = choose_namespace(config.cluster, directories, placement, namespace, anyway=anyway)
     shared = {CLUSTER_FILE: read_file(directory / CLUSTER_FILE)}
     if epochs.proofs:
         shared[KNOWN_EPOCHS] = epochs.encode()
-    card, for_replicas = joining_card(directory, epochs), dict(shared)
+    card = joining_card(directory, epochs)
+    for_replicas = dict(shared)
     if card is not None:
         for_replicas[MEMBER_CARD] = card.dump().encode()
     items = replica_objects(config, directories, for_replicas, replicas)

@@ -24,7 +24,8 @@ class Pod:
 
     @classmethod
     def of(cls, item: dict[str, Any]) -> "Pod":
-        metadata, conditions = item["metadata"], item.get("status", {}).get("conditions", [])
+        metadata = item["metadata"]
+        conditions = item.get("status", {}).get("conditions", [])
         is_ready = any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
         is_ending = "deletionTimestamp" in metadata
         return cls(metadata["name"], metadata["namespace"], metadata["uid"], is_ready and not is_ending)

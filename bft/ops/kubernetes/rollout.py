@@ -49,7 +49,8 @@ class Rollout:
             pods = self._kubectl.pods()
             are_ready = {replica for replica in left if (pod := pods.get(self._names[replica])) and pod.is_ready}
             replica = min(left, key=lambda each: (each in are_ready, each == primary))
-            began, old = time.monotonic(), left.pop(replica)
+            began = time.monotonic()
+            old = left.pop(replica)
             self._evict(replica, old)
             self._report(f"replica {replica} stops (pod {old.name})")
             self._await_successors([old])

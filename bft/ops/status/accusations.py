@@ -18,7 +18,8 @@ def verify_accusations(shown: Sequence[dict[str, Any]], config: "ClusterConfig")
     """
     from bft.proofs.evidence import open_evidence
 
-    proofs, trouble = [], ""
+    proofs = []
+    trouble = ""
     for accusation in shown:
         try:
             proofs.append(open_evidence(bytes.fromhex(accusation["frame"]), config))

@@ -192,10 +192,12 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
     quorums = Quorums.of(parameters.n)
     if len(reachable) < quorums.quorum:
         return f"makes no progress: {len(reachable)} of {quorums.n} replicas answer, {quorums.quorum} are needed"
-    if len(idle := [o.id for o in reachable if is_idle_for_release(o)]) > quorums.n - quorums.quorum:
+    idle = [o.id for o in reachable if is_idle_for_release(o)]
+    if len(idle) > quorums.n - quorums.quorum:
         return f"makes no progress: replicas {_listed(idle)} run a release that is not approved"
     if len(in_view) < quorums.quorum:
-        if len(lost := _with_amnesia(reachable)) > quorums.f:
+        lost = _with_amnesia(reachable)
+        if len(lost) > quorums.f:
             return (
                 f"makes no progress, and none will come by itself: replicas {_listed(lost)} say that they lost their "
                 f"disks, {quorums.f} may; docs/operating/troubleshooting.md has the ways out"
@@ -204,7 +206,8 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
             f"makes no progress now: {len(in_view)} of {quorums.n} replicas work in one view, {quorums.quorum} are "
             "needed"
         )
-    if (primary := quorums.primary(in_view[0].get("view"))) not in {o.id for o in in_view}:
+    primary = quorums.primary(in_view[0].get("view"))
+    if primary not in {o.id for o in in_view}:
         trouble = "does not vote in this view" if primary in {o.id for o in reachable} else "does not answer"
         return f"makes no progress until the next view: primary {primary} {trouble}"
     below_high_watermark = [
@@ -329,7 +332,8 @@ def _runtimes(reachable: Sequence[Observation]) -> list[str]:
         holders: dict[str, list[int]] = {}
         for o in reachable:
             is_judged = part == "code" and (o.get("release") or {}).get("is_bound")  # by `release_findings`
-            if (runtime := o.get("runtime")) and not is_judged:
+            runtime = o.get("runtime")
+            if runtime and not is_judged:
                 holders.setdefault(runtime[part], []).append(o.id)
         if len(holders) > 1:
             told = "; ".join(f"{_quoted(said)} at {_listed(held)}" for said, held in holders.items())

@@ -254,7 +254,8 @@ class _Administrator:
         """Raises BftError."""
         from bft.client.identity import load_identity, watch_identity
 
-        if (directory := self.directory) is None:
+        directory = self.directory
+        if directory is None:
             raise EnvironmentFailure("no administrator's certificate is here")
         with self._loading:
             try:
@@ -374,6 +375,7 @@ def _connect(address: Address, until: float) -> socket.socket:
 
 
 def _left_s(until: float) -> float:
-    if (left := until - time.monotonic()) <= 0:
+    left = until - time.monotonic()
+    if left <= 0:
         raise TimeoutError("timed out")
     return left

@@ -69,7 +69,8 @@ def _of_replica(observation: Observation) -> str:
             else "version 2 of execution will refuse the service"
         )
         return f"{problem}: {release['objection']}"
-    code, in_force = release["code"][:12], (observation.get("approved_code") or "")[:12]
+    code = release["code"][:12]
+    in_force = (observation.get("approved_code") or "")[:12]
     if release["is_overridden"]:
         return (
             f"the operator has overridden the approval, so the release {code} executes in place of {in_force}: have "

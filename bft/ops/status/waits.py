@@ -30,7 +30,8 @@ def request_timeout_ms(observations: Sequence[Observation], parameters: Paramete
 def find_overdue(observations: Sequence[Observation], parameters: Parameters) -> Overdue | None:
     """None if no more than f replicas hold a request that has waited longer than the request timeout."""
     reports: list[dict[str, int]] = [o.get("waits_ms") or {} for o in observations]
-    f, timeout_ms = Quorums.of(parameters.n).f, request_timeout_ms(observations, parameters)
+    f = Quorums.of(parameters.n).f
+    timeout_ms = request_timeout_ms(observations, parameters)
 
     def believed(waits_ms: Iterable[int]) -> int:
         return sorted(waits_ms, reverse=True)[f]

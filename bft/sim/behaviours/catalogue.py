@@ -58,8 +58,12 @@ class CatalogueEntry:
         return f"view <= {self.view_max}, goodput >= {self.goodput_min:.0%}, {self.guilt}"
 
 
-_PROVEN, _POSSIBLE = ExpectedEvidence.PROVEN, ExpectedEvidence.POSSIBLE
-_P, _N, _B, _S = MeasuredRole.PRIMARY, MeasuredRole.NEW_PRIMARY, MeasuredRole.BACKUP, MeasuredRole.SOURCE
+_PROVEN = ExpectedEvidence.PROVEN
+_POSSIBLE = ExpectedEvidence.POSSIBLE
+_P = MeasuredRole.PRIMARY
+_N = MeasuredRole.NEW_PRIMARY
+_B = MeasuredRole.BACKUP
+_S = MeasuredRole.SOURCE
 _W = MeasuredRole.NEW_BACKUP
 
 CATALOGUE: tuple[CatalogueEntry, ...] = (

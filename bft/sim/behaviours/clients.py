@@ -44,7 +44,8 @@ class EarlyRepliesAlone(Behaviour):
         out = super().transform(effects, context)
         for effect in effects:
             if isinstance(effect, Persist) and isinstance(effect.record, Accepted) and context.dry_run is not None:
-                header, batch = effect.record.proposal.header.message, effect.record.proposal.batch
+                header = effect.record.proposal.header.message
+                batch = effect.record.proposal.batch
                 outcomes = context.dry_run(batch) if header.seq == context.executed + 1 else ()
                 out += [SendReply(outcome.client, EarlyReply(header.view, outcome)) for outcome in outcomes]
         return out

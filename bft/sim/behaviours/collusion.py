@@ -80,7 +80,8 @@ class ForkTogether(Behaviour):
         return out
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
-        message, conspiracy = effect.message, _conspiracy(context)
+        message = effect.message
+        conspiracy = _conspiracy(context)
         if isinstance(message, Proposal) and message.header.message.replica == context.id and message.batch.requests:
             return self._tell_both(message, context)
         vote = own_statement(message, context, Prepare) or own_statement(message, context, Commit)
@@ -122,16 +123,19 @@ class ForgetTogether(Behaviour):
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         message = effect.message
-        if (view_change := own_statement(message, context, ViewChange)) is not None:
+        view_change = own_statement(message, context, ViewChange)
+        if view_change is not None:
             lie = context.signer.sign(replace(view_change, prepared=view_change.prepared[-1:]))
             return send_each(effect, lambda _: lie, context)
-        if (new_view := own_statement(message, context, NewView)) is not None:
+        new_view = own_statement(message, context, NewView)
+        if new_view is not None:
             return send_each(effect, lambda _: self._forged(new_view, context), context)
         kept_from = _victims(context)[1] if _reveals_commit(message) else []
         return [Send(target, message) for target in receivers(effect, context) if target not in kept_from]
 
     def _forged(self, new_view: NewView, context: BehaviourContext) -> Authenticated[NewView]:
-        sign, colluders = context.signer.sign, _conspiracy(context).signers
+        sign = context.signer.sign
+        colluders = _conspiracy(context).signers
         changes = tuple(
             colluders[c.message.replica].sign(replace(c.message, prepared=c.message.prepared[-1:]))
             if c.message.replica in colluders
@@ -155,7 +159,8 @@ class CertifyTogether(Behaviour):
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         message = effect.message
         second_half = _victims(context)[1]
-        if (view_change := own_statement(message, context, ViewChange)) is not None:
+        view_change = own_statement(message, context, ViewChange)
+        if view_change is not None:
             lies = [
                 context.signer.sign(replace(view_change, prepared=self._prepared(view_change, context, spin=spin)))
                 for spin in (0, 1)
@@ -168,7 +173,8 @@ class CertifyTogether(Behaviour):
             after = message.batches[-1].seq if message.batches else self._last_seq
             forged = [*message.batches, self._committed(after + 1, context)]
             return (replace(effect, message=Batches(tuple(forged))),)
-        if (commit := own_statement(message, context, Commit)) is not None:
+        commit = own_statement(message, context, Commit)
+        if commit is not None:
             self._last_seq = commit.seq
         return (effect,)
 
@@ -191,7 +197,8 @@ class CertifyTogether(Behaviour):
     @staticmethod
     def _stable(above: int, context: BehaviourContext, *, spin: int) -> CheckpointCertificate:
         # 16 is a multiple of every checkpoint interval that the simulator uses
-        seq, root = (above // 16 + 1) * 16, wrong(NULL_DIGEST + bytes(spin))
+        seq = (above // 16 + 1) * 16
+        root = wrong(NULL_DIGEST + bytes(spin))
         votes = [s.sign(Checkpoint(seq, root, r)) for r, s in sorted(_conspiracy(context).signers.items())]
         return CheckpointCertificate(tuple((votes * context.n)[: context.n]))
 
@@ -220,7 +227,8 @@ class Launder(Behaviour):
 
 
 def _votes(header: Header, context: BehaviourContext) -> list[Authenticated[Prepare] | Authenticated[Commit]]:
-    sign, told = context.signer.sign, header.message
+    sign = context.signer.sign
+    told = header.message
     votes: list[Authenticated[Prepare] | Authenticated[Commit]] = []
     if told.replica != context.id:
         votes.append(sign(Prepare(header, context.id)))

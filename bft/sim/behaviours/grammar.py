@@ -142,7 +142,9 @@ class _Parser:
         self._at += 1
         settings: dict[str, int] = {}
         while self._at + 1 < len(self._tokens) and self._tokens[self._at + 1] == "=":
-            key, _, value = self._take(), self._take(), self._take()
+            key = self._take()
+            _ = self._take()
+            value = self._take()
             if not value.isdecimal() or len(value) > 18:
                 self._fail(f"{key}={value} is not key=integer")
             settings[key] = int(value)

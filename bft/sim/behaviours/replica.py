@@ -51,7 +51,8 @@ class ByzantineReplica(Replica):
 
     @property
     def next_deadline_ns(self) -> int | None:
-        own_ns, wake_ns = super().next_deadline_ns, self._behaviour.wake_ns
+        own_ns = super().next_deadline_ns
+        wake_ns = self._behaviour.wake_ns
         if own_ns is None or wake_ns is None:
             return wake_ns if own_ns is None else own_ns
         return min(own_ns, wake_ns)

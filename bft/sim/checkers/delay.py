@@ -74,9 +74,11 @@ class DelayChecker:
         if request.message.session == NO_SESSION and size > _SESSIONLESS_BYTES_MAX:
             self._fail(f"the correct primary of view {view} proposes {size} bytes without a session")
         if request.message.client.startswith(MADE_UP):
-            now_ns, ordered = self._scheduler.now_ns, self._made_up.setdefault(view, deque())
+            now_ns = self._scheduler.now_ns
+            ordered = self._made_up.setdefault(view, deque())
             ordered.append((now_ns, size))
             while ordered[0][0] < now_ns - self._timeout_ns:
                 ordered.popleft()
-            if (total := sum([size for _, size in ordered])) > len(self._faulty) * _RELAYED_BYTES_MAX:
+            total = sum([size for _, size in ordered])
+            if total > len(self._faulty) * _RELAYED_BYTES_MAX:
                 self._fail(f"the correct primary of view {view} proposes {total} bytes of made-up keys in a timeout")

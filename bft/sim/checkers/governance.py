@@ -52,7 +52,8 @@ class GovernanceChecker:
         if executor.last_executed <= self._checked_until:
             return
         self._checked_until = executor.last_executed
-        members, state = self._members, executor.state
+        members = self._members
+        state = executor.state
         members.clock_ns = executor.time_ns
         if state.in_force.policy not in (members.policy, members.first_policy):
             self._require_threshold(
@@ -68,7 +69,8 @@ class GovernanceChecker:
         self._check_proposals(executor.admin_commands.proposals)
 
     def _require_threshold(self, goal: bytes, what: str) -> None:
-        signers, threshold = self._members.signers_of(goal), self._members.threshold
+        signers = self._members.signers_of(goal)
+        threshold = self._members.threshold
         if signers < threshold:
             self._fail(f"{signers} members signed {what}; the threshold is {threshold}")
 
@@ -81,7 +83,8 @@ class GovernanceChecker:
             for member in proposal.approvals:
                 if not self._members.has_signed(member, proposal.digest):
                     self._fail(f"an approval counts that {member} never signed")
-            if (call := proposal.roll_call) and not self._members.ready[proposal.digest].issuperset(call.ready):
+            call = proposal.roll_call
+            if call and not self._members.ready[proposal.digest].issuperset(call.ready):
                 self._fail("a replica counts as ready that never said so")
             is_applied = proposal.outcome and isinstance(decode_result(proposal.outcome), Ok)
             if call and is_applied and len(set(call.ready)) < call.quorum:

@@ -171,7 +171,8 @@ class Checker(HostObserver):
 
     def begin_epoch(self, before: Checker, begins: Beginning) -> None:
         """The epoch goes on where the one before ended: nothing that was executed there may be executed again."""
-        self._operations, self._outcomes = before._operations, before._outcomes
+        self._operations = before._operations
+        self._outcomes = before._outcomes
         self._queries = before._queries
         self.journal = before.journal
         self.time = before.time
@@ -207,7 +208,9 @@ class Checker(HostObserver):
             self._fail(f"replica {host.id} executed operations outside any batch")
         self.governance.on_step(host.executor)
         self.time.check_leases(host)
-        replica, view, last_executed = host.id, core.view, core.last_executed
+        replica = host.id
+        view = core.view
+        last_executed = core.last_executed
         if last_executed != self._position[replica] and not self._is_at(host, last_executed):
             self._fail(f"replica {replica} is at {last_executed}, its effects lead to {self._position[replica]}")
         if view < self._view[replica]:
@@ -302,7 +305,8 @@ class Checker(HostObserver):
 
     def on_journal_signed(self, host: Host, text: bytes) -> None:
         if host.correct and host.core is not None:
-            stable, begins = max(host.core.stable.seq, host.disk.saved_seq), self._parameters.begins.seq
+            stable = max(host.core.stable.seq, host.disk.saved_seq)
+            begins = self._parameters.begins.seq
             self.journal.on_signed(host.id, text, stable=stable, begins=begins)
 
     def on_restart(self, host: Host) -> None:
@@ -395,7 +399,8 @@ class Checker(HostObserver):
                 self._recoverable[host.id] = seq
 
     def _on_executed(self, host: Host, effect: Executed) -> None:
-        seq, digest = effect.seq, effect.batch.digest
+        seq = effect.seq
+        digest = effect.batch.digest
         if not self._is_at(host, seq - 1):
             self._fail(f"replica {host.id} executed {seq} after {self._position[host.id]}")
         self._position[host.id] = seq
@@ -530,7 +535,8 @@ class Checker(HostObserver):
 
     def _check_not_alone(self, host: Host) -> None:
         """A replica leaves a slow primary only if so many correct replicas want that too that all will follow."""
-        view, n = self._view[host.id], self._options.n
+        view = self._view[host.id]
+        n = self._options.n
         others = [replica for replica in range(n) if replica not in self._byzantine and replica != host.id]
         agreeing = [other for other in others if self._complained[other] >= view or self._said.left_view[other] > view]
         if len(agreeing) < (n - 1) // 3:

@@ -75,7 +75,8 @@ class TimeChecker:
                 early_s = (gained_ns - CLOCK_ERROR_NS) / SECOND
                 self.fail(f"a lease that began with batch {earlier} could end {early_s:.3f} s early with batch {seq}")
         for request in batch.requests:
-            if (sent_ns := self._sent_ns.get(request.digest)) is not None:
+            sent_ns = self._sent_ns.get(request.digest)
+            if sent_ns is not None:
                 offset = self._agreed_ns - sent_ns, seq
                 self._least = min(self._least or offset, offset)
 

@@ -115,7 +115,9 @@ class _Timeline:
         read here.
         """
         position, done, used, value, needs_reader = configuration
-        bits, requires, writes = self._bits, self._requires, self._writes
+        bits = self._bits
+        requires = self._requires
+        writes = self._writes
         while position < self.length:
             if done & bits[position]:
                 done ^= bits[position]
@@ -147,7 +149,8 @@ class _Timeline:
                 unread |= self._bits[at]
         final = self._readers_left(value, position, waiting)
         for at in waiting:
-            required, bit = self._requires[at], self._bits[at]
+            required = self._requires[at]
+            bit = self._bits[at]
             if final - {at} and self._writes[at] != value:
                 continue
             if required == ANYTHING and not needs_reader:
@@ -159,7 +162,8 @@ class _Timeline:
         wanted = {self._requires[at] for at in waiting}
         tried: set[tuple[int, int]] = set()  # equal open steps are as good as each other: none has a deadline
         for index, step in enumerate(self._open[: self._open_count[position]]):
-            required, written = step.requires, step.writes
+            required = step.requires
+            written = step.writes
             if used >> index & 1 or written == value or (required, written) in tried:
                 continue
             if not (required == value or (not needs_reader and _accepts(required, value))):
@@ -206,7 +210,8 @@ def shrink(steps: Sequence[RegisterStep], initial: int, *, budget: int) -> list[
                 attempt = search(rest, initial, budget=budget)
                 budget -= attempt.explored + 1
                 if attempt.possible is False:
-                    kept, removed = rest, True
+                    kept = rest
+                    removed = True
                     continue
             start += size
         if budget <= 0 or (size == 1 and not removed):

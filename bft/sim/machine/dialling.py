@@ -84,7 +84,8 @@ class Dialling:
         later = peer.shown_epoch
         if later is None or not self._network.connects(dialler.address, peer.address):
             return
-        calling, called = symbolic_replica(dialler.id), symbolic_replica(peer.id)
+        calling = symbolic_replica(dialler.id)
+        called = symbolic_replica(peer.id)
         out = Greeting(_hello(calling, dialler.parameters.begins.epoch), peer.id, lambda _: b"")
         back = Greeting(_hello(called, later), None, lambda _: b"proofs")
         stranger = self._random.choice(("", "no member of this epoch vouches for the certificate"))
@@ -97,7 +98,8 @@ class Dialling:
         """A connection on which `listener` answers, whichever replica was dialled."""
         if not listener.is_serving:
             return
-        calling, called = symbolic_replica(dialler.id), symbolic_replica(listener.id)
+        calling = symbolic_replica(dialler.id)
+        called = symbolic_replica(listener.id)
         epoch = dialler.parameters.begins.epoch
         out = Greeting(_hello(calling, epoch), dialled, lambda _: b"")
         back = Greeting(_hello(called, epoch), None, lambda _: b"")

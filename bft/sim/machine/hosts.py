@@ -225,10 +225,8 @@ class Host:
             wal=self.disk,
         )
         files = self.disk.journal
-        files.on_sealed, files.lies = (
-            partial(self._observer.on_sealed, self),
-            None if self.correct else self._journal_random,
-        )
+        files.on_sealed = partial(self._observer.on_sealed, self)
+        files.lies = None if self.correct else self._journal_random
         journal = journal_ports(files, self.id, self.parameters.n, partial(self._observer.on_journal_signed, self))
         ports = Ports(process=self, clock=self, disk=self, journal=journal, opener=opener, encode=self._registry.seal)
         self.rounds = Rounds(core, self.executor, self.parameters, ports)
@@ -332,7 +330,8 @@ class Host:
 
     def resume(self) -> None:
         if self.paused:
-            self.paused, self._round_ns = False, None
+            self.paused = False
+            self._round_ns = None
             self.wake()
 
     @property
@@ -418,7 +417,8 @@ class Host:
     def _run_round(self, at_ns: int) -> None:
         if at_ns != self._round_ns or self.paused or not self.is_serving:
             return
-        self._round_ns, self._arrived = None, 0
+        self._round_ns = None
+        self._arrived = 0
         if self._scheduler.now_ns < self._busy_until_ns:
             self._run_at(self._busy_until_ns)
             return
@@ -437,7 +437,8 @@ class Host:
             if type(effect) is Persist and effect.is_late and type(effect.record) is Accepted:
                 self._late_votes.add(id(effect.record.prepare or effect.record.proposal))
             elif type(effect) is Executed and self._work_ns:
-                size, self.state.operations.work = self.state.operations.work + effect.batch.size, 0
+                size = self.state.operations.work + effect.batch.size
+                self.state.operations.work = 0
                 self._work(size * self._work_ns + effect.operations * _OPERATION_NS)
             elif type(effect) is CannotRepair:
                 raise _CannotRepair
@@ -573,7 +574,9 @@ class Host:
             self._begin_sync()
 
     def _begin_sync(self) -> None:
-        calls, self._unsynced, self._is_syncing = self._unsynced, [], True
+        calls = self._unsynced
+        self._unsynced = []
+        self._is_syncing = True
         delay_ns = int(self._options.sync_ns * (0.5 + self._scheduler.exponential() / 2))
         self._later(delay_ns, self._synced, self.disk.appended, calls)
 

@@ -62,7 +62,8 @@ class MemoryJournal:
         return sorted(self.sealed)
 
     def read(self, first: Seq, offset: int, length: int) -> bytes:
-        data, is_records = self.sealed[first][offset : offset + length], not offset
+        data = self.sealed[first][offset : offset + length]
+        is_records = not offset
         return _flipped(data, self.lies) if self.lies and is_records and self.lies.random() < 1 / 2 else data
 
     def append(self, first: Seq, data: bytes) -> None:
@@ -106,7 +107,8 @@ class MemoryJournal:
 
     def crash(self, chance: random.Random) -> None:
         for first in sorted(self.unsynced):
-            if (kept := chance.choice((0, 1, 2))) < 2 and not self._unproven.pop(first, None) and first in self.sealed:
+            kept = chance.choice((0, 1, 2))
+            if kept < 2 and not self._unproven.pop(first, None) and first in self.sealed:
                 self.sealed[first] = self.sealed[first][: kept * chance.randrange(len(self.sealed[first]) or 1)]
         self._open.clear()
         self.unsynced.clear()
@@ -116,11 +118,14 @@ class MemoryJournal:
         self.hashes.content = bytearray(_flipped(bytes(self.hashes.content), random.Random(len(self.hashes.content))))
         if self.sealed:
             first = chance.choice(self.firsts)
-            self.sealed[first], self.has_lost = _flipped(self.sealed[first], chance), True
+            self.sealed[first] = _flipped(self.sealed[first], chance)
+            self.has_lost = True
 
     def replace(self, sealed: Mapping[Seq, bytes]) -> None:
         """The disk is lost, or an old copy is put back."""
-        self.sealed, self._unproven, self.has_lost = dict(sealed), {}, True
+        self.sealed = dict(sealed)
+        self._unproven = {}
+        self.has_lost = True
         self.hashes.content.clear()
 
 

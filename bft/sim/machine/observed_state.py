@@ -60,7 +60,8 @@ class _CheckedFetch(StateFetch):
     def finish_sync(self) -> None:
         """Check on a copy that the sweep alone leaves the kept snapshots whole, and no other fetched block."""
         super().finish_sync()
-        kept, blocks = self._store.kept(), Blocks(self._copy_blocks())
+        kept = self._store.kept()
+        blocks = Blocks(self._copy_blocks())
         remnants = Remnants(blocks, lambda: [snapshot.name for snapshot in kept])
         remnants.load()
         remnants.outdated_until = sys.maxsize
@@ -93,7 +94,8 @@ class ObservedOperations(Operations):
         is_query: bool = False,
         number: int = 0,
     ) -> tuple[list[bytes], int]:
-        if isinstance(first := operations[0], Padded):
+        first = operations[0]
+        if isinstance(first, Padded):
             if work_max is not None and first.work > work_max:
                 self.work += work_max
                 return [], 0

@@ -17,7 +17,8 @@ class RecordedBatches:
         return self._find(seq, digest) is not None
 
     def read(self, seq: Seq, digest: Digest) -> Batch:
-        if (batch := self._find(seq, digest)) is None:
+        batch = self._find(seq, digest)
+        if batch is None:
             raise InvariantViolated(f"the WAL does not have batch {seq}")
         return batch
 

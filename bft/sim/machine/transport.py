@@ -38,11 +38,14 @@ class SimulatedTransport:
         self.unfinished_bytes = 0
         self._unread: deque[Sealed] = deque()
         self._unflushed: list[Sealed] = []
-        self._on_read, self._on_flush, self._on_close = on_read, on_flush, on_close
+        self._on_read = on_read
+        self._on_flush = on_flush
+        self._on_close = on_close
 
     def arrive(self, frame: Sealed) -> bool:
         """A frame comes from the network; True if the transport has become readable."""
-        was_readable, self.is_readable = self.is_readable, True
+        was_readable = self.is_readable
+        self.is_readable = True
         if len(self._unread) < _UNREAD_MAX:
             self._unread.append(frame)
         return not was_readable
@@ -64,7 +67,8 @@ class SimulatedTransport:
             self._unflushed.append(frame)
 
     def flush(self) -> None:
-        frames, self._unflushed = self._unflushed, []
+        frames = self._unflushed
+        self._unflushed = []
         if frames and self.is_open:
             self._on_flush(self, frames)
 

@@ -67,7 +67,8 @@ class Padded(bytes):
 
     def __new__(cls, content: bytes, padding: int, work: int = 0) -> Self:
         padded = super().__new__(cls, content)
-        padded.padding, padded.work = padding, work
+        padded.padding = padding
+        padded.work = work
         return padded
 
     def __len__(self) -> int:
@@ -260,7 +261,8 @@ def symbolic_replica(replica: ReplicaId) -> Remote:
 
 def symbolic_client(client: ClientKey, member: str = OWNER) -> Remote:
     """A client, as its certificate describes it."""
-    subject, serial = Subject(Role.ADMIN, symbolic_name(client, member)), int.from_bytes(client[:_SERIAL_BYTES])
+    subject = Subject(Role.ADMIN, symbolic_name(client, member))
+    serial = int.from_bytes(client[:_SERIAL_BYTES])
     return Remote(subject, client, symbolic_authority(member), serial, None)
 
 

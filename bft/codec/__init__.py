@@ -1,4 +1,7 @@
-"""Messages to bytes and back (docs/reference/protocol.md).  Everything that fails is an InvalidMessage."""
+"""Encodes messages as bytes and decodes them again, as specified in docs/reference/protocol.md.
+
+Any input that cannot be decoded raises InvalidMessage.
+"""
 
 from bft.codec.bodies import decode_body
 from bft.codec.frames import FrameMessage, encode_body, encode_frame, introduced_in

@@ -1,8 +1,9 @@
-"""The only gate for signed messages: no caller sees a message before all of the message's signatures are verified.
+"""The only entry point for signed messages, which ensures that no caller sees one before its signatures are verified.
 
-`bft.codec` first reads the message and checks the shape, which is cheap.  The message's signatures, nested signatures
-included, then form a list that is verified here.  Verified statements are cached, and so are the replica's own: the
-header in every PREPARE is verified once, and so is a request that came from the client and from a backup.
+`bft.codec` first decodes the message and checks its shape, which is cheap.  This produces a list of all its signatures,
+including nested ones, which are then verified here.  Verified statements are cached, as are the replica's own.  As a
+result, the header that every PREPARE carries is verified only once, and so is a request that arrives both from the
+client and from a backup.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -55,9 +56,10 @@ from bft_crypto.verifier import verify
 S = TypeVar("S", bound=SignedMessage)
 
 _REQUESTS_MAX: Final = 24_576  # half as many are enough for a full table of pending requests
-_REQUEST_KEY_BYTES: Final = 200  # of memory
-_STATEMENT_KEY_BYTES: Final = 360  # likewise; the key of a PREPARE is the longest
-_BAD_NEW_VIEW: Final = "a NEW-VIEW that does not follow from its VIEW-CHANGEs"
+_REQUEST_KEY_BYTES: Final = 200  # the memory used by a request's cache key
+_STATEMENT_KEY_BYTES: Final = 360  # the same for a replica's statement; the key of a PREPARE is the longest
+_BAD_NEW_VIEW: Final = "invalid NEW-VIEW: it does not follow from the VIEW-CHANGEs that it contains"
+_BAD_CHECKPOINT: Final = "invalid checkpoint certificate: expected matching CHECKPOINTs from a quorum of replicas"
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
 _NOT_FOR_THE_CORE: Final = frozenset(  # a HELLO opens a connection and is not valid later
     {
@@ -84,9 +86,9 @@ _NOT_FOR_THE_CORE: Final = frozenset(  # a HELLO opens a connection and is not v
 
 
 class RecentKeys:
-    """Remembers at most `capacity` keys, and always the `capacity // 2` that were used last.
+    """A set of at most `capacity` keys that always contains the `capacity // 2` most recently used ones.
 
-    Two sets, young and old, are quicker than an LRU list.
+    It is implemented with a young and an old generation, which is faster than an LRU list.
     """
 
     __slots__ = ("_generation", "_old", "_young", "capacity")
@@ -107,7 +109,7 @@ class RecentKeys:
         self._young.add(key)
 
     def knows(self, key: bytes) -> bool:
-        """Whether the key is remembered; marks it as used."""
+        """Return whether the key is in the set and, if so, mark it as recently used."""
         if key in self._young:
             return True
         if key not in self._old:
@@ -117,10 +119,10 @@ class RecentKeys:
 
 
 class VerifiedStatements:
-    """The signatures that were verified or made recently, in one cluster and epoch.
+    """A cache of the signatures that were recently verified or created in one cluster and epoch.
 
-    A nested statement has an entry of its own.  Requests are kept apart from the replicas' statements, so that no load
-    evicts the votes of the current window, which a view change shows again.
+    Each nested statement has its own entry.  Requests are cached separately from the replicas' statements, so that no
+    amount of load can evict the votes of the current window, which are presented again during a view change.
     """
 
     __slots__ = ("_of_replicas", "_requests")
@@ -135,46 +137,46 @@ class VerifiedStatements:
 
     @property
     def memory_bytes_max(self) -> int:
-        """The most memory that the entries take."""
+        """The maximum amount of memory that the cache can use, in bytes."""
         return self._requests.capacity * _REQUEST_KEY_BYTES + self._of_replicas.capacity * _STATEMENT_KEY_BYTES
 
     def table(self, kind: int) -> RecentKeys:
-        """The keys of the verified statements of this kind."""
+        """Return the set that holds the keys of verified statements of this kind."""
         return self._requests if kind == MessageType.REQUEST else self._of_replicas
 
     @staticmethod
     def key(kind: int, statement: Authenticated[Any]) -> bytes:
-        """Covers the kind, the payload (which names the signer) and the signature."""
+        """Return the cache key for a statement, which covers its kind, payload (including the signer) and signature."""
         if kind == MessageType.REQUEST:
             return statement.digest  # the request holds the digest anyway
         return bytes((kind,)) + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
 
 class KeySigner:
-    """Signs this replica's, or this client's, own statements; the core's `Signer`."""
+    """Signs the statements of a replica or a client with its private key.  Implements the core's `Signer`."""
 
     def __init__(self, key: PrivateKey, domain: Domain, verified: VerifiedStatements | None = None) -> None:
         self._key = key
         self._domain = domain
         self._verified = verified
-        self.made = 0  # signatures
+        self.made = 0  # the number of signatures created
 
     def sign(self, message: S) -> Authenticated[S]:
-        """Encode and sign a message; the replica's own gate need not verify the signature later."""
+        """Encode and sign a message, and cache the signature so that this replica does not have to verify it later."""
         kind = message_type(message)
         payload = encode_payload(message)
         self.made += 1
         statement = Authenticated(message, payload, self._key.sign(self._domain.signing_input(kind, payload)))
-        if self._verified is not None and not isinstance(message, BatchResult):  # replicas receive none
+        if self._verified is not None and not isinstance(message, BatchResult):  # replicas never receive these
             self._verified.table(kind).add(VerifiedStatements.key(kind, statement))
         return statement
 
 
 class Authenticator:
-    """Opens the frames of one cluster and epoch.  Raises InvalidMessage for everything unacceptable.
+    """Decodes and verifies the frames of one cluster and epoch, raising InvalidMessage for any that is unacceptable.
 
-    `replica_keys[i]` is replica i's pinned raw public key.  `verified` is shared with the replica's own `KeySigner`.
-    Use an authenticator from one thread.
+    `replica_keys[i]` is the pinned raw public key of replica i.  `verified` is the cache that is shared with the
+    replica's own `KeySigner`.  An authenticator is not thread-safe.
     """
 
     def __init__(
@@ -186,20 +188,21 @@ class Authenticator:
         verified: VerifiedStatements | None = None,
     ) -> None:
         if len(replica_keys) != limits.n:
-            raise ValueError(f"{len(replica_keys)} keys for {limits.n} replicas")
+            raise ValueError(f"expected one key for each of the {limits.n} replicas, got {len(replica_keys)} keys")
         self._keys = tuple(PublicKey(key).raw for key in replica_keys)
         self._domain = domain
         self.limits = limits
         self._quorums = Quorums.of(limits.n)
         self._verified = VerifiedStatements(limits.parameters) if verified is None else verified
-        self.verifications = 0  # of signatures; cache hits are not counted
+        self.verifications = 0  # the number of signatures verified, not counting cache hits
 
     # --- between replicas
 
     def open_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage:
-        """The message in a frame that came on the connection of replica `sender`.
+        """Decode and verify a frame that arrived on the connection from replica `sender`.
 
-        The core decides whether `sender` may bring a statement of another signer: some statements are relayed.
+        Some statements are relayed, so it is up to the core to decide whether `sender` may deliver a statement that was
+        signed by someone else.
         """
         decoded = self._decode_peer(sender, frame_type, body)
         self._verify(decoded.claims)
@@ -208,14 +211,14 @@ class Authenticator:
     def open_vote(
         self, sender: ReplicaId, frame_type: int, body: bytes, is_redundant: Callable[[Prepare | Commit], bool]
     ) -> PeerMessage | None:
-        """As `open_peer`, for a PREPARE or COMMIT.  Returns None, and verifies nothing, if the vote is redundant.
+        """Decode and verify a PREPARE or COMMIT frame, or return None without verifying it if the vote is redundant.
 
-        `is_redundant` sees the vote before the signatures are verified, and must not act on the vote.
+        `is_redundant` is called before the signatures are verified, so it must not act on the vote.
         """
         decoded = self._decode_peer(sender, frame_type, body)
         message = decoded.unverified
         if not isinstance(message, Authenticated) or not isinstance(message.message, (Prepare, Commit)):
-            raise InvalidMessage(f"a frame of type {frame_type} is no vote")
+            raise InvalidMessage(f"expected a PREPARE or COMMIT, got a frame of type {frame_type}")
         if is_redundant(message.message):
             return None
         self._verify(decoded.claims)
@@ -224,9 +227,10 @@ class Authenticator:
     def open_short_new_view(
         self, body: bytes, held: Mapping[Digest, Authenticated[ViewChange]]
     ) -> Authenticated[NewView] | None:
-        """The whole NEW-VIEW for a SHORT-NEW-VIEW frame, checked as if it had arrived whole.
+        """Rebuild the full NEW-VIEW from a SHORT-NEW-VIEW frame, and check it as if it had arrived in full.
 
-        `held` are verified VIEW-CHANGEs by digest.  Returns None, and verifies nothing, if an omitted one is missing.
+        `held` contains verified VIEW-CHANGEs by digest.  If one that the frame omits is not among them, this returns
+        None without verifying anything.
         """
         decoded: Decoded[ShortNewView] = decode_body(MessageType.SHORT_NEW_VIEW, body, self.limits)
         new_view = decoded.unverified.rebuild(held)
@@ -241,44 +245,44 @@ class Authenticator:
     # --- the client port of a replica
 
     def open_request(self, client_key: ClientKey, body: bytes) -> Authenticated[Request]:
-        """The request in a REQUEST frame that came on the connection of the client that TLS knows by `client_key`."""
+        """Decode and verify a REQUEST frame from the client that TLS has authenticated as `client_key`."""
         decoded: Decoded[Authenticated[Request]] = decode_body(MessageType.REQUEST, body, self.limits)
         if decoded.unverified.message.client != client_key:
-            raise InvalidMessage("a request of another client than the connection's")
+            raise InvalidMessage("the client key in the request does not match the key of the connection")
         self._verify(decoded.claims)
         return decoded.unverified
 
     def open_question(self, frame_type: int, body: bytes) -> Any:
-        """The message in a frame that the core never sees; unsigned, so only as good as the connection."""
+        """Decode a frame that is not meant for the core.  It is unsigned, so only the connection authenticates it."""
         return decode_body(frame_type, body, self.limits).unverified
 
     # --- the SDK
 
     def open_replies(self, sender: ReplicaId, body: bytes) -> tuple[Reply, ...]:
-        """The replies of replica `sender` in a REPLIES frame from `sender`; `result`'s signature is not verified.
+        """Decode a REPLIES frame from replica `sender`, without verifying the signature on `result`.
 
-        The connection proves the sender, and f + 1 equal outcomes from distinct connections prove the outcome.  For a
-        receipt, call `verify_reply` too.
+        The connection authenticates the sender, and f + 1 matching outcomes from distinct connections prove the
+        outcome.  If you need a receipt, also call `verify_reply`.
         """
         decoded: Decoded[Replies] = decode_body(MessageType.REPLIES, body, self.limits)
         replies = decoded.unverified.replies
         signer = replies[0].result.message.replica
         if signer != sender:
-            raise InvalidMessage(f"replica {sender} sent a reply of replica {signer}")
+            raise InvalidMessage(f"replica {sender} sent a reply that claims to come from replica {signer}")
         return replies
 
     def open_early_reply(self, body: bytes) -> EarlyReply:
-        """The reply in an EARLY-REPLY frame; unsigned, so only as good as the connection."""
+        """Decode an EARLY-REPLY frame.  It is unsigned, so only the connection authenticates it."""
         reply: EarlyReply = decode_body(MessageType.EARLY_REPLY, body, self.limits).unverified
         return reply
 
     def open_refusal(self, body: bytes) -> Refusal:
-        """The refusal in a REFUSAL frame; unsigned, so only as good as the connection."""
+        """Decode a REFUSAL frame.  It is unsigned, so only the connection authenticates it."""
         refusal: Refusal = decode_body(MessageType.REFUSAL, body, self.limits).unverified
         return refusal
 
     def verify_reply(self, reply: Reply) -> bool:
-        """Whether the replica's signature covers the root, and the root the outcome, as a receipt needs."""
+        """Return whether the replica signed the root and the root includes the outcome, as a receipt requires."""
         result = reply.result
         if not self.is_genuine(result):
             return False
@@ -287,12 +291,12 @@ class Authenticator:
     # --- signatures
 
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
-        """Whether the statement has the signature of the replica named.  Nested statements are not checked."""
+        """Return whether a statement was signed by the replica that it specifies.  Nested ones are not checked."""
         message = statement.message
         return 0 <= message.replica < self.limits.n and self._is_signed(message_type(message), statement)
 
     def _verify(self, claims: Sequence[Claim]) -> None:
-        """Verify the claims that are not verified yet, each once and in the given order, up to the first that fails."""
+        """Verify each claim that is not cached yet, in the given order, stopping at the first invalid signature."""
         for kind, statement in claims:
             key = VerifiedStatements.key(kind, statement)
             table = self._verified.table(kind)
@@ -303,45 +307,46 @@ class Authenticator:
                 table.add(key)
 
     def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
-        """Whether the statement has the signature of the signer named.  The codec checked that the replica exists."""
+        """Return whether a statement's signature is valid.  The codec has already checked that the signer exists."""
         message = statement.message
         signer = message.client if isinstance(message, Request) else self._keys[message.replica]
         return verify(signer, self._domain.signing_input(kind, statement.payload), statement.signature)
 
     # --- shape
 
-    def _structure_error(self, sender: ReplicaId, message: PeerMessage) -> str | None:  # noqa: PLR0911 (one a reason)
-        """Why the message would be invalid even if all signatures were good; None if the message could be valid.
+    def _structure_error(self, sender: ReplicaId, message: PeerMessage) -> str | None:  # noqa: PLR0911 (one per reason)
+        """Return why the message would be invalid even with valid signatures, or None if it could be valid.
 
-        Checked before any signature, because a faulty replica signs statements faster than the receiver verifies.
+        This is checked before any signature, because a faulty replica can sign statements faster than the receiver can
+        verify them.
         """
         quorums = self._quorums
         parameters = self.limits.parameters
         match message:
             case Proposal(header, batch):
                 if header.message.replica != sender:
-                    return "a proposal that is not the sender's own"
+                    return f"replica {sender} sent a proposal that claims to come from replica {header.message.replica}"
                 if not batch.evidence:
                     return None
             case Authenticated(ViewChange() as view_change) if not valid_view_change(view_change, quorums, parameters):
-                return "a VIEW-CHANGE whose certificates prove nothing"
+                return "invalid VIEW-CHANGE: its certificates do not prove what it claims"
             case Authenticated(NewView() as new_view) if not valid_new_view(new_view, quorums, parameters):
                 return _BAD_NEW_VIEW
             case StableCheckpoint(certificate) if not quorums.proves_stable(certificate):
-                return "a checkpoint certificate without a quorum"
+                return _BAD_CHECKPOINT
             case ReplyStable(_, _, stable) if not quorums.proves_stable(stable):
-                return "a checkpoint certificate without a quorum"
+                return _BAD_CHECKPOINT
             case Batches(batches) if not all(quorums.proves_committed(certified) for certified in batches):
-                return "a batch without a quorum of COMMITs"
+                return "invalid certified batch: expected matching COMMITs from a quorum of replicas"
         if not all(proves(evidence, quorums, parameters) for evidence in _evidence_in(message)):
-            return "evidence of no conflict"
+            return "invalid evidence: the two statements prove no conflict"
         return None
 
     def _decode_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> Decoded[PeerMessage]:
         if not 0 <= sender < self.limits.n:
-            raise InvalidMessage(f"there is no replica {sender}")
+            raise InvalidMessage(f"invalid sender: there is no replica {sender} in a cluster of {self.limits.n}")
         if frame_type in _NOT_FOR_THE_CORE:
-            raise InvalidMessage(f"a frame of type {frame_type} has no place between replicas")
+            raise InvalidMessage(f"frames of type {frame_type} are not allowed between replicas")
         decoded: Decoded[PeerMessage] = decode_body(frame_type, body, self.limits)
         if reason := self._structure_error(sender, decoded.unverified):
             raise InvalidMessage(reason)
@@ -362,11 +367,13 @@ def _evidence_in(message: PeerMessage) -> Sequence[Evidence]:
 
 
 def _forged(message: SignedMessage) -> InvalidMessage:
-    """The error for a statement whose signature does not verify."""
+    """Return the error to raise for a statement whose signature is invalid."""
     if not isinstance(message, Request):
-        return InvalidMessage(f"a {type(message).__name__} that replica {message.replica} did not sign")
+        return InvalidMessage(
+            f"invalid signature: replica {message.replica} did not sign this {type(message).__name__}"
+        )
     try:
         PublicKey(message.client)
     except InvalidKey as error:
-        return InvalidMessage(f"a request's client key: {error}")
-    return InvalidMessage("a Request that its client did not sign")
+        return InvalidMessage(f"invalid client key in request: {error}")
+    return InvalidMessage("invalid signature: the client did not sign this request")

@@ -1,4 +1,4 @@
-"""Reads the body of every frame, and checks all types, sizes and counts.  Flat messages are read by `flat`."""
+"""Decodes the bodies of frames and checks all types, sizes and counts.  Flat messages are delegated to `flat`."""
 
 from collections.abc import Callable
 from functools import cache, partial
@@ -57,7 +57,7 @@ _VOTES: Final = frozenset(  # the kinds that REPLY-STABLE returns
 
 
 def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
-    """Read the body of a frame; `FrameSplitter` has checked the length.  Raises InvalidMessage."""
+    """Decode the body of a frame whose length `FrameSplitter` has checked.  Raises InvalidMessage if malformed."""
     if frame_type in DECLARATIONS:
         return Decoded(DECLARATIONS[frame_type].read(body), ())
     decoder = Decoder(limits)
@@ -68,7 +68,7 @@ def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
         payload, signature = STATEMENT.read(body)
         message = decoder.signed(_BARE[frame_type], decoder.reader(frame_type), (payload, signature))
     else:
-        raise InvalidMessage(f"{frame_type} is not a type of frame")
+        raise InvalidMessage(f"unknown frame type {frame_type}")
     return Decoded(message, decoder.claims())
 
 
@@ -77,7 +77,7 @@ def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
 
 @cache
 def _batch_type(requests_max: int) -> type:
-    """A batch without a reading of the clock has three fields."""
+    """Return the wire type of a batch.  Its fourth field, the reading of the agreed clock, is optional."""
     fields: list[Any] = [
         ("time_ns", NATURAL),
         ("requests", array(SIGNED, 0, requests_max)),
@@ -93,9 +93,10 @@ def _as_written(batch: Any) -> tuple[Any, ...]:
 
 
 def _batch(d: Decoder, raw: tuple[Any, ...], *, proven: bool = False) -> Batch:
-    """A batch.  `proven`: a quorum signed the batch's digest, so the requests' signatures need no verification.
+    """Decode a batch.
 
-    Signatures in evidence always do: an accusation must hold even if more than f replicas lie.
+    If `proven` is true, a quorum has signed the batch's digest, so the requests' signatures need not be verified.  The
+    signatures in evidence are always verified, because an accusation must hold even if more than f replicas lie.
     """
     time_ns, requests, evidence, *reading = raw
     return Batch(time_ns, d.requests(requests, claimed=not proven), tuple([_proof(d, *e) for e in evidence]), *reading)
@@ -113,7 +114,7 @@ def _proposal(d: Decoder, body: bytes) -> Proposal:
 
 def _in_evidence(d: Decoder, number: int, raw: Signed) -> Authenticated[Statement]:
     if number not in _IN_EVIDENCE:
-        raise InvalidMessage(f"type {number} is not one that evidence is about")
+        raise InvalidMessage(f"invalid evidence: message type {number} cannot be used as evidence")
     kind = MessageType(number)
     return d.signed(kind, cast("Callable[[bytes], Statement]", d.reader(kind)), raw)
 
@@ -124,7 +125,7 @@ _EVIDENCE: Final = Shape("piece of evidence", first_type=NATURAL, first=SIGNED, 
 def _proof(d: Decoder, first_type: int, first: Signed, second_type: int, second: Signed) -> Evidence:
     evidence = Evidence(_in_evidence(d, first_type, first), _in_evidence(d, second_type, second))
     if evidence.first.message.replica != evidence.second.message.replica:
-        raise InvalidMessage("the statements of one piece of evidence have different signers")
+        raise InvalidMessage("invalid evidence: the two statements have different signers")
     return evidence
 
 
@@ -134,14 +135,18 @@ def _certified(d: Decoder, raw: tuple[Any, ...]) -> CertifiedBatch:
 
 
 def _answer(limits: Limits, batches: tuple[Any, ...], read: Callable[[Any], B]) -> tuple[B, ...]:
-    """The batches of an answer: a single batch, or several with at most `transfer_bytes_max` together."""
+    """Decode the batches in an answer: either a single batch, or several totalling at most `transfer_bytes_max`."""
     found: list[B] = []
     size = 0
     for raw in batches:
-        found.append(last := read(raw))
+        last = read(raw)
+        found.append(last)
         size += last.size if isinstance(last, Batch) else last.batch.size
         if len(batches) > 1 and size > limits.parameters.transfer_bytes_max:
-            raise InvalidMessage(f"several batches have more than {limits.parameters.transfer_bytes_max} bytes")
+            raise InvalidMessage(
+                f"an answer with several batches must be at most {limits.parameters.transfer_bytes_max} bytes, "
+                f"got at least {size}"
+            )
     return tuple(found)
 
 
@@ -205,7 +210,7 @@ def _short_new_view(d: Decoder, body: bytes) -> ShortNewView:
 
 @cache
 def _fetch_bodies_shape(window: int) -> Shape:
-    return Shape("question for bodies", digests=array(DIGEST, 1, window))
+    return Shape("request for bodies", digests=array(DIGEST, 1, window))
 
 
 @cache
@@ -218,7 +223,7 @@ def _status_shape(n: int) -> Shape:
 def _status(d: Decoder, body: bytes) -> Status:
     status = Status(*_status_shape(d.limits.n).read(body))
     if list(status.accused) != sorted(set(status.accused)):
-        raise InvalidMessage("the accused are not in ascending order")
+        raise InvalidMessage("invalid status: the accused replicas must be distinct and in ascending order")
     return status
 
 
@@ -237,7 +242,7 @@ def _node_name(name: bytes) -> bytes:
 
 @cache
 def _fetch_state_shape(nodes_max: int) -> Shape:
-    return Shape("question for nodes", seq=NATURAL, names=array(bytes, 1, nodes_max))
+    return Shape("request for nodes", seq=NATURAL, names=array(bytes, 1, nodes_max))
 
 
 def _fetch_state(d: Decoder, body: bytes) -> FetchState:
@@ -247,7 +252,7 @@ def _fetch_state(d: Decoder, body: bytes) -> FetchState:
 
 @cache
 def _state_chunk_shape(nodes_max: int) -> Shape:
-    return Shape("chunk of the state", seq=NATURAL, nodes=array(record(bytes, bytes), 0, nodes_max))
+    return Shape("state chunk", seq=NATURAL, nodes=array(record(bytes, bytes), 0, nodes_max))
 
 
 def _state_chunk(d: Decoder, body: bytes) -> StateChunk:
@@ -276,7 +281,7 @@ def _reply_stable(d: Decoder, body: bytes) -> ReplyStable:
 
 def _vote(d: Decoder, number: int, raw: Signed) -> Authenticated[Any]:
     if number not in _VOTES:
-        raise InvalidMessage(f"type {number} is not that of a vote")
+        raise InvalidMessage(f"expected a PRE-PREPARE, PREPARE, COMMIT or CHECKPOINT vote, got message type {number}")
     return d.signed(MessageType(number), d.reader(number), raw)
 
 
@@ -304,22 +309,24 @@ def _replies(d: Decoder, body: bytes) -> Replies:
     raw, client, name, count, answers = _replies_shape(limits.batch_requests_max, limits.operations_max).read(body)
     result = d.signed(MessageType.BATCH_RESULT, d.batch_result, raw)
     if count > limits.batch_requests_max:
-        raise InvalidMessage(f"{count} results are more than a batch has requests")
+        raise InvalidMessage(f"invalid reply: a batch has at most {limits.batch_requests_max} results, got {count}")
     if len(answers) > count:
-        raise InvalidMessage(f"{len(answers)} answers are more than the {count} results")
+        raise InvalidMessage(f"invalid reply: it contains {len(answers)} answers for a batch of only {count} results")
     replies = []
     for session, number, request_digest, seq, status, results, time_ns, index, path in answers:
         if index >= count:
-            raise InvalidMessage(f"there is no result {index} of {count}")
+            raise InvalidMessage(f"invalid reply: index {index} is out of range for a batch of {count} results")
         if len(path) % DIGEST_SIZE:
-            raise InvalidMessage("a path is not made of digests")
+            raise InvalidMessage(
+                f"invalid reply: the length of a Merkle path must be a multiple of {DIGEST_SIZE} bytes, got {len(path)}"
+            )
         outcome = Outcome(client, session, number, request_digest, seq, status, results, name, time_ns)
         replies.append(Reply(outcome, result, index, count, path))
     return Replies(tuple(replies))
 
 
 _EARLY_REPLY: Final = Shape(
-    "reply before the commit",
+    "early reply",
     view=NATURAL,
     client=sized(bytes, 32, 32),
     client_name=sized(str, 0, NAME_LENGTH_MAX),
@@ -354,7 +361,7 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.EARLY_REPLY: _early_reply,
     MessageType.REQUEST: Decoder.signed_request,
 }
-_BARE: Final[dict[int, MessageType]] = {  # frames that are one statement of a replica
+_BARE: Final[dict[int, MessageType]] = {  # frames that consist of a single statement signed by a replica
     kind: kind
     for kind in (
         MessageType.PREPARE,

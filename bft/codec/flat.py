@@ -1,7 +1,7 @@
 """Derives the reader, the writer and the size limit of a flat message from its declaration.
 
-A flat message contains no signed statement, and has the same shape in every cluster.  Its body is the array of its
-class's fields, in order.  A field is one of these:
+A flat message contains no signed statement and has the same shape in every cluster.  Its body is an array of the fields
+of its class, in order.  Each field has one of these types:
 
     int, bool, an enum of strings    an `int` is unsigned
     bytes, str                       with `at_most` or `exactly`, which count bytes
@@ -30,11 +30,11 @@ _SHORT_ARRAY_MAX: Final = 15  # an array up to this length has a head of one byt
 
 
 class Flat(Struct, frozen=True):
-    """The base of the flat messages that the core never sees."""
+    """The base class for flat messages that the core never sees."""
 
 
 class Channel(Flag):
-    """The kinds of connection that accept a message; `Limits` has a table for each."""
+    """The kinds of connection on which a message can be accepted.  `Limits` has a table for each kind."""
 
     PEER = auto()  # between replicas
     ROLL_CALL = auto()  # between a replica and a newcomer
@@ -67,7 +67,7 @@ def together(bytes_max: int) -> Meta:
 
 
 def room(bytes_in: Callable[[Parameters], int]) -> Meta:
-    """Count a field of bytes towards the frame's size limit with a length that depends on the cluster."""
+    """Make a bytes field count towards the frame's size limit with a length that depends on the parameters."""
     return Meta(extra={"room": bytes_in})
 
 
@@ -98,12 +98,12 @@ class _Field:
         if self._together is not None:
             size = sum(map(len, value))
             if size > self._together:
-                raise InvalidMessage(f"{self.name} have {size} bytes, more than {self._together}")
+                raise InvalidMessage(f"{self.name} must be at most {self._together} bytes in total, got {size}")
         elif isinstance(self.kind, inspect.StrType):
             text(value, self.name, _length_max(self.kind))
 
     def size(self, parameters: Parameters) -> int:
-        """The most bytes that the encoded field can have."""
+        """Return the maximum size of the encoded field, in bytes."""
         return self._size if self._room is None else HEAD + self._room(parameters)
 
 
@@ -128,10 +128,10 @@ class Declaration:
             raise TypeError(f"{message.__name__} must be a Struct with at most {_SHORT_ARRAY_MAX} fields")
         self._fields = [_Field(field) for field in described.fields]
         self._checked = [(index, field) for index, field in enumerate(self._fields) if field.needs_check]
-        self._shape = Shape("valid message", **{field.name: _wire_type(field.kind) for field in self._fields})
+        self._shape = Shape("message", **{field.name: _wire_type(field.kind) for field in self._fields})
 
     def read(self, body: bytes) -> Struct:
-        """Decode the body of a frame.  Raises InvalidMessage."""
+        """Decode the body of a frame, raising InvalidMessage if it is malformed."""
         values = self._shape.read(body)
         for index, field in self._checked:
             field.check(values[index])
@@ -141,13 +141,13 @@ class Declaration:
         return message
 
     def bound(self, parameters: Parameters) -> int:
-        """The most bytes that a frame may have after its length field."""
+        """Return the maximum size of a frame of this type, excluding its length field."""
         if self._frame_bytes_max is not None:
             return self._frame_bytes_max(parameters)
         return VERSION_AND_TYPE + 1 + sum([field.size(parameters) for field in self._fields])
 
 
-DECLARATIONS: Final[dict[int, Declaration]] = {}  # by type; `bft.codec.transport_messages` has all of them
+DECLARATIONS: Final[dict[int, Declaration]] = {}  # by type; filled in by `bft.codec.transport_messages`
 
 
 def flat(
@@ -157,15 +157,15 @@ def flat(
     check: Callable[[Any], None] | None = None,
     frame_bytes_max: Callable[[Parameters], int] | None = None,
 ) -> Callable[[type[M]], type[M]]:
-    """Declare the decorated class as the body of the frames of type `kind`, which `channels` accept.
+    """Declare the decorated class as the body of frames of type `kind`, accepted on the given `channels`.
 
-    `check` receives each decoded message, and raises InvalidMessage for anything that the fields' limits cannot
-    express.  `frame_bytes_max` replaces the size limit that follows from the fields.
+    `check` is called with each decoded message, and should raise InvalidMessage for any violation that the limits of
+    the fields cannot express.  `frame_bytes_max` overrides the size limit that is derived from the fields.
     """
 
     def declare(message: type[M]) -> type[M]:
         if kind in DECLARATIONS:
-            raise TypeError(f"type {kind} is already declared: {message.__name__} needs a type of its own")
+            raise TypeError(f"message type {kind} is already declared: choose an unused type for {message.__name__}")
         DECLARATIONS[kind] = Declaration(message, kind, channels, check, frame_bytes_max)
         return message
 
@@ -173,7 +173,7 @@ def flat(
 
 
 def flat_bounds(channel: Channel, parameters: Parameters) -> dict[int, int]:
-    """The size limit of each flat message that `channel` accepts, by type."""
+    """Return the size limit of each flat message that `channel` accepts, keyed by message type."""
     return {kind: each.bound(parameters) for kind, each in DECLARATIONS.items() if channel in each.channels}
 
 
@@ -181,7 +181,7 @@ def flat_bounds(channel: Channel, parameters: Parameters) -> dict[int, int]:
 
 
 def _wire_type(kind: inspect.Type) -> object:
-    """The type with which a `Shape` reads a field."""
+    """Return the type that a `Shape` uses to read a field."""
     match kind:
         case inspect.IntType(ge=None, gt=None, le=None, lt=None):
             return NATURAL
@@ -199,11 +199,11 @@ def _wire_type(kind: inspect.Type) -> object:
             return record(*map(_wire_type, kind.item_types))
         case inspect.VarTupleType():
             return array(_wire_type(kind.item_type), kind.min_length or 0, _length_max(kind))
-    raise TypeError(f"a flat message cannot have a field of {kind}")
+    raise TypeError(f"a flat message cannot have a field of type {kind}")
 
 
 def _size(kind: inspect.Type, *, has_total: bool = False) -> int:
-    """The most bytes that an encoded value can have.  `has_total`: count only the heads of an array's items."""
+    """Return the maximum size of an encoded value.  With `has_total`, only the heads of array items are counted."""
     match kind:
         case inspect.IntType():
             return INTEGER
@@ -219,7 +219,7 @@ def _size(kind: inspect.Type, *, has_total: bool = False) -> int:
             return HEAD + _length_max(kind) * HEAD
         case inspect.VarTupleType():
             return HEAD + _length_max(kind) * _size(kind.item_type)
-    raise TypeError(f"a flat message cannot have a field of {kind}")
+    raise TypeError(f"a flat message cannot have a field of type {kind}")
 
 
 def _with_head(length: int) -> int:

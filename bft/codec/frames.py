@@ -1,4 +1,4 @@
-"""Writes the frames between replicas and between a replica and a client; `bodies` is the reader."""
+"""Encodes the frames that replicas exchange with each other and with clients.  They are decoded in `bodies`."""
 
 from collections.abc import Callable
 from struct import Struct
@@ -34,20 +34,20 @@ from bft.protocol.messages import (
 )
 
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
-VERSION_OFFSET: Final = 4  # in a frame
+VERSION_OFFSET: Final = 4  # the position of the version byte in a frame
 _pack_head: Final = FRAME_HEAD.pack
 
 FrameMessage: TypeAlias = PeerMessage | ShortNewView | Flat | Replies | EarlyReply | Refusal
 
 
 def encode_frame(message: FrameMessage) -> bytes:
-    """The frame of `message`: u32 length of the rest, u8 version, u8 type, body."""
+    """Encode `message` as a frame: the length of the rest (u32), the version (u8), the type (u8) and the body."""
     kind, body = encode_body(message)
     return _pack_head(len(body) + VERSION_AND_TYPE, INTRODUCED_IN[kind], kind) + body
 
 
 def encode_body(message: FrameMessage) -> tuple[MessageType, bytes]:
-    """The type and the body of the frame of `message`."""
+    """Return the frame type and the encoded body for `message`."""
     if type(message) is Authenticated:
         return message_type(message.message), pack((message.payload, message.signature))
     kind, fields = _FIELDS[type(message)]
@@ -55,17 +55,17 @@ def encode_body(message: FrameMessage) -> tuple[MessageType, bytes]:
 
 
 def frame_type(message: FrameMessage) -> MessageType:
-    """The type of the frame of `message`."""
+    """Return the type of the frame that carries `message`."""
     return message_type(message.message) if type(message) is Authenticated else _FIELDS[type(message)][0]
 
 
 def introduced_in(message: FrameMessage) -> int:
-    """The lowest wire version whose connections carry `message`."""
+    """Return the lowest wire version that a connection needs in order to carry `message`."""
     return INTRODUCED_IN[frame_type(message)]
 
 
 def version_notice(version: int) -> bytes:
-    """A HEARTBEAT that claims to be of wire version `version`.  Every release refuses it, and reports the version."""
+    """Return a HEARTBEAT frame that claims wire version `version`.  Every release rejects it, citing the version."""
     body = pack(())
     return _pack_head(len(body) + VERSION_AND_TYPE, version, MessageType.HEARTBEAT) + body
 

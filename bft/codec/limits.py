@@ -1,7 +1,8 @@
-"""The bounds on everything that a peer may send, computed from the protocol's parameters.
+"""Size limits for everything that a peer may send, computed from the protocol's parameters.
 
-Each bound is the size of a type's largest canonical encoding.  So no message of a correct replica is refused, and
-everything larger is refused unread.  The bounds of flat messages follow from their declarations.
+Each limit is the size of the largest canonical encoding of that message type.  A correct replica's messages are
+therefore never rejected, and anything larger is rejected without being read.  The limits for flat messages are derived
+from their declarations.
 """
 
 from collections.abc import Mapping
@@ -24,7 +25,7 @@ BATCH_RESULT: Final = PRE_PREPARE
 
 
 def signed(payload: int) -> int:
-    """The size of a signed statement with a payload of `payload` bytes."""
+    """Return the maximum encoded size of a signed statement with a payload of `payload` bytes."""
     return 1 + HEAD + payload + SIGNATURE
 
 
@@ -33,10 +34,10 @@ PREPARE: Final = 1 + signed(PRE_PREPARE) + INTEGER
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The bounds of one cluster.
+    """The limits on the size of messages in one cluster.
 
-    `peer`, `client` and `sdk` name the frames that each kind of connection takes, and the most bytes after the length
-    field.
+    `peer`, `client` and `sdk` map each frame type that is accepted on that kind of connection to its maximum size,
+    excluding the length field.
     """
 
     n: int
@@ -56,7 +57,7 @@ class Limits:
 
     @classmethod
     def of(cls, parameters: Parameters) -> Self:
-        """The bounds that the parameters imply."""
+        """Compute the limits from the protocol's parameters."""
         p = parameters
         request = signed(p.request_bytes_max)
         batch_bytes = max(p.batch_bytes_max, p.request_bytes_max)  # a single request always fits
@@ -67,11 +68,11 @@ class Limits:
         recorded = HEAD + EVIDENCE_IN_BATCH_MAX * evidence
         batch = 1 + INTEGER + HEAD + batch_bytes + p.batch_requests_max * signed(0) + recorded
         new_view = 1 + INTEGER + HEAD + p.n * signed(view_change) + HEAD + p.window * signed(PRE_PREPARE) + INTEGER
-        # A sender fills an answer up to `transfer_bytes_max` of requests' payloads; the last batch may overshoot.  The
-        # least payload has 42 bytes, the wrapping of a request 77, so the wrapping at most trebles the bytes.
+        # A sender fills an answer with up to `transfer_bytes_max` of request payloads, and the last batch may exceed
+        # that.  The smallest payload is 42 bytes and a request's wrapping is 77, so wrapping at most triples the size.
         bodies = 3 * (p.transfer_bytes_max + batch_bytes) + HEAD + recorded
         commits = 3 * HEAD + 1 + p.n * signed(COMMIT) + INTEGER
-        # Likewise a node may overshoot: a value of the service, a session's cached result, or recorded evidence.
+        # A node may exceed the limit too: it can be a service's value, a session's cached result, or recorded evidence.
         session = 2 * p.session_reply_bytes_max + p.session_window * 256
         node = STORE_VALUE_BYTES_MAX + max(session, evidence)
         bounds: dict[int, int] = {
@@ -107,7 +108,7 @@ class Limits:
         framed = {kind: size + VERSION_AND_TYPE for kind, size in bounds.items()}
         from_clients: dict[int, int] = {
             MessageType.REQUEST: framed[MessageType.REQUEST],
-            MessageType.FETCH_STATE: framed[MessageType.FETCH_STATE],  # of administrators
+            MessageType.FETCH_STATE: framed[MessageType.FETCH_STATE],  # sent by administrators
         }
         to_clients: dict[int, int] = {
             MessageType.REPLIES: REPLY,

@@ -1,4 +1,4 @@
-"""Splits a stream of bytes into frames, in linear time however small the pieces are."""
+"""Splits a byte stream into frames, in linear time regardless of how small the chunks are."""
 
 import sys
 from collections.abc import Mapping
@@ -14,24 +14,25 @@ _HEAD_BYTES: Final = FRAME_HEAD.size
 
 
 class FrameSplitter:
-    """Splits the bytes of a connection; refuses a bad length, version or type before storing the rest of the frame.
+    """Splits the bytes received on a connection into frames.
 
-    `bounds` has the types that the connection takes, and the most bytes after the length field (`Limits.peer` and so
-    on). After InvalidMessage close the connection.
+    A bad length, version or type is rejected before the rest of the frame is buffered.  `bounds` maps each frame type
+    that the connection accepts to its maximum size, excluding the length field (for example, `Limits.peer`).  Close the
+    connection if InvalidMessage is raised.
     """
 
     __slots__ = ("_bounds", "_buffer", "_longest", "_wanted", "wire_version")
 
     def __init__(self, bounds: Mapping[int, int], wire_version: int = FIRST_WIRE_VERSION) -> None:
-        self.wire_version = wire_version  # the newest that is accepted; a connection raises it after its handshake
+        self.wire_version = wire_version  # the newest accepted version; a connection raises it after its handshake
         self._bounds = bounds
         self._longest = max(bounds.values())
-        self._buffer = bytearray()  # begins with a frame
-        self._wanted = _LENGTH_BYTES  # bytes without which nothing can be done
+        self._buffer = bytearray()  # always starts at the beginning of a frame
+        self._wanted = _LENGTH_BYTES  # the number of bytes needed to make progress
 
     @property
     def buffered(self) -> int:
-        """The bytes that are held."""
+        """The number of bytes that are currently buffered."""
         return len(self._buffer)
 
     @property
@@ -41,11 +42,14 @@ class FrameSplitter:
 
     @property
     def unfinished_bytes(self) -> int:
-        """The whole length of the frame whose head has come but whose end has not; otherwise 0."""
+        """The total length of the frame whose head has arrived but whose end has not, or 0 if there is none."""
         return self._wanted if self._wanted > _HEAD_BYTES else 0
 
     def feed(self, data: bytes, most: int = sys.maxsize) -> list[tuple[int, bytes]]:
-        """The (type, body) of the next complete frames, in order and at most `most`.  Raises InvalidMessage."""
+        """Add received data, and return the type and body of up to `most` complete frames, in order.
+
+        Raises InvalidMessage if a frame has an unacceptable length, version or type.
+        """
         if not self._buffer:  # whole frames are not copied into the buffer
             frames, used = self._split(data, most)
             self._buffer += data[used:]
@@ -59,7 +63,7 @@ class FrameSplitter:
         return frames
 
     def _split(self, stream: bytes | memoryview, most: int) -> tuple[list[tuple[int, bytes]], int]:
-        """The complete frames at the start of `stream` and the bytes consumed; sets `_wanted` for the remainder."""
+        """Return the complete frames at the start of `stream` and the bytes consumed, and update `_wanted`."""
         frames: list[tuple[int, bytes]] = []
         position = 0
         size = len(stream)
@@ -82,7 +86,9 @@ class FrameSplitter:
 
     def _check_length(self, length: int) -> None:
         if not VERSION_AND_TYPE < length <= self._longest:
-            raise InvalidMessage(f"a frame of {length} bytes, where {self._longest} are the most")
+            raise InvalidMessage(
+                f"frame length must be between {VERSION_AND_TYPE + 1} and {self._longest} bytes, got {length}"
+            )
 
     def _check_head(self, length: int, version: int, frame_type: int) -> None:
         self._check_length(length)
@@ -93,11 +99,11 @@ class FrameSplitter:
             )
         bound = self._bounds.get(frame_type)
         if bound is None:
-            raise InvalidMessage(f"a frame of type {frame_type}, which this connection does not take")
+            raise InvalidMessage(f"frames of type {frame_type} are not allowed on this connection")
         if version != INTRODUCED_IN[frame_type]:
             expected = INTRODUCED_IN[frame_type]
             raise InvalidMessage(
                 f"a frame of type {frame_type} must have wire version {expected}, got version {version}"
             )
         if length > bound:
-            raise InvalidMessage(f"a frame of type {frame_type} and {length} bytes, where {bound} are the most")
+            raise InvalidMessage(f"a frame of type {frame_type} must be at most {bound} bytes, got {length}")

@@ -1,8 +1,8 @@
-"""Signed statements: the payload of each, and how nested statements are read.
+"""Encodes and decodes the payloads of signed statements, including nested ones.
 
-`Decoder` checks everything that needs no protocol state: types, sizes, counts, that signers exist, and that a header
-names the primary of the header's view.  `Decoder` verifies no signature.  Each signed statement becomes a `Claim`,
-which `bft.codec.auth` verifies before any other code sees the message.
+`Decoder` checks everything that does not depend on protocol state: types, sizes, counts, that the signers exist, and
+that a header's replica is the primary of its view.  It does not verify signatures.  Instead, each signed statement
+becomes a `Claim`, which `bft.codec.auth` verifies before any other code sees the message.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ S = TypeVar("S", bound=SignedMessage)
 
 Signed: TypeAlias = tuple[bytes, bytes]  # a `SIGNED` that was read
 
-STATEMENT: Final = Shape("signed statement", payload=bytes, signature=SIGNATURE)  # that stands alone
+STATEMENT: Final = Shape("signed statement", payload=bytes, signature=SIGNATURE)  # when it is not nested
 _PLACE: Final = {"view": NATURAL, "seq": NATURAL}
 _PRE_PREPARE: Final = Shape("pre-prepare", **_PLACE, digest=DIGEST, replica=NATURAL)
 _PREPARE: Final = Shape("prepare", header=SIGNED, replica=NATURAL)
@@ -60,7 +60,7 @@ def _request_shape(operations_max: int) -> Shape:
 
 
 def prepared_type(n: int) -> object:
-    """The type of a prepared certificate: the header, and the prepares."""
+    """Return the wire type of a prepared certificate, which consists of the header and the PREPAREs."""
     return record(SIGNED, array(SIGNED, 0, n))
 
 
@@ -77,15 +77,15 @@ def _new_view_shape(n: int, window: int) -> Shape:
     return Shape("new-view", view=NATURAL, view_changes=changes, pre_prepares=headers, replica=NATURAL)
 
 
-# A signed statement found in a message, with the statement's kind; true only if the signature verifies.
+# A signed statement found in a message, together with its kind.  It holds only if the signature is valid.
 Claim: TypeAlias = tuple[MessageType, Authenticated[SignedMessage]]
 
 
 class Decoded(Struct, Generic[T], frozen=True):
-    """A well-formed but unverified message: trust the message only after every claim was verified.
+    """A well-formed but unverified message.  Do not trust it until all of its claims have been verified.
 
-    The statements inside are typed `Authenticated` already, to avoid building each statement twice.  Only
-    `bft.codec.auth`, and recovery from the replica's own WAL, take `unverified` out.
+    The statements inside already have the type `Authenticated`, to avoid constructing each of them twice.  Only
+    `bft.codec.auth` and the recovery from the replica's own WAL may access `unverified`.
     """
 
     unverified: T
@@ -93,33 +93,33 @@ class Decoded(Struct, Generic[T], frozen=True):
 
 
 def encode_payload(message: SignedMessage) -> bytes:
-    """The bytes that are signed for `message`."""
+    """Return the bytes that are signed for `message`."""
     return pack(_PAYLOADS[type(message)][1](message))
 
 
 def message_type(message: SignedMessage) -> MessageType:
-    """The number that is bound into the signature."""
+    """Return the message type of `message`, which is included in its signature."""
     return _PAYLOADS[type(message)][0]
 
 
 def decode_payload(kind: int, payload: bytes, limits: Limits) -> Decoded[SignedMessage]:
-    """Read the payload of a signed message.  Raises InvalidMessage."""
+    """Decode the payload of a signed message, raising InvalidMessage if it is malformed."""
     decoder = Decoder(limits)
     return Decoded(decoder.reader(kind)(payload), decoder.claims())
 
 
 def signed_fields(statement: Authenticated[SignedMessage]) -> tuple[bytes, bytes]:
-    """How a signed statement stands on the wire, alone or inside another."""
+    """Return the wire representation of a signed statement, whether it stands alone or is nested in another."""
     return (statement.payload, statement.signature)
 
 
 def stable_fields(certificate: CheckpointCertificate) -> tuple[Any, ...]:
-    """How a checkpoint certificate stands on the wire."""
+    """Return the wire representation of a checkpoint certificate."""
     return tuple(signed_fields(c) for c in certificate.checkpoints)
 
 
 def prepared_fields(certificate: PreparedCertificate) -> tuple[Any, ...]:
-    """How a prepared certificate stands on the wire."""
+    """Return the wire representation of a prepared certificate."""
     return (signed_fields(certificate.header), tuple(signed_fields(p) for p in certificate.prepares))
 
 
@@ -147,7 +147,10 @@ _Key: TypeAlias = tuple[MessageType, bytes, bytes]  # kind, payload, signature
 
 
 class Decoder:
-    """Reads a message and collects the claims; a replica's statement that occurs often is read, and claimed, once."""
+    """Decodes a message and collects its claims.
+
+    A replica's statement that occurs several times in the message is decoded and claimed only once.
+    """
 
     __slots__ = ("_claims", "_seen", "limits")
 
@@ -157,18 +160,18 @@ class Decoder:
         self._seen: dict[_Key, Authenticated[SignedMessage]] = {}
 
     def claims(self) -> tuple[Claim, ...]:
-        """The statements read so far, outer before inner statements: a forged envelope costs one verification."""
+        """Return the statements read so far, outermost first, so that a forged envelope costs only one verification."""
         return tuple(filter(None, self._claims))
 
     def reader(self, kind: int) -> Callable[[bytes], SignedMessage]:
-        """The decoder for payloads of this kind."""
+        """Return the function that decodes payloads of the given kind."""
         read = _READERS.get(kind)
         if read is None:
-            raise InvalidMessage(f"{kind} is not the type of a signed message")
+            raise InvalidMessage(f"message type {kind} is not a signed message")
         return lambda payload: read(self, payload)
 
     def signed(self, kind: MessageType, read: Callable[[bytes], S], raw: Signed) -> Authenticated[S]:
-        """A `[payload, signature]` whose payload `read` reads as a message of `kind`."""
+        """Decode a `[payload, signature]` pair as a statement of type `kind`, using `read` for the payload."""
         payload, signature = raw
         key = (kind, payload, signature)
         known = self._seen.get(key)
@@ -182,18 +185,18 @@ class Decoder:
         return statement
 
     def signed_request(self, body: bytes) -> Authenticated[Request]:
-        """A request that stands alone."""
+        """Decode a signed request that is not part of a batch."""
         payload, signature = STATEMENT.read(body)
         request = Authenticated(self.request(payload), payload, signature)
         self._claims.append((MessageType.REQUEST, request))
         return request
 
     def requests(self, signed: tuple[Signed, ...], *, claimed: bool) -> tuple[Authenticated[Request], ...]:
-        """The signed requests of a batch.  Not `claimed`: a quorum vouches for the batch."""
+        """Decode the signed requests of a batch.  Pass `claimed=False` if a quorum vouches for the batch."""
         limits = self.limits
         size = sum([len(payload) for payload, _ in signed])
         if size > limits.batch_bytes:
-            raise InvalidMessage(f"a batch has {size} bytes, more than {limits.batch_bytes}")
+            raise InvalidMessage(f"the requests in a batch must be at most {limits.batch_bytes} bytes, got {size}")
         requests = tuple([Authenticated(self.request(payload), payload, signature) for payload, signature in signed])
         if claimed:
             self._claims += [(MessageType.REQUEST, request) for request in requests]
@@ -221,11 +224,11 @@ class Decoder:
 
     def _replica(self, replica: int) -> int:
         if replica >= self.limits.n:
-            raise InvalidMessage(f"there is no replica {replica}")
+            raise InvalidMessage(f"invalid signer: there is no replica {replica} in a cluster of {self.limits.n}")
         return replica
 
     def primary(self, replica: int, view: int) -> int:
-        """Return `replica`, which has to be the primary of `view`."""
+        """Return `replica` after checking that it is the primary of `view`."""
         if self._replica(replica) != view % self.limits.n:
             raise InvalidMessage(f"replica {replica} is not the primary of view {view}")
         return replica

@@ -51,43 +51,43 @@ flat(MessageType.REFUSAL, Channel.SDK)(Refusal)
 
 
 def _any_reply(_: Parameters) -> int:
-    """The size limit of an answer's frame, which includes the fields around the result."""
+    """Return the size limit for an answer's frame, which includes the fields around the result."""
     return REPLY
 
 
 def _check_hello(hello: "Hello") -> None:
     if not is_name(hello.cluster) or not all(map(is_name, hello.name.split("/", 1))):
-        raise InvalidMessage("a hello that names no cluster or holder")
+        raise InvalidMessage("invalid HELLO: the cluster name or the sender's name is not a valid name")
     words = [word for pair in hello.first_values for word in pair]
     if not all(word.isascii() and word.isprintable() for word in words):  # they may be logged
-        raise InvalidMessage("a first value is not printable ASCII")
+        raise InvalidMessage("invalid HELLO: the initial settings must contain only printable ASCII characters")
 
 
 @flat(MessageType.HELLO, Channel.ALL, check=_check_hello)
 class Hello(Flat, frozen=True):
-    """HELLO: the first frame of each direction of every connection; not signed, TLS vouches for the sender.
+    """HELLO: the first frame sent in each direction of every connection.
 
-    Each side closes the connection if the peer names another cluster or epoch, other first values, or an identity
-    that the certificate does not have.
+    The message is not signed, because TLS authenticates the sender.  Each side closes the connection if the peer
+    specifies a different cluster, epoch or initial settings, or an identity that does not match its certificate.
     """
 
     cluster: Annotated[str, at_most(64)]
     epoch: int
     role: Role
-    name: Annotated[str, at_most(64)]  # of a replica: the number in decimal
+    name: Annotated[str, at_most(64)]  # for a replica, its number in decimal
     first_values: Annotated[tuple[tuple[_Word, _Word], ...], at_most(FIRST_VALUES_MAX)] = ()  # between replicas only
 
 
 @flat(MessageType.HEARTBEAT, Channel.ALL)
 class Heartbeat(Flat, frozen=True):
-    """HEARTBEAT: each end of every connection says that the end is still there; not signed, not answered."""
+    """HEARTBEAT: sent by both ends of every connection to show that they are alive.  It is not signed or answered."""
 
 
 @flat(MessageType.EPOCH_PROOFS, Channel.PEER | Channel.ROLL_CALL | Channel.SDK)
 class EpochProofs(Flat, frozen=True):
     """EPOCH_PROOFS: the epoch-change proofs that lead to a later epoch; see `bft.proofs.epochs`.
 
-    Answers a HELLO that names an earlier epoch, and goes to a replica's clients before the epoch advances.
+    It is sent in response to a HELLO for an earlier epoch, and to a replica's clients before the epoch changes.
     """
 
     proofs: Annotated[bytes, at_most(EPOCH_PROOFS)]
@@ -101,39 +101,43 @@ class Replies(Struct, frozen=True):
 
 @flat(MessageType.QUERY, Channel.CLIENT)
 class Query(Flat, frozen=True):
-    """QUERY: a client asks one replica to evaluate read-only operations in one state; not signed, not ordered."""
+    """QUERY: a client asks one replica to evaluate read-only operations against a single state.
+
+    The message is neither signed nor ordered.
+    """
 
     nonce: int  # repeated in the answer
     operations: Annotated[tuple[bytes, ...], one_to(QUERY_OPERATIONS), together(QUERY_BYTES)]
-    in_full: bool = True  # otherwise a digest stands for each large result
+    in_full: bool = True  # if false, each large result is replaced by its digest
 
 
 @flat(MessageType.QUERY_ANSWER, Channel.SDK, frame_bytes_max=_any_reply)
 class QueryAnswer(Flat, frozen=True):
-    """QUERY-ANSWER: results in the sender's state after executing `seq`; not signed."""
+    """QUERY-ANSWER: the results of a QUERY in the sender's state after executing `seq`.  It is not signed."""
 
     nonce: int
     seq: int
-    # of the first operations, at least one; the client sends the rest again
+    # The results of the first operations, at least one.  The client sends the remaining operations again.
     results: Annotated[tuple[bytes, ...], one_to(QUERY_OPERATIONS), together(REPLY)]
 
 
 @flat(MessageType.WATCH, Channel.CLIENT)
 class Watch(Flat, frozen=True):
-    """WATCH: a read whose answer waits until there is news; not signed, not ordered.
+    """WATCH: a read that is answered only once there is something new to report.
 
-    The next WATCH on the connection with the same `watch` replaces the earlier WATCH, which gets no answer any more.
+    The message is neither signed nor ordered.  A later WATCH with the same `watch` on the same connection replaces the
+    earlier one, which is then never answered.
     """
 
-    watch: int  # of the client's choice
+    watch: int  # chosen by the client
     nonce: int  # repeated in the answer
-    operation: Annotated[bytes, at_most(WATCH_OPERATION)]  # empty: only ends the earlier WATCH
-    is_subscription: bool = False  # the operation is no read of the service, but asks for the service's events
+    operation: Annotated[bytes, at_most(WATCH_OPERATION)]  # if empty, this only cancels the earlier WATCH
+    is_subscription: bool = False  # if true, the operation asks for the service's events instead of reading from it
 
 
 @flat(MessageType.WATCH_ANSWER, Channel.SDK, frame_bytes_max=_any_reply)
 class WatchAnswer(Flat, frozen=True):
-    """WATCH-ANSWER: the result of a WATCH in the sender's state after executing `seq`; not signed."""
+    """WATCH-ANSWER: the result of a WATCH in the sender's state after executing `seq`.  It is not signed."""
 
     nonce: int
     seq: int
@@ -142,16 +146,16 @@ class WatchAnswer(Flat, frozen=True):
 
 @flat(MessageType.WATCH_PROGRESS, Channel.SDK)
 class WatchProgress(Flat, frozen=True):
-    """WATCH-PROGRESS: the WATCHes that this connection has named and not answered have no news; not signed."""
+    """WATCH-PROGRESS: there is nothing new for the unanswered WATCHes listed on this connection.  It is not signed."""
 
     named: Annotated[tuple[int, ...], at_most(WATCHES)]  # nonces, in addition to those of the earlier messages
-    keys: int  # the watches have no news before this revision
-    events: int  # likewise the subscriptions
+    keys: int  # the watches have nothing new before this revision
+    events: int  # the corresponding position for the subscriptions
 
 
 @flat(MessageType.PROVE, Channel.CLIENT)
 class Prove(Flat, frozen=True):
-    """PROVE: a client asks a replica for the value under a key of the service, with a proof; not signed."""
+    """PROVE: a client asks a replica for the value of one of the service's keys, with a proof.  It is not signed."""
 
     nonce: int
     key: Annotated[bytes, at_most(PROVE_KEY)]
@@ -159,7 +163,7 @@ class Prove(Flat, frozen=True):
 
 @flat(MessageType.PROOF, Channel.SDK, frame_bytes_max=_any_reply)
 class ProofAnswer(Flat, frozen=True):
-    """PROOF: answers PROVE by the bytes of a `StateProof`; empty if the sender has none to give."""
+    """PROOF: the answer to PROVE, containing an encoded `StateProof`, or nothing if the sender cannot provide one."""
 
     nonce: int
     proof: Annotated[bytes, at_most(REPLY)]
@@ -167,38 +171,47 @@ class ProofAnswer(Flat, frozen=True):
 
 @flat(MessageType.INSPECT, Channel.CLIENT)
 class Inspect(Flat, frozen=True):
-    """INSPECT: an administrator asks for a replica's status; not signed."""
+    """INSPECT: an administrator asks for a replica's status.  It is not signed."""
 
     nonce: int
 
 
 @flat(MessageType.DEFRAGMENT, Channel.CLIENT)
 class Defragment(Flat, frozen=True):
-    """DEFRAGMENT: an administrator asks a replica of its own member to shrink the state's file; answered as INSPECT."""
+    """DEFRAGMENT: an administrator asks one of its own member's replicas to shrink the state's file.
+
+    The replica answers with an INSPECTION.
+    """
 
     nonce: int
 
 
 @flat(MessageType.EXAMINE, Channel.CLIENT)
 class Examine(Flat, frozen=True):
-    """EXAMINE: an administrator asks what a replica's recent batches returned and wrote; answered by an INSPECTION."""
+    """EXAMINE: an administrator asks what a replica's recent batches returned and wrote.
+
+    The replica answers with an INSPECTION.
+    """
 
     nonce: int
-    seq: int  # the batch whose steps are wanted; 0: a digest of each batch
-    key: Annotated[bytes, at_most(PROVE_KEY + 1)]  # of the tree, whose value is wanted too; empty: none
+    seq: int  # the batch whose steps are wanted, or 0 for a digest of each batch
+    key: Annotated[bytes, at_most(PROVE_KEY + 1)]  # a key in the tree whose value is also wanted, or empty
 
 
 @flat(MessageType.ASK_READY, Channel.ROLL_CALL)
 class AskReady(Flat, frozen=True):
-    """ASK_READY: a replica asks a newcomer whether it could begin the next epoch; answered by a REQUEST, if so."""
+    """ASK_READY: a replica asks a newcomer whether it could begin the next epoch.  If so, the answer is a REQUEST."""
 
-    record: Annotated[bytes, at_most(PROPOSAL_RECORD)]  # of the approved proposal
-    versions: Annotated[str, at_most(VERSIONS)]  # of execution, in force
+    record: Annotated[bytes, at_most(PROPOSAL_RECORD)]  # the stored form of the approved proposal
+    versions: Annotated[str, at_most(VERSIONS)]  # the versions of execution that are in force
 
 
 @flat(MessageType.RESUME, Channel.CLIENT)
 class Resume(Flat, frozen=True):
-    """RESUME: an administrator ends a halt at its own member's replica (`Checkpoints.release`); answered as INSPECT."""
+    """RESUME: an administrator ends a halt at one of its own member's replicas (see `Checkpoints.release`).
+
+    The replica answers with an INSPECTION.
+    """
 
     nonce: int
     root: Annotated[bytes, at_most(DIGEST_SIZE)]
@@ -206,9 +219,10 @@ class Resume(Flat, frozen=True):
 
 @flat(MessageType.BEGIN, Channel.CLIENT)
 class Begin(Flat, frozen=True):
-    """BEGIN: an administrator orders the first start of its own member's replica; answered by an INSPECTION.
+    """BEGIN: an administrator orders the first start of one of its own member's replicas.
 
-    The message is repeated for each piece of the replica's first state, and takes effect with the last piece.
+    The message is sent once for each piece of the replica's initial state, and takes effect with the last piece.  The
+    replica answers with an INSPECTION.
     """
 
     nonce: int
@@ -221,7 +235,10 @@ class Begin(Flat, frozen=True):
 
 @flat(MessageType.INSPECTION, Channel.SDK, frame_bytes_max=_any_reply)
 class Inspection(Flat, frozen=True):
-    """INSPECTION: answers INSPECT by the document that the administrators' port has at /status; not signed."""
+    """INSPECTION: the answer to INSPECT, containing the document served at /status on the admin port.
+
+    The message is not signed.
+    """
 
     nonce: int
     status: Annotated[bytes, at_most(REPLY)]  # JSON
@@ -232,7 +249,7 @@ class Inspection(Flat, frozen=True):
 
 @flat(MessageType.JOURNAL_SIGNATURE, Channel.PEER)
 class JournalSignature(Flat, frozen=True):
-    """JOURNAL_SIGNATURE: a replica's signature of the journal at a stable checkpoint, for its peers."""
+    """JOURNAL_SIGNATURE: a replica sends its peers its signature of the journal at a stable checkpoint."""
 
     size: int
     root: Annotated[bytes, exactly(DIGEST_SIZE)]
@@ -241,21 +258,21 @@ class JournalSignature(Flat, frozen=True):
 
 @flat(MessageType.ASK_JOURNAL, Channel.CLIENT)
 class AskJournal(Flat, frozen=True):
-    """ASK_JOURNAL: a client asks for the latest journal checkpoint; not signed."""
+    """ASK_JOURNAL: a client asks for the latest journal checkpoint.  It is not signed."""
 
     nonce: int
 
 
 @flat(MessageType.ARCHIVED, Channel.CLIENT)
 class ArchiveReport(AskJournal, frozen=True):
-    """ARCHIVED: an ASK_JOURNAL with which an archive tells how far it has come, for the replica's status."""
+    """ARCHIVED: an ASK_JOURNAL in which an archive also reports its progress, for display in the replica's status."""
 
     size: int
 
 
 @flat(MessageType.JOURNAL_NOTE, Channel.SDK)
 class JournalNote(Flat, frozen=True):
-    """JOURNAL_NOTE: answers ASK_JOURNAL by a note with the lines of f + 1 replicas; empty if the sender has none."""
+    """JOURNAL_NOTE: the answer to ASK_JOURNAL, containing a note signed by f + 1 replicas, or nothing if none."""
 
     nonce: int
     note: Annotated[bytes, at_most(NOTE_BYTES_MAX)]
@@ -263,25 +280,28 @@ class JournalNote(Flat, frozen=True):
 
 @flat(MessageType.FETCH_ENTRIES, Channel.PEER | Channel.CLIENT)
 class FetchEntries(Flat, frozen=True):
-    """FETCH_ENTRIES: asks for the head of the segment with batch `seq`, or of the next one that is kept."""
+    """FETCH_ENTRIES: a request for the head of the segment that contains batch `seq`, or of the next one kept."""
 
     seq: int
-    size: int  # of a tree whose root the sender knows
+    size: int  # the size of a tree whose root the sender knows
 
 
 @flat(MessageType.ENTRIES, Channel.PEER | Channel.SDK)
 class Entries(Flat, frozen=True):
-    """ENTRIES: answers FETCH_ENTRIES; both parts are empty if the sender can prove no such segment."""
+    """ENTRIES: the answer to FETCH_ENTRIES.  `head` and `proof` are empty if the sender cannot prove such a segment."""
 
-    seq: int  # of the question
+    seq: int  # copied from the request
     head: Annotated[bytes, at_most(REPLY), room(lambda p: head_bytes_max(p.checkpoint_interval))]
-    # that the tree of the question continues the tree at the segment's end
+    # Proves that the tree in the request is an extension of the tree at the end of the segment.
     proof: Annotated[bytes, at_most(CONSISTENCY_PROOF)]
 
 
 @flat(MessageType.FETCH_RECORDS, Channel.PEER | Channel.CLIENT)
 class FetchRecords(Flat, frozen=True):
-    """FETCH_RECORDS: asks for the joined records of the segment that begins with batch `first`, from `offset` on."""
+    """FETCH_RECORDS: a request for the journal records of the segment that begins with batch `first`.
+
+    `offset` is the position in the concatenated records at which the answer should start.
+    """
 
     first: int
     offset: int
@@ -289,7 +309,7 @@ class FetchRecords(Flat, frozen=True):
 
 @flat(MessageType.RECORDS, Channel.PEER | Channel.SDK)
 class Records(Flat, frozen=True):
-    """RECORDS: answers FETCH_RECORDS by `CHUNK_BYTES` or the rest; empty if the sender does not keep the segment."""
+    """RECORDS: the answer to FETCH_RECORDS, containing up to `CHUNK_BYTES`, or nothing if the segment is not kept."""
 
     first: int
     offset: int
@@ -298,43 +318,43 @@ class Records(Flat, frozen=True):
 
 @flat(MessageType.FETCH_HASHES, Channel.PEER | Channel.CLIENT)
 class FetchHashes(Flat, frozen=True):
-    """FETCH_HASHES: asks for the last hashes of the tree of `size` batches; see `bft.journal.hashes`."""
+    """FETCH_HASHES: a request for the last hashes of the tree of `size` batches (see `bft.journal.hashes`)."""
 
     size: int
 
 
 @flat(MessageType.HASHES, Channel.PEER | Channel.SDK)
 class Hashes(Flat, frozen=True):
-    """HASHES: answers FETCH_HASHES by a run that ends at `size`; empty if the sender has none."""
+    """HASHES: the answer to FETCH_HASHES, containing a run that ends at `size`, or nothing if the sender has none."""
 
     size: int
     run: Annotated[bytes, at_most(RUN_BYTES_MAX)]
 
 
-# --- receipts afterwards
+# --- receipts for past calls and events
 
 
 @flat(MessageType.ASK_RECEIPT, Channel.CLIENT)
 class AskReceipt(Flat, frozen=True):
-    """ASK_RECEIPT: a client asks for the receipt of a request of its own name in batch `seq`; not signed."""
+    """ASK_RECEIPT: a client asks for the receipt of a request sent under its name in batch `seq`.  It is not signed."""
 
     nonce: int
     seq: int
-    # the joined digests of the requests whose receipts the client has already
+    # The concatenated digests of the requests for which the client already has receipts.
     known: Annotated[bytes, at_most(REPLY), room(lambda p: DIGEST * p.batch_requests_max)]
 
 
 @flat(MessageType.ASK_EVENT_RECEIPT, Channel.CLIENT)
 class AskEventReceipt(Flat, frozen=True):
-    """ASK_EVENT_RECEIPT: a client asks for the receipt of the event at `offset`; not signed."""
+    """ASK_EVENT_RECEIPT: a client asks for the receipt of the event at `offset`.  It is not signed."""
 
     nonce: int
     offset: int
-    topic_prefix: Annotated[bytes, at_most(TOPIC_BYTES_MAX)]  # with which the event's topic begins
+    topic_prefix: Annotated[bytes, at_most(TOPIC_BYTES_MAX)]  # a prefix of the event's topic
 
 
 class Unproven(IntEnum):
-    """Why a replica gives no receipt."""
+    """The reason why a replica cannot provide a receipt."""
 
     NOT_SIGNED = 1  # no journal checkpoint covers it yet
     NOT_KEPT = 2
@@ -345,7 +365,10 @@ class Unproven(IntEnum):
 
 @flat(MessageType.RECEIPT, Channel.SDK, frame_bytes_max=lambda p: REPLY + p.request_bytes_max + NOTE_BYTES_MAX)
 class ReceiptAnswer(Flat, frozen=True):
-    """RECEIPT: answers both questions by a receipt's bytes, without the cluster's name and the epoch-change proofs."""
+    """RECEIPT: the answer to ASK_RECEIPT or ASK_EVENT_RECEIPT.
+
+    It contains the encoded receipt, without the cluster's name and the epoch-change proofs.
+    """
 
     nonce: int
     refusal: int  # an `Unproven`, or 0

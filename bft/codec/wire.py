@@ -1,6 +1,6 @@
-"""The numbers of the messages, and checks of single values.
+"""The message type numbers, and functions that validate individual values.
 
-The checks are for what a `Shape` cannot declare, and for the items of a proof's file, whose number is not fixed.
+The functions cover constraints that a `Shape` cannot express, and the items of a proof file, whose number varies.
 """
 
 from enum import IntEnum, unique
@@ -11,9 +11,9 @@ from bft.errors import InvalidMessage
 
 @unique
 class MessageType(IntEnum):
-    """The number of each message: a frame's type and, for a signed statement, the kind bound into the signature.
+    """The number that identifies a message, used as the frame type and included in a statement's signature.
 
-    A type that release 0.1 does not have also needs its wire version, in `bft.codec.versions`.
+    A type that was added after release 0.1 must also be listed with its wire version in `bft.codec.versions`.
     """
 
     REQUEST = 1
@@ -75,37 +75,40 @@ class MessageType(IntEnum):
 
 
 def natural(value: Any, name: str) -> int:
-    """`value`, an unsigned integer; MessagePack has none from 2**64 on.  A boolean is no integer."""
+    """Return `value` if it is an unsigned integer (not a boolean), otherwise raise InvalidMessage.
+
+    There is no need for an upper bound, because MessagePack cannot represent integers of 2**64 or more.
+    """
     if type(value) is not int or value < 0:
-        raise InvalidMessage(f"{name} is not an unsigned integer")
+        raise InvalidMessage(f"{name} must be an unsigned integer")
     return value
 
 
 def fixed(value: Any, name: str, size: int) -> bytes:
-    """`value`, exactly `size` bytes."""
+    """Return `value` if it is a bytes object of length `size`, otherwise raise InvalidMessage."""
     if type(value) is not bytes or len(value) != size:
-        raise InvalidMessage(f"{name} is not {size} bytes")
+        raise InvalidMessage(f"{name} must be exactly {size} bytes")
     return value
 
 
 def digest(value: Any, name: str) -> bytes:
-    """`value`, a SHA-256 digest."""
+    """Return `value` if it has the type and length of a SHA-256 digest, otherwise raise InvalidMessage."""
     return fixed(value, name, 32)
 
 
 def blob(value: Any, name: str, at_most: int) -> bytes:
-    """`value`, bytes of a permitted length."""
+    """Return `value` if it is a bytes object no longer than `at_most`, otherwise raise InvalidMessage."""
     if type(value) is not bytes:
-        raise InvalidMessage(f"{name} is not bytes")
+        raise InvalidMessage(f"{name} must be bytes, got {type(value).__name__}")
     if len(value) > at_most:
-        raise InvalidMessage(f"{name} has {len(value)} bytes, more than {at_most}")
+        raise InvalidMessage(f"{name} must be at most {at_most} bytes, got {len(value)}")
     return value
 
 
 def text(value: Any, name: str, at_most: int) -> str:
-    """`value`, text of a permitted length in UTF-8."""
+    """Return `value` if it is a string of at most `at_most` bytes in UTF-8, otherwise raise InvalidMessage."""
     if type(value) is not str:
-        raise InvalidMessage(f"{name} is not text")
+        raise InvalidMessage(f"{name} must be a string, got {type(value).__name__}")
     if len(value.encode()) > at_most:
-        raise InvalidMessage(f"{name} is longer than {at_most} bytes")
+        raise InvalidMessage(f"{name} must be at most {at_most} bytes in UTF-8, got {len(value.encode())}")
     return value

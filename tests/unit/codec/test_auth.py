@@ -147,7 +147,7 @@ class TestBodies:
         """The COMMITs are for the batch's digest, which covers the requests' signatures."""
         first, *rest = BATCH.requests
         batch = Batch(BATCH.time_ns, (forged(first), *rest))
-        assert "without a quorum of COMMITs" in refusal(Batches((CertifiedBatch(batch, COMMITS),)))
+        assert "COMMITs from a quorum" in refusal(Batches((CertifiedBatch(batch, COMMITS),)))
 
 
 class TestForgeries:
@@ -236,13 +236,13 @@ class TestClientKeys:
 
     def test_a_request_of_another_client_than_the_connections_is_refused(self):
         _, body = encode_body(request())
-        with pytest.raises(InvalidMessage, match="another client"):
+        with pytest.raises(InvalidMessage, match="key of the connection"):
             gate().open_request(KEYS[0].public.raw, body)
 
     def test_a_request_that_another_client_signed_is_refused(self):
         other = PrivateKey(b"d" * 32)
         _, body = encode_body(request(signer=KeySigner(other, DOMAIN)))
-        with pytest.raises(InvalidMessage, match="its client did not sign"):
+        with pytest.raises(InvalidMessage, match="the client did not sign"):
             gate().open_request(CLIENT_KEY.public.raw, body)
 
 
@@ -275,7 +275,7 @@ class TestVotes:
         assert len(verified) == 0
 
     def test_what_is_no_vote_is_refused(self):
-        with pytest.raises(InvalidMessage, match="no vote"):
+        with pytest.raises(InvalidMessage, match="expected a PREPARE or COMMIT"):
             gate().open_vote(0, *encode_body(STABLE.checkpoints[0]), lambda vote: True)
 
 
@@ -398,7 +398,7 @@ class TestShortNewView:
             gate().open_short_new_view(body, self.HELD)
 
     def test_the_short_form_never_reaches_the_core(self):
-        with pytest.raises(InvalidMessage, match="no place"):
+        with pytest.raises(InvalidMessage, match="not allowed between replicas"):
             gate().open_peer(0, MessageType.SHORT_NEW_VIEW, self.body())
 
 
@@ -413,5 +413,5 @@ class TestSigner:
 
 
 def test_a_gate_needs_the_key_of_every_replica():
-    with pytest.raises(ValueError, match="3 keys for 4 replicas"):
+    with pytest.raises(ValueError, match="4 replicas, got 3 keys"):
         Authenticator(DOMAIN, REPLICA_KEYS[:3], LIMITS)

@@ -41,7 +41,7 @@ class TestReplies:
 
     def test_a_reply_in_another_replicas_name_is_refused(self):
         _, body = encode_body(Replies((reply(replica=1),)))
-        with pytest.raises(InvalidMessage, match="replica 2 sent a reply of replica 1"):
+        with pytest.raises(InvalidMessage, match=r"replica 2 sent a reply .* from replica 1"):
             gate().open_replies(2, body)
 
     @pytest.mark.parametrize(

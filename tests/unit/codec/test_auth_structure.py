@@ -53,12 +53,12 @@ from tests.unit.codec.auth_messages import (
 
 E = bytes(32)  # another digest than D
 HIGH = LOW + PARAMETERS.window
-NOT_OWN = "a proposal that is not the sender's own"
-VIEW_CHANGE = "a VIEW-CHANGE whose certificates prove nothing"
-NEW_VIEW = "a NEW-VIEW that does not follow from its VIEW-CHANGEs"
-CHECKPOINT = "a checkpoint certificate without a quorum"
-BATCHES = "a batch without a quorum of COMMITs"
-EVIDENCE = "evidence of no conflict"
+NOT_OWN = "sent a proposal that claims"
+VIEW_CHANGE = "invalid VIEW-CHANGE"
+NEW_VIEW = "invalid NEW-VIEW"
+CHECKPOINT = "invalid checkpoint certificate"
+BATCHES = "invalid certified batch"
+EVIDENCE = "no conflict"
 
 
 @pytest.fixture
@@ -268,7 +268,8 @@ class TestUnfounded:
         message, reason = UNFOUNDED[name]
         with pytest.raises(InvalidMessage) as caught:
             open_at(gate(), message)
-        assert (str(caught.value), verified) == (reason, [])
+        assert reason in str(caught.value)
+        assert verified == []
 
     @pytest.mark.parametrize("name", UNFOUNDED)
     def test_every_signature_of_it_is_genuine(self, name, verified, monkeypatch):
@@ -283,7 +284,8 @@ class TestUnfounded:
         proposal = Proposal(HEADER, BATCH)
         with pytest.raises(InvalidMessage) as caught:
             open_at(gate(), proposal, sender=sender)
-        assert (str(caught.value), verified) == (NOT_OWN, [])
+        assert NOT_OWN in str(caught.value)
+        assert verified == []
 
     def test_it_is_refused_when_all_its_signatures_are_known(self, verified):
         """The cache holds signatures, not the conclusions drawn from a signature."""

@@ -85,7 +85,7 @@ def test_an_answer_is_one_batch_or_several_small_ones() -> None:
     large, small = batch_of(1, 1, PARAMETERS.transfer_bytes_max), batch_of(1, 1, PARAMETERS.transfer_bytes_max // 3)
     for batches in ((large,), (small, small)):
         assert decode_body(*encode_body(m.Bodies(batches)), LIMITS).unverified.batches == batches
-    with pytest.raises(InvalidMessage, match="several batches have more than"):
+    with pytest.raises(InvalidMessage, match="several batches must be at most"):
         decode_body(*encode_body(m.Bodies((small, large))), LIMITS)
 
 

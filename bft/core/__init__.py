@@ -1,1 +1,4 @@
-"""The protocol core: sans-I/O PBFT (Castro & Liskov, OSDI'99), a pure function of the input events."""
+"""The protocol core: a sans-I/O implementation of PBFT (Castro & Liskov, OSDI'99).
+
+The core's behaviour is a pure function of the events that it receives.
+"""

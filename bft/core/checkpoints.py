@@ -1,4 +1,4 @@
-"""Checkpoint votes, the stable certificate, and when the WAL may be truncated (OSDI'99 §4.3)."""
+"""Checkpoint votes, the stable certificate, and the rule for truncating the WAL (OSDI'99 §4.3)."""
 
 from __future__ import annotations
 
@@ -19,30 +19,33 @@ from bft.protocol.messages import (
 
 
 class Checkpoints:
-    """Collects CHECKPOINTs into certificates; knows the highest stable checkpoint, even before executing that far."""
+    """Collects CHECKPOINT messages into certificates and tracks the highest stable checkpoint.
+
+    The stable checkpoint can be ahead of the last batch that this replica has executed.
+    """
 
     def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         self._votes: dict[ReplicaId, dict[Seq, Authenticated[Checkpoint]]] = {}  # see _slots_max
-        self._roots: dict[Seq, Digest] = {}  # of the local state, at and above the stable checkpoint
+        self._roots: dict[Seq, Digest] = {}  # the local state's roots, at and above the stable checkpoint
         self._saved: set[Seq] = set()  # snapshots that are durable, above `_truncated`
         self._certified: set[Seq] = set()  # checkpoints with a certificate in the WAL, above `_truncated`
         self._truncated: Seq = 0
-        self._withdrawn: set[Seq] = set()  # own votes that may be for a wrong state: not repeated
-        self._fetched: Seq = 0  # the local state there came from peers and is not on disk yet; 0: no such state
+        self._withdrawn: set[Seq] = set()  # our votes that may be for a wrong state, and are not retransmitted
+        self._fetched: Seq = 0  # the checkpoint of a state that was fetched from peers and is not on disk yet, or 0
         self._released: tuple[Seq, Digest] | None = None  # see `release`
-        self.stable = CheckpointCertificate((), context.parameters.begins)  # the highest proven
+        self.stable = CheckpointCertificate((), context.parameters.begins)  # the highest proven checkpoint
 
     @property
     def _slots_max(self) -> int:
-        """Votes kept for each sender: a vote for each checkpoint of a window, plus a vote for a sender far ahead."""
+        """The number of votes kept per sender: one per checkpoint in a window, plus one for a sender far ahead."""
         return self._context.parameters.window // self._context.parameters.checkpoint_interval + 1
 
     def take(self, seq: Seq, root: Digest) -> None:
-        """Vote for ``root``, the local state after ``seq``, unless ``seq`` lies behind the stable checkpoint.
+        """Vote for ``root`` as the state after ``seq``, unless ``seq`` is below the stable checkpoint.
 
-        If the replica voted for another root before, the state was wrong then or is now.  The replica does not vote
-        again, because two different votes are evidence against their signer.
+        If the replica has already voted for a different root, either the earlier or the current state is wrong.  It
+        does not vote again in that case, because two different votes would be evidence against it.
         """
         if seq < self.stable.seq:
             return
@@ -57,7 +60,7 @@ class Checkpoints:
                 self._vote(seq, root)
 
     def resume_signing(self) -> list[Seq]:
-        """The replica may vote again: vote for the local states above the stable checkpoint, and return where."""
+        """Cast the missing votes for checkpoints above the stable one, and return their sequence numbers."""
         own = self._votes.get(self._context.id, {})
         unvoted = [seq for seq in sorted(self._roots) if self._may_vote(seq) and seq not in own]
         for seq in unvoted:
@@ -73,30 +76,31 @@ class Checkpoints:
         return self.stable.seq + self._context.parameters.window
 
     def release(self, root: Digest) -> None:
-        """Allow the vote at the high watermark, if the local state there has this root.
+        """Allow the vote at the high watermark, provided that the local state there has the given root.
 
-        Deviation (§4.3): that vote waits until an earlier checkpoint is stable, which with at most f faults always
-        happens.  If the service is not deterministic, none becomes stable, and the cluster halts at the watermark with
-        one checkpoint that no replica has voted on.  Once the corrected code gives a quorum one state there, the
-        operators release the vote.  So the window never grows, and the amnesia guard's bound holds as it is.
+        Deviation (§4.3): this vote normally waits until an earlier checkpoint is stable, which always happens with at
+        most f faults.  If the service is not deterministic, no checkpoint becomes stable, and the cluster halts at the
+        watermark with one checkpoint that no replica has voted on.  Once corrected code gives a quorum the same state
+        there, the operators release the vote.  The window therefore never grows, and the amnesia guard's bound holds
+        unchanged.
         """
         self._released = self._high_watermark, root
 
     def fetched(self, seq: Seq) -> None:
-        """The state at ``seq`` came from peers: vote for no later checkpoint before that state is on disk.
+        """Note that the state at ``seq`` was fetched from peers, and suspend checkpoint votes until it is on disk.
 
-        A checkpoint is stable because f + 1 correct replicas can restore its state from their own disks after a crash.
-        A WAL that continues from a lost state restores nothing.
+        A stable checkpoint guarantees that f + 1 correct replicas can restore its state from their own disks after a
+        crash.  A WAL is of no use for that if the state that it continues from is lost.
         """
         self._fetched = seq
 
     @property
     def waits_for_disk(self) -> bool:
-        """Whether the replica casts no checkpoint vote, because a fetched state is not on disk yet."""
+        """Whether checkpoint votes are suspended because a fetched state is not on disk yet."""
         return self._fetched > 0
 
     def highest_of(self, replica: ReplicaId) -> Seq:
-        """The highest checkpoint with a known vote of ``replica``; 0 if none."""
+        """Return the highest checkpoint that ``replica`` is known to have voted for, or 0 if there is none."""
         return max(self._votes.get(replica, {}), default=0)
 
     def _vote(self, seq: Seq, root: Digest) -> None:
@@ -106,39 +110,40 @@ class Checkpoints:
         self._context.broadcast(vote)
 
     def diverged(self) -> tuple[Digest, Digest] | None:
-        """(local root, certified root) if the local state at the stable checkpoint differs from the quorum's."""
+        """Return the local and the certified root at the stable checkpoint if they differ, otherwise None."""
         ours = self._roots.get(self.stable.seq)
         return None if ours is None or ours == self.stable.root else (ours, self.stable.root)
 
     def differs(self, checkpoint: Checkpoint) -> bool:
-        """Whether the vote differs from the local root or the stable root: a lie, or two histories."""
+        """Return whether the vote contradicts the local or the stable root, which means a lie or two histories."""
         stable = self.stable.root if checkpoint.seq == self.stable.seq else checkpoint.root
         return checkpoint.root != self._roots.get(checkpoint.seq, checkpoint.root) or checkpoint.root != stable
 
     def withdraw_votes(self) -> None:
-        """The local state is wrong: send no more votes about earlier states."""
+        """Stop sending votes for earlier states, because the local state has turned out to be wrong."""
         self._roots = {}
         self._withdrawn.update(self._votes.get(self._context.id, {}))
 
     def on_checkpoint(self, sender: ReplicaId, vote: Authenticated[Checkpoint]) -> bool:
-        """Handle a replica's CHECKPOINT; True if the vote counts."""
+        """Handle a replica's CHECKPOINT, and return True if the vote was accepted."""
         checkpoint = vote.message
         seen = self._votes.get(checkpoint.replica, {}).get(checkpoint.seq)
         if checkpoint.seq <= self.stable.seq:
             self._context.reject(sender, vote, Rejection.STALE)
         elif checkpoint.seq % self._context.parameters.checkpoint_interval:
             self._context.reject(sender, vote, Rejection.OUTSIDE_WATERMARKS)
-        elif seen is not None and (proof := evidence_of(seen, vote)):
-            self._context.accuse(sender, vote, proof)
         elif seen is not None:
-            self._context.reject(sender, vote, Rejection.DUPLICATE)
+            if proof := evidence_of(seen, vote):
+                self._context.accuse(sender, vote, proof)
+            else:
+                self._context.reject(sender, vote, Rejection.DUPLICATE)
         else:
             self._keep(vote)
             return True
         return False
 
     def newly_stable(self, seq: Seq) -> CheckpointCertificate | None:
-        """The certificate for ``seq`` if the votes for ``seq`` just became a quorum."""
+        """Return the certificate for ``seq`` if its votes have just reached a quorum, otherwise None."""
         if seq <= self.stable.seq:
             return None
         by_root: dict[Digest, list[Authenticated[Checkpoint]]] = {}
@@ -153,7 +158,7 @@ class Checkpoints:
         return None
 
     def adopt(self, certificate: CheckpointCertificate) -> bool:
-        """Keep a proven certificate that is higher than the stable checkpoint."""
+        """Adopt a proven certificate if it is above the stable checkpoint, and return whether it was adopted."""
         if certificate.seq <= self.stable.seq:
             return False
         self.stable = certificate
@@ -168,12 +173,12 @@ class Checkpoints:
         return True
 
     def own_unstable(self) -> list[Authenticated[Checkpoint]]:
-        """The replica's own votes above the stable checkpoint, for retransmission."""
+        """Return this replica's votes above the stable checkpoint, for retransmission."""
         own = self._votes.get(self._context.id, {})
         return [v for seq, v in sorted(own.items()) if seq > self.stable.seq and seq not in self._withdrawn]
 
     def restore(self, stable: CheckpointCertificate, own: Iterable[Authenticated[Checkpoint]] = ()) -> None:
-        """After a restart: the snapshot's certificate or a later certificate, and the replica's own votes since."""
+        """Restore the stable certificate (the snapshot's or a later one) and our later votes after a restart."""
         self.stable = stable
         for vote in own:
             if vote.message.seq > stable.seq:
@@ -181,15 +186,16 @@ class Checkpoints:
                 self._roots[vote.message.seq] = vote.message.root
 
     def saved(self, seq: Seq) -> None:
-        """The snapshot of checkpoint ``seq`` is durable."""
+        """Note that the snapshot of checkpoint ``seq`` is durable."""
         self._saved.add(seq)
         if seq >= self._fetched:
             self._fetched = 0
 
     def truncatable(self) -> Seq | None:
-        """A checkpoint newly covered by certificate *and* durable snapshot: only then may the WAL be truncated.
+        """Return a new checkpoint up to which the WAL may be truncated, or None if there is none.
 
-        Both must belong to the same checkpoint: recovery accepts no snapshot without the matching certificate.
+        Truncation requires a certificate *and* a durable snapshot.  Both must belong to the same checkpoint, because
+        recovery does not accept a snapshot without the matching certificate.
         """
         covered = max(self._saved & self._certified, default=0)
         if covered <= self._truncated:
@@ -203,5 +209,6 @@ class Checkpoints:
         votes = self._votes.setdefault(vote.message.replica, {})
         votes[vote.message.seq] = vote
         while len(votes) > self._slots_max and vote.message.replica != self._context.id:
-            # A correct sender's votes lie in one window, so only old votes are evicted; a liar evicts only its own.
+            # A correct sender's votes fit in one window, so only old votes are evicted.  A faulty sender can evict
+            # only its own votes.
             del votes[min(votes)]

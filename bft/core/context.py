@@ -1,4 +1,4 @@
-"""Everything that the parts of a replica share: its identity, the time, and the list of effects."""
+"""The state that all parts of a replica share: its identity, the current time, and the list of effects."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ S = TypeVar("S", bound=SignedMessage)
 
 
 class ReplicaContext:
-    """Each replica has one context. ``begin`` sets the time of an event; the parts then add the event's effects."""
+    """The context shared by all parts of one replica.
+
+    ``begin`` sets the time of an event, and the parts then append that event's effects.
+    """
 
     __slots__ = (
         "effects",
@@ -59,23 +62,23 @@ class ReplicaContext:
         self.parameters = parameters
         self.quorums = Quorums.of(parameters.n)
         self.signer = signer
-        # True: the replica signs nothing and follows as a learner; written only by `AmnesiaGuard`
+        # While this is true, the replica signs nothing and follows as a learner.  Only `AmnesiaGuard` sets it.
         self.recovering = False
-        self.now_ns = 0  # monotonic: timers
-        self.wall_ns = 0  # wall clock: the time of proposals
-        self.effects: list[Effect] = []  # of the event at hand, in order
+        self.now_ns = 0  # the monotonic clock, used for timers
+        self.wall_ns = 0  # the wall clock, used for the time of proposals
+        self.effects: list[Effect] = []  # the effects of the current event, in order
         self.guilty = EvidenceBook()
 
     def begin(self, now: Instant) -> list[Effect]:
-        """Begin to handle an event at time ``now``; returns the list that will collect the event's effects."""
+        """Start handling an event at time ``now``, and return the list that will collect its effects."""
         self.now_ns = now.monotonic_ns
         self.wall_ns = now.wall_ns
         self.effects = []
         return self.effects
 
     def sign(self, message: S) -> Authenticated[S]:
-        """The statement, signed by the replica; no part may sign while the replica is recovering."""
-        invariant(not self.recovering, "a recovering replica signs")
+        """Sign a statement with the replica's key.  This must not be called while the replica is recovering."""
+        invariant(not self.recovering, "cannot sign a statement while the replica is recovering")
         return self.signer.sign(message)
 
     # --- effects
@@ -93,31 +96,31 @@ class ReplicaContext:
         self.effects += [SendReply(reply.outcome.client, reply) for reply in replies]
 
     def note(self, effect: Effect) -> None:
-        """Add an observation, or any other effect."""
+        """Append an observation or any other effect."""
         self.effects.append(effect)
 
     # --- verdicts on a message
 
     def reject(self, sender: ReplicaId | ClientKey, message: object, reason: Rejection) -> None:
-        """The message changes nothing, for the given reason."""
+        """Report that a message was ignored, and why."""
         inner = message.message if isinstance(message, Authenticated) else message
         self.effects.append(Rejected(sender, type(inner).__name__, reason))
 
     def refuse(self, request: Authenticated[Request], reason: Rejection) -> None:
-        """Reject a request that came from the client, and tell the client."""
+        """Reject a request that came directly from a client, and send the client a refusal."""
         message = request.message
         self.reject(message.client, request, reason)
         self.effects.append(SendReply(message.client, Refusal(message.session, message.number, reason)))
 
     def accuse(self, sender: ReplicaId, message: object, evidence: Evidence) -> None:
-        """Reject a message that holds, or completes, a proof that a replica is faulty."""
+        """Reject a message that contains or completes a proof that a replica is faulty, and convict that replica."""
         self.reject(sender, message, Rejection.CONFLICTING)
         self.convict(evidence)
 
     def convict(self, evidence: Evidence) -> None:
-        """Keep and broadcast the proof, unless peers would not accept the proof or the accused is already convicted.
+        """Store and broadcast a proof, unless peers would reject it or the accused is already convicted.
 
-        A forged VIEW-CHANGE, for example, proves nothing: the peers would refuse a batch that records such a proof.
+        For example, a forged VIEW-CHANGE proves nothing, and peers would reject a batch that recorded such a proof.
         """
         if self.guilty.holds(evidence.accused) or not proves(evidence, self.quorums, self.parameters):
             return
@@ -129,7 +132,7 @@ class ReplicaContext:
 
 @dataclass(slots=True)
 class CurrentView:
-    """The view, and whether the replica is in normal operation; written only by ``ViewChanges``."""
+    """The current view number, and whether the replica is in normal operation.  Only ``ViewChanges`` modifies it."""
 
     view: View = 0
     active: bool = True  # False from the replica's VIEW-CHANGE until the NEW-VIEW

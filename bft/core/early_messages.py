@@ -1,4 +1,4 @@
-"""Messages that are early for the current view or watermarks, kept until those move."""
+"""A buffer for messages that arrive before the replica's view or watermarks are ready for them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from bft.protocol.parameters import Parameters
 
 
 class EarlyMessages:
-    """The newest few of each sender, so that no sender's flood pushes out another's messages."""
+    """Keeps the newest early messages of each sender, so that a flood from one cannot evict those of another."""
 
     def __init__(self, parameters: Parameters) -> None:
         self._parameters = parameters
@@ -21,7 +21,10 @@ class EarlyMessages:
         self._proposal_bytes: Counter[ReplicaId] = Counter()
 
     def keep(self, sender: ReplicaId, message: PeerMessage) -> None:
-        """Keep a message for later; the sender's oldest message is evicted, because senders retransmit."""
+        """Store a message for later.
+
+        If the sender's buffer is full, its oldest message is evicted.  This is harmless, because senders retransmit.
+        """
         if not isinstance(message, Proposal):
             self._votes.setdefault(sender, deque(maxlen=self._parameters.held_messages_max)).append(message)
             return
@@ -33,7 +36,7 @@ class EarlyMessages:
             sizes[sender] -= footprint.of_batch(kept.popleft().batch)
 
     def release(self) -> list[tuple[ReplicaId, PeerMessage]]:
-        """Everything kept, proposals first; a message that is still early will be kept again."""
+        """Remove and return all stored messages, proposals first.  The caller stores those that are still early."""
         released: list[tuple[ReplicaId, PeerMessage]] = [
             (sender, message)
             for kept in (self._proposals, self._votes)
@@ -50,5 +53,5 @@ class EarlyMessages:
 
     @property
     def proposal_bytes(self) -> int:
-        """The footprint of the proposals."""
+        """The total memory footprint of the stored proposals."""
         return self._proposal_bytes.total()

@@ -1,11 +1,12 @@
-"""EARLY-REPLY: a COMMIT that goes to the client, with the result (the tentative execution of TOCS'02 §6.1).
+"""EARLY-REPLY, a COMMIT that is sent to the client with the result (the tentative execution of TOCS'02 §6.1).
 
-A replica that has executed s - 1 and prepared s tells the clients the outcomes that s will have.  The reply leaves with
-the COMMIT, so after the prepared certificate is on disk.  A client accepts equal early replies of a quorum in one view.
-Those are a quorum of COMMITs: f + 1 correct replicas hold the certificate, so every later view proposes the batch at s
-again.  All earlier batches have committed, so the outcome is certain, one message delay before any replica executes.
+A replica that has executed s - 1 and prepared s tells the clients which outcomes s will have.  The reply is sent
+together with the COMMIT, and therefore after the prepared certificate is on disk.  A client accepts matching early
+replies from a quorum in a single view.  These amount to a quorum of COMMITs: f + 1 correct replicas hold the
+certificate, so every later view proposes the same batch at s.  Since all earlier batches have committed, the outcome is
+certain one message delay before any replica executes the batch.
 
-Deviation (§6.1): the outcomes come from a dry run, so no state is ever tentative and nothing has to be undone.  The
+Deviation (§6.1): the outcomes come from a dry run, so the state is never tentative and nothing has to be undone.  The
 batch is executed when it commits, and the signed REPLY follows.
 """
 
@@ -32,7 +33,7 @@ _BATCH_BYTES_MAX = 64 << 10
 
 
 class EarlyReplies:
-    """Answers the next batch early, once in each view.  Reads the other parts."""
+    """Sends early replies for the next batch, once per view.  It only reads the other parts of the replica."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView, log: MessageLog, execution: Execution) -> None:
         self._context = context
@@ -40,23 +41,24 @@ class EarlyReplies:
         self._log = log
         self._execution = execution
         self._answered: PreparedCertificate | None = None
-        self._foretold: tuple[Outcome, ...] = ()  # of that batch
+        self._foretold: tuple[Outcome, ...] = ()  # the outcomes that were sent for that batch
 
     def send(self) -> None:
-        """Answer the batch after the last executed batch, if the batch is small and is prepared in the current view."""
+        """Send early replies for the next batch to execute, if it is small and prepared in the current view."""
         context = self._context
         slot = self._log.get(self._execution.last_executed + 1)
         if slot is None or context.id not in slot.commits or slot.prepared is self._answered:
             return
         if context.recovering or self._execution.is_over:
             return
-        self._answered, batch = slot.prepared, _if_small(slot.prepared_batch)
+        self._answered = slot.prepared
+        batch = _if_small(slot.prepared_batch)
         self._foretold = () if batch is None else self._execution.executor.dry_run(batch)
         for outcome in self._foretold:
             context.note(effects.SendReply(outcome.client, EarlyReply(self._current.view, outcome)))
 
     def on_executed(self, batch: Batch, executed: BatchOutcomes) -> None:
-        """Report a service that gave other results in the dry run of the same batch."""
+        """Report the service if the results of a batch differ from those of its dry run."""
         answered = self._answered
         foretold = self._foretold
         self._foretold = ()
@@ -66,17 +68,17 @@ class EarlyReplies:
             self._context.note(effects.DryRunDiffered(seq))
 
     def promised(self) -> tuple[Outcome, ...]:
-        """The outcomes that a client may have accepted from this replica although their batch has not committed."""
+        """Return the outcomes that a client may have accepted from this replica before their batch has committed."""
         slot = self._log.get(self._execution.last_executed + 1)
         batch = None if slot is None or self._execution.is_over else _if_small(slot.prepared_batch)
         return () if batch is None else self._execution.executor.dry_run(batch)
 
     def owed(self) -> list[Authenticated[Request]]:
-        """The requests that a client may regard as done although their batch has not committed here.
+        """Return the requests that a client may consider complete although their batch has not committed here.
 
-        Such a client asks no more, and a faulty replica may withhold its COMMIT.  So the backups themselves have to
-        wait for these requests, also a backup that has only accepted the batch.  Otherwise the watches of an idle
-        cluster would never show an acknowledged write.
+        Such a client stops retransmitting, and a faulty replica may withhold its COMMIT.  The backups therefore have to
+        wait for these requests themselves, including any backup that has only accepted the batch.  Otherwise the
+        watches of an idle cluster might never show an acknowledged write.
         """
         slot = self._log.get(self._execution.last_executed + 1)
         batch = None if slot is None else _if_small(slot.batch or slot.prepared_batch)
@@ -85,7 +87,7 @@ class EarlyReplies:
 
 
 def _if_small(held: HeldBatch | None) -> Batch | None:
-    """The batch, if a second execution costs less than the message delay that the dry run saves."""
+    """Return the batch if executing it twice costs less than the message delay that the dry run saves."""
     if held is None or held.size > _BATCH_BYTES_MAX or held.requests > EARLY_OPERATIONS_MAX:
         return None
     batch = held.load()

@@ -1,8 +1,8 @@
-"""Everything that the core asks of the shell, in order.
+"""The effects that the core asks the shell to perform, in order.
 
-The shell appends every ``Persist`` of a round to the WAL, syncs once, and only then performs the sends and replies of
-that round.  No message waits for a late record.  The observations at the end change nothing; they feed the accounts,
-the metrics and the logs.
+The shell appends every ``Persist`` of a round to the WAL, syncs once, and only then sends that round's messages and
+replies.  Messages never wait for a late record.  The observations at the end of this module do not change anything;
+they feed the accounts, the metrics and the logs.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ from bft.scheduling.cost import Tenant
 
 
 class Accepted(Struct, frozen=True, gc=False):
-    """Record: the proposal binds (view, seq); ``prepare`` is the replica's vote, absent at the primary."""
+    """The WAL record that binds a view and sequence number to a proposal.
+
+    ``prepare`` is the replica's own vote.  It is None at the primary, and at a backup that has not voted.
+    """
 
     proposal: Proposal
     prepare: Authenticated[Prepare] | None
@@ -51,9 +54,10 @@ class Accepted(Struct, frozen=True, gc=False):
 
 
 class AcceptedAgain(Struct, frozen=True, gc=False):
-    """Record: as ``Accepted``, for a batch that an earlier record about the same sequence number has.
+    """The WAL record that accepts a batch already stored in an earlier record for the same sequence number.
 
-    A new view proposes all batches since the stable checkpoint again, and its votes must not wait for as many writes.
+    It has the same meaning as ``Accepted``.  A new view proposes all batches since the stable checkpoint again, and its
+    votes must not wait for all of them to be written a second time.
     """
 
     header: Authenticated[PrePrepare]
@@ -61,92 +65,95 @@ class AcceptedAgain(Struct, frozen=True, gc=False):
 
 
 class FetchedBody(Struct, frozen=True, gc=False):
-    """Record: a batch that the next primary needs to begin its view.  Binds nothing."""
+    """The WAL record of a batch that the next primary needs in order to begin its view.  It is not binding."""
 
     seq: Seq
     batch: Batch
 
 
 class Prepared(Struct, frozen=True, gc=False):
-    """Record: the prepared certificate, and the COMMIT that the certificate allows."""
+    """The WAL record of a prepared certificate and the COMMIT that it justifies."""
 
     certificate: PreparedCertificate
     commit: Authenticated[Commit]
 
 
 class Committed(Struct, frozen=True, gc=False):
-    """Record: a quorum of COMMITs; an earlier record about the sequence number has the batch."""
+    """The WAL record of a quorum of COMMITs.  The batch itself is in an earlier record for the sequence number."""
 
     commits: tuple[Authenticated[Commit], ...]
 
 
 class Fetched(Struct, frozen=True, gc=False):
-    """Record: a certified batch that came from a peer."""
+    """The WAL record of a certified batch that was fetched from a peer."""
 
     certified: CertifiedBatch
 
 
 class CheckpointTaken(Struct, frozen=True, gc=False):
-    """Record: the replica's own CHECKPOINT vote."""
+    """The WAL record of the replica's own CHECKPOINT vote."""
 
     checkpoint: Authenticated[Checkpoint]
 
 
 class Stable(Struct, frozen=True, gc=False):
-    """Record: a stable checkpoint certificate."""
+    """The WAL record of a stable checkpoint certificate."""
 
     certificate: CheckpointCertificate
 
 
 class LeftView(Struct, frozen=True, gc=False):
-    """Record: the replica's own VIEW-CHANGE; the replica signs nothing in any lower view from now on."""
+    """The WAL record of the replica's own VIEW-CHANGE, after which it signs nothing in any lower view."""
 
     view_change: Authenticated[ViewChange]
 
 
 class EnteredView(Struct, frozen=True, gc=False):
-    """Record: the NEW-VIEW with which the replica entered a view."""
+    """The WAL record of the NEW-VIEW with which the replica entered a view."""
 
     new_view: Authenticated[NewView]
 
 
 class Proven(Struct, frozen=True, gc=False):
-    """Record: evidence against a replica."""
+    """The WAL record of evidence against a replica."""
 
     evidence: Evidence
 
 
 class Asked(Struct, frozen=True, gc=False):
-    """Record: a start began to recover, and the replica knew the following statements to be its own.
+    """The WAL record that begins a recovery, listing the statements that the replica knows it has signed.
 
-    The record counts for every further start until ``SigningResumed``, because a recovering replica learns nothing
-    about its own statements.
+    The record applies to every further start until ``SigningResumed``, because a recovering replica learns nothing
+    new about its own statements.
     """
 
     view: View
     low: Seq  # a stable checkpoint covers the replica's votes up to here
     checkpoint: Seq  # the highest checkpoint that the replica voted for, or the stable checkpoint
-    proposed: frozenset[Seq]  # above ``low`` in ``view``: PRE-PREPAREs,
-    prepared: frozenset[Seq]  # PREPAREs,
-    committed: frozenset[Seq]  # COMMITs
+    proposed: frozenset[Seq]  # where it sent a PRE-PREPARE, above ``low`` in ``view``
+    prepared: frozenset[Seq]  # where it sent a PREPARE, in the same range
+    committed: frozenset[Seq]  # where it sent a COMMIT, in the same range
 
 
 class Amnesia(Struct, frozen=True, gc=False):
-    """Record: the replica lost statements, and signs nothing until ``SigningResumed``, even after a restart."""
+    """The WAL record stating that the replica has lost statements that it signed.
 
-    until: Seq  # a checkpoint at or above every earlier vote of the replica; 0: not known yet
+    The replica signs nothing until ``SigningResumed``, even after a restart.
+    """
+
+    until: Seq  # a checkpoint at or above every earlier vote of the replica, or 0 if not known yet
     above: View  # no earlier statement of the replica is in a higher view
 
 
 class SigningResumed(Struct, frozen=True, gc=False):
-    """Record: the recovery after a start, or the longer recovery after a lost disk, is over."""
+    """The WAL record that ends the recovery after a start, or the longer recovery after a lost disk."""
 
 
 class Stopped(Struct, frozen=True, gc=False):
-    """Record: the last of a process that stopped in order (`bft.core.late_votes`)."""
+    """The last WAL record written by a process that shuts down cleanly (see `bft.core.late_votes`)."""
 
     view: View
-    not_voted: frozenset[Seq]  # in that view, although a vote there would have been late
+    not_voted: frozenset[Seq]  # where a vote in that view would have been late, but none was cast
 
 
 Record: TypeAlias = (
@@ -169,7 +176,7 @@ Record: TypeAlias = (
 
 
 def batch_in(record: Record) -> tuple[Seq, Batch] | None:
-    """The batch that a record has, with its sequence number."""
+    """Return the sequence number and the batch stored in a record, or None if it contains no batch."""
     if isinstance(record, Accepted):
         return record.header.message.seq, record.proposal.batch
     if isinstance(record, Fetched):
@@ -178,50 +185,54 @@ def batch_in(record: Record) -> tuple[Seq, Batch] | None:
 
 
 class Persist(Struct, frozen=True, gc=False):
-    """Make the record durable before any message of the round is sent."""
+    """An instruction to make a record durable before any message of the round is sent."""
 
     record: Record
-    is_late: bool = False  # no message waits for the record, which reaches the disk with a later record at the latest
+    is_late: bool = False  # if true, no message waits; the record is synced with a later record at the latest
 
 
 class Send(Struct, frozen=True, gc=False):
-    """Send to one peer."""
+    """An instruction to send a message to one peer."""
 
     to: ReplicaId
     message: PeerMessage
-    omitted: frozenset[Digest] = frozenset()  # of a NEW-VIEW: VIEW-CHANGEs that the peer holds, and that are left out
+    omitted: frozenset[Digest] = frozenset()  # for a NEW-VIEW: the VIEW-CHANGEs to leave out because the peer has them
 
 
 class Broadcast(Struct, frozen=True, gc=False):
-    """Send to every other replica."""
+    """An instruction to send a message to every other replica."""
 
     message: PeerMessage
 
 
 class SendReply(Struct, frozen=True, gc=False):
-    """Answer a client."""
+    """An instruction to send a reply or a refusal to a client."""
 
     client: ClientKey
     reply: Reply | EarlyReply | Refusal
 
 
 class SaveSnapshot(Struct, frozen=True, gc=False):
-    """Save the state at checkpoint ``seq`` durably, then report ``SnapshotSaved``."""
+    """An instruction to save the state at checkpoint ``seq`` durably and then report ``SnapshotSaved``."""
 
     seq: Seq
     root: Digest
 
 
 class TruncateWal(Struct, frozen=True, gc=False):
-    """Everything at or below stable checkpoint ``seq`` is covered by a durable snapshot and its certificate."""
+    """An instruction to truncate the WAL up to and including stable checkpoint ``seq``.
+
+    Everything up to that point is covered by a durable snapshot and its certificate.
+    """
 
     seq: Seq
 
 
 class Rejection(StrEnum):
-    """Why a message was not acted on: the peer's or client's fault, or plain staleness.  Counted, never a crash.
+    """The reason why a message was ignored: either the sender is at fault or the message is out of date.
 
-    A text marked as frozen is also sent in a REFUSAL frame, and released clients match it: never reword it.
+    Rejections are counted and never crash the replica.  Values marked as frozen are also sent in REFUSAL frames and
+    matched by released clients, so they must never be reworded.
     """
 
     DUPLICATE = "duplicate"
@@ -257,7 +268,7 @@ class Rejection(StrEnum):
 
 
 class Rejected(Struct, frozen=True, gc=False):
-    """Observation: a message was rejected."""
+    """Reports that a message was rejected."""
 
     sender: ReplicaId | ClientKey
     message_type: str
@@ -265,9 +276,9 @@ class Rejected(Struct, frozen=True, gc=False):
 
 
 class Useful(Struct, frozen=True, gc=False):
-    """Observation: the message is one of the bounded number that the protocol needs from a peer, who pays nothing.
+    """Reports that a message is one of the bounded number that the protocol needs, so the peer is not charged for it.
 
-    Such a message is a proposal or vote that a slot holds, at most two a replica in each slot and view, or a relay
+    This applies to a proposal or vote that is stored in a slot (at most two per replica, slot and view), and to a relay
     within the backup's budget.
     """
 
@@ -276,25 +287,25 @@ USEFUL: Final = Useful()
 
 
 class Proposed(Struct, frozen=True, gc=False):
-    """Observation: the primary put requests into a batch; each has a tenant and a declared cost."""
+    """Reports that the primary put requests into a batch, giving the tenant and the declared cost of each."""
 
     costs: tuple[tuple[Tenant, int], ...]
 
 
 class Executed(Struct, frozen=True, gc=False):
-    """Observation: ``seq`` was executed."""
+    """Reports that the batch at ``seq`` was executed."""
 
     seq: Seq
     view: View
     batch: Batch
-    operations: int  # executed for the first time, in this batch
+    operations: int  # the number of operations that this batch executed for the first time
     seen_ns: int  # when the replica first had the batch or one of its requests, monotonic
-    commit_ns: int = 0  # from the proposal until now
-    surpluses: tuple[tuple[Tenant, int], ...] = ()  # of each request that ran for the first time
+    commit_ns: int = 0  # the time from the proposal until now
+    surpluses: tuple[tuple[Tenant, int], ...] = ()  # one for each request that ran for the first time
 
 
 class BecameStable(Struct, frozen=True, gc=False):
-    """Observation: a stable checkpoint."""
+    """Reports that a checkpoint has become stable."""
 
     seq: Seq
     root: Digest
@@ -317,36 +328,36 @@ class ViewChangeCause(StrEnum):
 
 
 class ViewChangeStarted(Struct, frozen=True, gc=False):
-    """Observation: the replica left all views below ``view``."""
+    """Reports that the replica has left all views below ``view``."""
 
     view: View
     cause: ViewChangeCause
 
 
 class ViewEntered(Struct, frozen=True, gc=False):
-    """Observation: normal operation in ``view``."""
+    """Reports that the replica has begun normal operation in ``view``."""
 
     view: View
     primary: ReplicaId
 
 
 class EvidenceFound(Struct, frozen=True, gc=False):
-    """Observation: a replica is proven faulty."""
+    """Reports that a replica has been proven faulty."""
 
     evidence: Evidence
 
 
 class Convicted(Struct, frozen=True, gc=False):
-    """Observation: executing ``seq`` put on record that a replica is proven faulty."""
+    """Reports that the batch at ``seq`` recorded the proof that a replica is faulty."""
 
     accused: ReplicaId
     seq: Seq
 
 
 class Diverged(Struct, frozen=True, gc=False):
-    """Observation: the local state at ``seq`` is not the certified state, and the replica fetches the latter.
+    """Reports that the local state at ``seq`` differs from the certified state, which the replica is now fetching.
 
-    Until then the replica executes nothing and sends nothing that depends on the state.
+    Until the fetch is complete, the replica executes nothing and sends nothing that depends on the state.
     """
 
     seq: Seq
@@ -355,13 +366,13 @@ class Diverged(Struct, frozen=True, gc=False):
 
 
 class DryRunDiffered(Struct, frozen=True, gc=False):
-    """Observation: the service gave other results for batch ``seq`` than in the batch's dry run."""
+    """Reports that the service returned different results for batch ``seq`` than it did in the dry run."""
 
     seq: Seq
 
 
 class Difference(Struct, frozen=True, gc=False):
-    """A key, and the SHA-256 of the value in the local and in the certified state; None: the key is absent."""
+    """A key with the SHA-256 of its value in the local and the certified state, or None where the key is absent."""
 
     key: bytes
     ours: Digest | None
@@ -369,33 +380,36 @@ class Difference(Struct, frozen=True, gc=False):
 
 
 class Repaired(Struct, frozen=True, gc=False):
-    """Observation: the certified state at ``seq`` has replaced the wrong local state."""
+    """Reports that the certified state at ``seq`` has replaced the wrong local state."""
 
     seq: Seq
     differences: tuple[Difference, ...]  # the first few, in the order of the tree
 
 
 class CannotRepair(Struct, frozen=True, gc=False):
-    """The replica has to stop: the state went wrong again soon after a repair, or no certified state exists."""
+    """An instruction to stop the replica because its wrong state cannot be replaced.
+
+    Either the state went wrong again soon after it was last replaced, or no certified state exists.
+    """
 
     seq: Seq
-    repaired: Seq | None  # the checkpoint of the last repair
+    repaired: Seq | None  # the checkpoint at which the state was last replaced
 
 
 class CatchingUp(Struct, frozen=True, gc=False):
-    """Observation: state transfer to ``seq`` goes on; the counts cover the whole transfer, across all targets."""
+    """Reports the progress of a state transfer to ``seq``.  The counts include all earlier targets of the transfer."""
 
     seq: Seq
     nodes_received: int
-    bytes_received: int  # of the received nodes
-    nodes_wanted: int  # known to be missing; 0: the state is complete
+    bytes_received: int  # the total size of the received nodes
+    nodes_wanted: int  # the number of nodes known to be missing; 0 means that the state is complete
     since_ns: int  # when the transfer began, monotonic
 
 
 class AmnesiaDetected(Struct, frozen=True, gc=False):
-    """Observation: the replica lost statements, and so signs nothing until checkpoint ``until`` is stable.
+    """Reports that the replica has lost statements, and will sign nothing until checkpoint ``until`` is stable.
 
-    Nor does the replica sign in a view up to ``above``.  Both bounds are 0 while too few peers have answered.
+    It will also sign nothing in any view up to ``above``.  Both bounds are 0 until enough peers have answered.
     """
 
     until: Seq
@@ -403,9 +417,9 @@ class AmnesiaDetected(Struct, frozen=True, gc=False):
 
 
 class Rejoined(Struct, frozen=True, gc=False):
-    """Observation: the replica may sign again."""
+    """Reports that the replica may sign statements again."""
 
-    was_amnesiac: bool  # False: nothing was missing
+    was_amnesiac: bool  # False if no statement was missing
 
 
 Effect: TypeAlias = (

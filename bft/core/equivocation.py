@@ -1,8 +1,8 @@
-"""Remembers the statements that each replica was seen to sign, and finds contradictions among them.
+"""Remembers the statements that each replica has signed, and detects contradictions among them.
 
-The handlers compare a statement only with the messages that the protocol keeps, and much never reaches a handler: a
-vote of an old view or below the watermarks, a second CHECKPOINT after stability, an early message, everything inside
-certificates, VIEW-CHANGEs, NEW-VIEWs and PREPAREs.  The detector sees all of these too.
+The message handlers compare a statement only with the messages that the protocol keeps, and many statements never
+reach a handler: votes from old views or below the watermarks, a second CHECKPOINT after the checkpoint is stable, early
+messages, and everything nested in certificates, VIEW-CHANGEs, NEW-VIEWs and PREPAREs.  The detector sees these too.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from bft.protocol.messages import (
 )
 
 VIEW_CHANGES_MAX = 2  # remembered for each replica; VIEW-CHANGEs are large
-NEW_VIEWS_MAX = 4  # for so many recent views the VIEW-CHANGEs are remembered, whatever the senders send later
+NEW_VIEWS_MAX = 4  # the VIEW-CHANGEs of this many recent views are remembered, whatever their senders send later
 
 _Seen = OrderedDict[tuple[int, int], Authenticated[Any]]  # by (view, seq), in order of first sight
 
 
 class _StatementCache:
-    """A replica's statements of one kind; relayed statements cannot evict statements that came from the signer."""
+    """One replica's statements of one kind.  Relayed statements cannot evict those received from the signer."""
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit  # of each of the two tables
+        self._limit = limit  # applies to each of the two tables
         self._shown: _Seen = OrderedDict()
         self._heard: _Seen = OrderedDict()
 
@@ -47,7 +47,7 @@ class _StatementCache:
         return len(self._shown) + len(self._heard)
 
     def __iter__(self) -> Iterator[Authenticated[Any]]:
-        """Each statement once, even if a peer relayed the statement before the signer sent it."""
+        """Yield each statement once, even if a peer relayed it before the signer sent it."""
         yield from self._shown.values()
         yield from (statement for where, statement in self._heard.items() if where not in self._shown)
 
@@ -56,7 +56,7 @@ class _StatementCache:
         return self._shown.get(where) if found is None else found
 
     def keep(self, where: tuple[int, int], statement: Authenticated[Any], *, shown: bool) -> Authenticated[Any] | None:
-        """Remember the first statement at each position; returns the statement that was there already."""
+        """Remember the first statement at each position, and return the one that was already there, if any."""
         known = self._heard.get(where)
         if known is not None:
             return known
@@ -77,11 +77,11 @@ class _StatementCache:
 
 
 class EquivocationDetector:
-    """The first statement at each position (view and sequence number), of each replica for a few windows.
+    """Remembers each replica's first statement at each position (view and sequence number), for a few windows.
 
-    The oldest statements are evicted.  Statements that came directly from the signer are kept apart, so that no other
-    replica can evict them by relaying older statements: a signer that lost its disk must get the statements back.  The
-    local replica's own statements are in the WAL.
+    The oldest statements are evicted.  Statements received directly from the signer are stored separately, so that
+    another replica cannot evict them by relaying older ones.  This matters because a signer that has lost its disk must
+    be able to get them back.  The local replica's own statements are in the WAL instead.
     """
 
     def __init__(self, context: ReplicaContext) -> None:
@@ -92,18 +92,23 @@ class EquivocationDetector:
         limits[ViewChange] = VIEW_CHANGES_MAX
         self._seen = {kind: [_StatementCache(limit) for _ in range(n)] for kind, limit in limits.items()}
         self._decisive: deque[dict[ReplicaId, Authenticated[ViewChange]]] = deque(maxlen=NEW_VIEWS_MAX)
-        self._left_for = [0] * n  # by replica: the highest view in a VIEW-CHANGE of the replica
+        self._left_for = [0] * n  # by replica: the highest view for which it has sent a VIEW-CHANGE
 
     def __len__(self) -> int:
         return sum(len(seen) for of_kind in self._seen.values() for seen in of_kind)
 
     def observe(self, message: PeerMessage | Record, sender: ReplicaId | None = None) -> list[Evidence]:
-        """Remember every statement in a message of ``sender`` or in a record; returns the newly completed proofs."""
+        """Remember every statement in a record or in a message from ``sender``, and return any new proofs."""
         of_others = [each for each in self._unseen_in(message) if each.message.replica != self._context.id]
-        return [proof for statement in of_others if (proof := self._compare(statement, sender)) is not None]
+        proofs = []
+        for statement in of_others:
+            proof = self._compare(statement, sender)
+            if proof is not None:
+                proofs.append(proof)
+        return proofs
 
     def _unseen_in(self, message: PeerMessage | Record) -> Sequence[Authenticated[Any]]:
-        """The statements in the message, except those of a NEW-VIEW's VIEW-CHANGEs that were observed already."""
+        """Return the statements in a message, skipping any VIEW-CHANGE in a NEW-VIEW that was already observed."""
         if not (isinstance(message, Authenticated) and isinstance(message.message, NewView)):
             return statements_in(message)
         statements: list[Authenticated[Any]] = list(message.message.pre_prepares)
@@ -113,16 +118,16 @@ class EquivocationDetector:
         return statements
 
     def contradicts(self, vote: Prepare | Commit) -> bool:
-        """Whether the vote, not verified yet, would convict the sender."""
+        """Return whether a vote that has not been verified yet would convict its sender."""
         seen = self._seen[type(vote)][vote.replica].get((vote.view, vote.seq))
         return seen is not None and seen.message.digest != vote.digest
 
     def signed_by(self, replica: ReplicaId, kind: type) -> list[Authenticated[Any]]:
-        """The statements of one kind that ``replica`` was seen to sign, in order of first sight."""
+        """Return the statements of one kind that ``replica`` is known to have signed, in the order first seen."""
         return list(self._seen[kind][replica])
 
     def keep(self, new_view: NewView) -> None:
-        """Keep the VIEW-CHANGEs of an entered view: a COMMIT that a VIEW-CHANGE hid can still turn up as evidence."""
+        """Keep the VIEW-CHANGEs that began a view, because a COMMIT that one of them hid may still turn up."""
         self._decisive.append({vote.message.replica: vote for vote in new_view.view_changes})
         for vote in new_view.view_changes:
             self._note_view(vote.message)
@@ -131,7 +136,7 @@ class EquivocationDetector:
         self._left_for[vote.replica] = max(self._left_for[vote.replica], vote.view)
 
     def recall(self, record: Record) -> None:
-        """After a restart, remember the peers' statements in a record; any conflicts there were proven before."""
+        """Remember the peers' statements in a replayed record.  Any conflicts were proven before the restart."""
         self.observe(record)
         if isinstance(record, EnteredView):
             self.keep(record.new_view.message)
@@ -158,7 +163,10 @@ class EquivocationDetector:
     def _both_valid(
         self, seen: _StatementCache, known: Authenticated[ViewChange], second: Authenticated[ViewChange]
     ) -> bool:
-        """Whether both are valid: an invalid VIEW-CHANGE convicts no replica, and a valid VIEW-CHANGE replaces it."""
+        """Return whether both VIEW-CHANGEs are valid.  If the known one is invalid, the second replaces it.
+
+        An invalid VIEW-CHANGE cannot convict a replica.
+        """
         if not self._is_valid(known):
             seen.correct((known.message.view, 0), second)
             return False

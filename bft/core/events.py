@@ -1,4 +1,4 @@
-"""Everything that the shell tells the core: ``Replica.step(event, now)`` consumes exactly these events."""
+"""The events that the shell passes to the core through ``Replica.step(event, now)``."""
 
 from __future__ import annotations
 
@@ -12,89 +12,96 @@ from bft.scheduling.disk_guard import DiskUse
 
 
 class Instant(Struct, frozen=True, gc=False):
-    """A reading of both clocks: timers use the monotonic clock; proposals and their bound use the wall clock."""
+    """A reading of the monotonic clock and the wall clock.
+
+    Timers use the monotonic clock.  The wall clock is used to timestamp proposals and to check their timestamps.
+    """
 
     monotonic_ns: int
     wall_ns: int
 
 
 class Start(Struct, frozen=True, gc=False):
-    """The first event: arms the timers (after the replay of the WAL, if there was any).
+    """The first event, which arms the timers.  It follows the replay of the WAL, if there is one.
 
-    With a nonce the replica asks the peers for its earlier statements, and is recovering meanwhile (``AmnesiaGuard``).
+    If a nonce is given, the replica asks its peers for the statements that it signed earlier, and stays in recovery
+    while it waits for them (see ``AmnesiaGuard``).
     """
 
-    nonce: int | None = None  # not used by any earlier start; None: the replica has certainly never signed anything
-    amnesiac: bool = False  # the replica's earlier statements are lost for certain
+    nonce: int | None = None  # must be new for each start; None if the replica has certainly never signed anything
+    amnesiac: bool = False  # whether the replica's earlier statements are known to be lost
 
 
 class Received(Struct, frozen=True, gc=False):
-    """A message came on the authenticated connection of replica ``sender``."""
+    """A message has arrived on the authenticated connection from replica ``sender``."""
 
     sender: ReplicaId
     message: PeerMessage
-    arrived_ns: int | None = None  # monotonic, when the message was read from the connection; None: now
-    receiving_ns: int = 0  # from the message's first byte to the last
+    arrived_ns: int | None = None  # monotonic: when the message was read from the connection, or None for now
+    receiving_ns: int = 0  # the time between the message's first and last byte
 
 
 class ClientRequest(Struct, frozen=True, gc=False):
-    """A request came on the client's own authenticated connection."""
+    """A request has arrived on the client's own authenticated connection."""
 
     request: Authenticated[Request]
-    tenant: Tenant  # of the name in the connection's certificate
-    is_administrator: bool = False  # by that certificate
+    tenant: Tenant  # derived from the name in the connection's certificate
+    is_administrator: bool = False  # according to that certificate
 
 
 class ClientGone(Struct, frozen=True, gc=False):
-    """The client's last connection closed.  A client that comes back sends its requests again."""
+    """A client's last connection has closed.  If the client reconnects, it sends its requests again."""
 
     client: ClientKey
     tenant: Tenant
 
 
 class Throttled(Struct, frozen=True, gc=False):
-    """From now on these tenants are throttled: the primary proposes only their relayed requests."""
+    """The set of throttled tenants has changed.  The primary proposes their requests only if a backup relays them."""
 
     tenants: frozenset[Tenant]
 
 
 class Tick(Struct, frozen=True, gc=False):
-    """``Replica.next_deadline_ns`` was reached (early or spurious ticks are harmless)."""
+    """The time ``Replica.next_deadline_ns`` has been reached.  Early or spurious ticks are harmless."""
 
-    backlog_ns: int = 0  # for so long, messages of f + 1 peers, and so of a correct peer, have waited here unread
+    backlog_ns: int = 0  # how long messages from f + 1 peers, at least one of them correct, have been waiting unread
 
 
 class SnapshotSaved(Struct, frozen=True, gc=False):
-    """The state at checkpoint ``seq`` is durable."""
+    """The snapshot of the state at checkpoint ``seq`` has been saved durably."""
 
     seq: Seq
 
 
 class DiskMeasured(Struct, frozen=True, gc=False):
-    """The space on the replica's disk, when its `DiskRoom` has changed."""
+    """A new measurement of the replica's disk usage, reported whenever its `DiskRoom` changes."""
 
     use: DiskUse
 
 
 class StateDamaged(Struct, frozen=True, gc=False):
-    """The replica has lost a part of its state, and has to fetch the stable checkpoint."""
+    """The replica has lost part of its state and must fetch the stable checkpoint from its peers."""
 
 
 class TransferLeadership(Struct, frozen=True, gc=False):
-    """A planned stop waits while ``Replica.blocks_shutdown`` is true: another replica has to lead."""
+    """The replica is about to stop and should let another replica take over as primary.
+
+    The shutdown waits for as long as ``Replica.blocks_shutdown`` is true.
+    """
 
 
 class ReleaseCheckpoint(Struct, frozen=True, gc=False):
-    """The replica's operator ends a halt: vote for the state at the high watermark, if it has this root."""
+    """The operator is ending a halt: the replica may vote at the high watermark if its state there has this root."""
 
     root: Digest
 
 
 class Connected(Struct, frozen=True, gc=False):
-    """Connections to and from the peer exist now: a query reaches the peer, and the answer comes back."""
+    """The connections to and from a peer are both established, so the peer can receive and answer queries."""
 
     peer: ReplicaId
-    is_old_release: bool = False  # the peer runs release 0.1, which knows neither COMPLAINT nor VIEW-CHANGE-ACK
+    is_old_release: bool = False  # the peer runs release 0.1, which supports neither COMPLAINT nor VIEW-CHANGE-ACK
 
 
 Event: TypeAlias = (

@@ -1,4 +1,4 @@
-"""Proofs that a replica is faulty: two statements that no correct replica would both sign."""
+"""Proofs that a replica is faulty.  A proof is a pair of statements that a correct replica would never both sign."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from bft.protocol.parameters import Parameters
 
 
 def _position(statement: Statement) -> tuple[object, ...]:
-    """A correct replica signs at most one statement at each position."""
+    """Return the position of a statement.  A correct replica signs at most one statement at each position."""
     match statement:
         case PrePrepare() | Prepare() | Commit():
             return (type(statement), statement.replica, statement.view, statement.seq)
@@ -36,7 +36,7 @@ def _position(statement: Statement) -> tuple[object, ...]:
 
 
 def _claim(statement: Statement) -> object:
-    """The claim that the statement makes at the statement's position."""
+    """Return what a statement claims at its position."""
     match statement:
         case PrePrepare() | Prepare() | Commit():
             return statement.digest
@@ -47,7 +47,7 @@ def _claim(statement: Statement) -> object:
 
 
 def _hides(left: ViewChange, committed: Commit) -> bool:
-    """The VIEW-CHANGE leaves out a prepared certificate that the signer held, according to the signer's COMMIT."""
+    """Return whether a VIEW-CHANGE omits a prepared certificate that its signer held, as the signer's COMMIT shows."""
     if left.replica != committed.replica or left.view <= committed.view or left.stable.seq >= committed.seq:
         return False
     shown = next((c for c in left.prepared if c.seq == committed.seq), None)
@@ -57,17 +57,17 @@ def _hides(left: ViewChange, committed: Commit) -> bool:
 
 
 def conflict(first: Statement, second: Statement) -> bool:
-    """True iff no correct replica signs both.
+    """Return True if and only if a correct replica would never sign both statements.
 
-    A correct replica keeps each claim on disk: a header with the slot that the header binds, a PREPARE with that
-    header, a COMMIT with the prepared certificate, a CHECKPOINT by deterministic execution.  A VIEW-CHANGE is stored
-    and resent unchanged.  Where a crash may have lost a header or a PREPARE, the replica abstains.
+    A correct replica keeps each claim on disk: a header with the slot that it binds, a PREPARE with that header, and a
+    COMMIT with the prepared certificate.  A CHECKPOINT follows from deterministic execution.  A VIEW-CHANGE is stored
+    and resent unchanged.  Wherever a crash may have lost a header or a PREPARE, the replica abstains.
 
-    A COMMIT (first) also conflicts with a later VIEW-CHANGE (second) that hides the COMMIT.  A correct replica keeps
-    the prepared certificate behind each COMMIT, and the replica's VIEW-CHANGE shows that certificate, a certificate of
-    a later view, or a stable checkpoint past the COMMIT.  By hiding COMMITs, f + 1 faulty replicas could have another
-    batch committed in a later view.  All f + 1 are then convicted, because they are both in the quorum that committed
-    and in the quorum that began the view.
+    A COMMIT (``first``) also conflicts with a later VIEW-CHANGE (``second``) that hides it.  A correct replica keeps
+    the prepared certificate behind each COMMIT, so its VIEW-CHANGE shows that certificate, a certificate from a later
+    view, or a stable checkpoint past the COMMIT.  By hiding COMMITs, f + 1 faulty replicas could get a different batch
+    committed in a later view.  All f + 1 would then be convicted, because they are members of both the quorum that
+    committed and the quorum that began the view.
     """
     if isinstance(first, Commit) and isinstance(second, ViewChange):
         return _hides(second, first)
@@ -75,9 +75,9 @@ def conflict(first: Statement, second: Statement) -> bool:
 
 
 def proves(evidence: Evidence, quorums: Quorums, parameters: Parameters) -> bool:
-    """Whether the two statements conflict, and each VIEW-CHANGE among the two is valid.
+    """Return whether the two statements conflict and any VIEW-CHANGE among them is valid.
 
-    A pure function of the evidence, so every replica comes to the same verdict.
+    This is a pure function of the evidence, so every replica reaches the same verdict.
     """
     statements = (evidence.first.message, evidence.second.message)
     return conflict(*statements) and all(
@@ -86,7 +86,10 @@ def proves(evidence: Evidence, quorums: Quorums, parameters: Parameters) -> bool
 
 
 class EvidenceBook:
-    """The replicas that are proven faulty, with at most one proof for each; the agreed history may convict more."""
+    """The replicas that have been proven faulty, with at most one proof for each.
+
+    The agreed history may convict further replicas, for which the book holds no proof.
+    """
 
     def __init__(self) -> None:
         self._by_replica: dict[ReplicaId, Evidence] = {}
@@ -96,11 +99,11 @@ class EvidenceBook:
         return replica in self.replicas
 
     def holds(self, replica: ReplicaId) -> bool:
-        """Whether the book holds a proof against the replica."""
+        """Return whether the book holds a proof against ``replica``."""
         return replica in self._by_replica
 
     def note_recorded(self, convictions: Mapping[ReplicaId, Seq]) -> None:
-        """Note the replicas that an adopted state convicts."""
+        """Mark the replicas that are convicted in a newly adopted state as faulty."""
         self.replicas.update(convictions)
 
     def __iter__(self) -> Iterator[Evidence]:
@@ -108,15 +111,15 @@ class EvidenceBook:
 
     @property
     def accused(self) -> tuple[ReplicaId, ...]:
-        """The replicas against which the book holds a proof, ascending."""
+        """The replicas against which the book holds a proof, in ascending order."""
         return tuple(sorted(self._by_replica))
 
     def first_besides(self, known: tuple[ReplicaId, ...]) -> Evidence | None:
-        """A proof against a replica that is not in ``known``."""
+        """Return a proof against a replica that is not in ``known``, or None if there is none."""
         return next((proof for accused, proof in self._by_replica.items() if accused not in known), None)
 
     def add(self, evidence: Evidence) -> bool:
-        """Keep the proof unless the book already holds a proof against the accused."""
+        """Store a proof and return True, unless the book already holds one against the same replica."""
         if evidence.accused in self._by_replica:
             return False
         self._by_replica[evidence.accused] = evidence
@@ -125,20 +128,22 @@ class EvidenceBook:
 
 
 def evidence_of(first: Authenticated[Any], second: Authenticated[Any]) -> Evidence | None:
-    """Proof if the two verified statements conflict."""
+    """Return a proof if the two verified statements conflict, otherwise None."""
     return Evidence(first, second) if conflict(first.message, second.message) else None
 
 
 def proofs_in(
     logs: Iterable[Iterable[Record]], *, genuine: Callable[[Authenticated[Any]], bool] = lambda _: True
 ) -> list[Evidence]:
-    """A proof against each replica with conflicting statements anywhere in the WALs of several replicas, ascending.
+    """Search the WALs of several replicas for conflicting statements, and return one proof per offender.
 
-    If two of the WALs hold different committed batches at one sequence number, more than f replicas lied.  The lies are
-    in the certificates that convinced the two replicas, but neither replica may have seen the other's certificate.
-    Together the WALs convict at least f + 1 replicas: two quorums share as many.
+    The proofs are sorted by the accused replica.
 
-    Statements that are not ``genuine`` are left out, because the owner of a WAL may have written anything there.
+    If two of the WALs contain different committed batches at the same sequence number, more than f replicas have lied.
+    The lies are in the certificates that convinced the two replicas, although neither may have seen the other's
+    certificate.  Together the WALs convict at least f + 1 replicas, because any two quorums have that many in common.
+
+    Statements for which ``genuine`` returns False are ignored, because the owner of a WAL can write anything to it.
     """
     signed: dict[ReplicaId, dict[bytes, Authenticated[Any]]] = {}
     for log in logs:
@@ -152,7 +157,7 @@ def proofs_in(
 
 
 def _contradiction(statements: list[Authenticated[Any]]) -> Evidence | None:
-    """Two conflicting statements among the statements of a single replica."""
+    """Return two conflicting statements among those of a single replica, or None if there are none."""
     firsts: dict[tuple[object, ...], Authenticated[Any]] = {}
     for statement in statements:
         first = firsts.setdefault(_position(statement.message), statement)

@@ -1,4 +1,4 @@
-"""The executed batches with their COMMITs, kept for lagging replicas, for view changes and for a repair."""
+"""Executed batches and their COMMITs, kept for lagging replicas, view changes and the replacement of a wrong state."""
 
 from collections import OrderedDict
 from collections.abc import Iterator
@@ -9,12 +9,15 @@ from bft.protocol.parameters import Parameters
 
 
 class ExecutedBatches:
-    """Consecutive committed batches.  The last few may wait for their execution, after a fetch or a repair."""
+    """A run of consecutive committed batches.
+
+    After a fetch or the replacement of a wrong state, the last few may still be waiting to be executed.
+    """
 
     def __init__(self, parameters: Parameters) -> None:
         self._parameters = parameters
         self._batches: OrderedDict[Seq, CommittedBatch] = OrderedDict()  # ascending
-        self._bytes = 0  # of payloads
+        self._bytes = 0  # the total size of the payloads
 
     def __len__(self) -> int:
         return len(self._batches)
@@ -27,11 +30,14 @@ class ExecutedBatches:
 
     @property
     def oldest(self) -> Seq | None:
-        """The lowest sequence number that can be served; None while the archive is empty."""
+        """The lowest sequence number that can be served to a peer, or None if no batches are kept."""
         return next(iter(self._batches), None)
 
     def after(self, after: Seq, bytes_max: int) -> tuple[CertifiedBatch, ...]:
-        """Consecutive certified batches after ``after``, up to a size; the first batch may exceed the size."""
+        """Return the consecutive certified batches that follow ``after``, up to ``bytes_max`` in total.
+
+        The first batch is returned even if it exceeds the limit.
+        """
         found: list[CertifiedBatch] = []
         size = 0
         seq = after + 1
@@ -44,7 +50,7 @@ class ExecutedBatches:
         return tuple(found)
 
     def add(self, committed: CommittedBatch) -> None:
-        """Keep the next batch."""
+        """Append a committed batch.  If it does not follow the last one, the earlier batches are dropped."""
         seq = committed.batch.seq
         if seq in self._batches:
             return
@@ -54,11 +60,11 @@ class ExecutedBatches:
         self._bytes += committed.batch.size
 
     def trim(self, stable: Seq, *, settled: Seq) -> None:
-        """Keep the archive within its limits, but keep every batch above the stable checkpoint.
+        """Drop old batches to stay within the limits, but keep every batch above the stable checkpoint.
 
-        A lagging replica can transfer the state of the checkpoint instead of older batches, but nothing replaces the
-        later batches.  ``settled``: every peer claims to have executed up to here, so few batches up to here are kept.
-        The WAL drops the batches up to the checkpoint, so those stay only while they are in memory.
+        A lagging replica can transfer the checkpoint's state instead of older batches, but there is no substitute for
+        the later ones.  Every peer claims to have executed up to ``settled``, so only a few batches up to that point
+        are kept.  The WAL drops the batches up to the checkpoint, so those are kept only while they are in memory.
         """
         limits = self._parameters
         lost = max([batch.seq for batch in self if batch.seq <= stable and not batch.is_in_memory], default=0)
@@ -69,7 +75,7 @@ class ExecutedBatches:
             self._bytes -= self._batches.pop(seq).batch.size
 
     def restart_at(self, seq: Seq) -> None:
-        """Execution continues with ``seq`` on another state: keep only the batches that follow without a gap."""
+        """Keep only the batches that follow without a gap when execution resumes at ``seq`` on another state."""
         later = self._batches.items() if seq in self._batches else ()
         self._batches = OrderedDict([(kept, committed) for kept, committed in later if kept >= seq])
         self._bytes = sum([batch.size for batch in self])

@@ -1,6 +1,6 @@
-"""Committed batches are executed in sequence order, each once (OSDI'99 §4.2).
+"""Executes committed batches in sequence order, each exactly once (OSDI'99 §4.2).
 
-Ordering, catch-up and replay all execute through `Execution`.  `Executor` defines the effect of a batch.
+Ordering, catch-up and replay all execute batches through `Execution`.  The effect of a batch is defined by `Executor`.
 """
 
 from bft.core.executed_batches import ExecutedBatches
@@ -13,7 +13,7 @@ from bft.scheduling.disk_guard import TRANSIENT_BYTES
 
 
 class Execution:
-    """Keeps the executor and the archive of executed batches in step."""
+    """Keeps the executor and the store of executed batches consistent with each other."""
 
     def __init__(self, parameters: Parameters, executor: Executor) -> None:
         self._interval = parameters.checkpoint_interval
@@ -26,7 +26,7 @@ class Execution:
 
     @property
     def is_over(self) -> bool:
-        """Whether the last batch of the epoch is executed: no later batch may be executed."""
+        """Whether the last batch of the epoch has been executed, after which no further batch may be."""
         end = self.executor.epoch_end
         return end is not None and self.last_executed >= end
 
@@ -36,21 +36,22 @@ class Execution:
         return self.executor.may_execute and not self.is_over
 
     def wants_batch(self, seq: Seq) -> bool:
-        """Whether an empty batch at ``seq`` brings the end of the epoch nearer."""
+        """Return whether an empty batch at ``seq`` brings the end of the epoch closer."""
         end = self.executor.epoch_end
         return end is not None and seq <= end
 
     def frees_space(self, seq: Seq) -> bool:
-        """Whether an empty batch at ``seq`` brings a checkpoint nearer that frees much disk space.
+        """Return whether an empty batch at ``seq`` leads towards a checkpoint that frees a lot of disk space.
 
-        That follows from the executed batches, so a backup accepts such a batch whatever it knows of the disks.
+        The answer depends only on the executed batches, so a backup accepts such a batch regardless of what it knows
+        about the disks.
         """
         return seq <= self._next_checkpoint and self.executor.transient_bytes >= TRANSIENT_BYTES
 
     def completes_journal(self, seq: Seq, clock_ns: int) -> bool:
-        """Whether an empty batch at ``seq``, with this reading, brings a checkpoint nearer that the journal waits for.
+        """Return whether an empty batch at ``seq`` leads towards a checkpoint that the journal needs by ``clock_ns``.
 
-        Replicas sign the journal only at a stable checkpoint, which an idle cluster would never reach.
+        Replicas sign the journal only at a stable checkpoint, which an idle cluster would otherwise never reach.
         """
         due_ns = self.executor.journal_due_ns
         return due_ns is not None and due_ns <= clock_ns and seq <= self._next_checkpoint
@@ -60,24 +61,25 @@ class Execution:
         return (self.last_executed // self._interval + 1) * self._interval
 
     def execute(self, committed: CommittedBatch, *, with_disk_costs: bool = False) -> tuple[Batch, BatchOutcomes]:
-        """Execute the next batch; only ``last_executed + 1`` may come."""
+        """Execute the next batch, whose sequence number must be ``last_executed + 1``."""
         seq = committed.batch.seq
-        invariant(seq == self.last_executed + 1, f"executing {seq} after {self.last_executed}")
-        invariant(not self.is_over, f"executing {seq} after the end of the epoch")
-        invariant(self.executor.may_execute, f"executing {seq} with a release that is not approved")
+        invariant(seq == self.last_executed + 1, f"cannot execute batch {seq} directly after {self.last_executed}")
+        invariant(not self.is_over, f"cannot execute batch {seq} after the end of the epoch")
+        invariant(self.executor.may_execute, f"cannot execute batch {seq} with a release that is not approved")
         self.archive.add(committed)
         batch = committed.batch.load()
         return batch, self.executor.execute(batch, with_disk_costs=with_disk_costs)
 
     def adopt(self, seq: Seq) -> None:
-        """The state is now the state of checkpoint ``seq``: continue from there."""
-        invariant(seq >= self.last_executed, f"state transfer back from {self.last_executed} to {seq}")
+        """Continue execution from the state of checkpoint ``seq``, which must not be behind the current state."""
+        invariant(seq >= self.last_executed, f"cannot adopt checkpoint {seq} after executing {self.last_executed}")
         self.replace(seq)
 
     def replace(self, seq: Seq) -> None:
-        """As ``adopt``, in place of a wrong state; the archive keeps the later batches, to be executed again.
+        """Continue execution from checkpoint ``seq``, whose state has replaced a wrong local state.
 
-        It has none if it has dropped the next batch, which happens once a later checkpoint is stable.
+        The later batches are kept so that they can be executed again.  None are kept if the next batch has already been
+        dropped, which happens once a later checkpoint is stable.
         """
         self.archive.restart_at(seq + 1)
         self.executor.adopt(seq)

@@ -1,19 +1,21 @@
-"""A PRE-PREPARE or PREPARE may leave before its record is on disk, because a restarted replica abstains there.
+"""Lets a PRE-PREPARE or PREPARE be sent before its record is on disk, by having a restarted replica abstain there.
 
-The first phase has one duty: a replica never casts two votes at one sequence number in one view.  A replica that may
-have forgotten a vote keeps that duty by not voting.  So the WAL only has to tell *where* a vote may be lost:
+The first phase has a single obligation: a replica never casts two votes at the same sequence number in the same view.
+A replica that may have forgotten a vote meets this obligation by not voting.  The WAL therefore only has to show
+*where* a vote may have been lost:
 
 - The vote at s is *late* if the replica has sent its COMMIT for s - 1 in the same view.  That COMMIT's record is on
-  disk before the vote leaves.  The WAL keeps its order, so the sync before the COMMIT for s writes the late record too.
-- After a replay, s is *in doubt* if a vote there would be late, and the WAL holds none.  Until the view ends, a backup
-  sends no PREPARE at s, and a primary proposes nothing and leaves the view.
-- A replica that stops in order names, in its last record, the places at which it has certainly not voted.
+  disk before the vote is sent.  The WAL preserves order, so the sync before the COMMIT for s also writes the late
+  record.
+- After a replay, s is *in doubt* if a vote there would be late and the WAL does not contain one.  Until the view ends,
+  a backup sends no PREPARE at s.  A primary proposes nothing and leaves the view.
+- A replica that shuts down cleanly uses its last record to list the positions at which it has certainly not voted.
 
 Example: backup 2 has sent COMMIT for 7, sends PREPARE for 8, and loses power.  Its WAL ends with the record for 7, so 8
-is in doubt.  A faulty primary offers backup 2 another batch for 8, and gets no vote.  Backup 2 may still send a COMMIT
-for 8, because a prepared certificate of the other replicas is as unique as ever.
+is in doubt.  If a faulty primary offers backup 2 a different batch for 8, it gets no vote.  Backup 2 may still send a
+COMMIT for 8, because a prepared certificate formed by the other replicas is still unique.
 
-To the peers an abstention is a lost message.  Deviation (§4.2): the paper logs each vote first.
+To the peers, an abstention looks like a lost message.  Deviation (§4.2): the paper logs each vote before sending it.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from bft.protocol.messages import Seq
 
 
 class LateVotes:
-    """Which first-phase votes need not wait for the disk, and where such a vote may have been lost."""
+    """Tracks which first-phase votes need not wait for the disk, and where such a vote may have been lost."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView, log: MessageLog) -> None:
         self._context = context
@@ -35,9 +37,10 @@ class LateVotes:
         self.in_doubt: frozenset[Seq] = frozenset()  # in the current view
 
     def is_late(self, seq: Seq) -> bool:
-        """Whether the vote at ``seq`` need not wait for its record.
+        """Return whether the vote at ``seq`` may be sent before its record is durable.
 
-        Never right after a checkpoint, because the WAL may be truncated there, with the record that shows the doubt.
+        This is never the case directly after a checkpoint.  The WAL may be truncated there, which would remove the
+        record that reveals the doubt.
         """
         before = self._log.get(seq - 1)
         is_kept = (seq - 1) % self._context.parameters.checkpoint_interval != 0
@@ -49,14 +52,14 @@ class LateVotes:
     # --- stop and restart
 
     def last_record(self) -> effects.Stopped:
-        """The record for an orderly stop.  Older doubts remain.
+        """Return the record to write at a clean shutdown.  Positions that were already in doubt remain so.
 
-        The record only says what is certain, and so is true also if an error kept the last effects from the WAL.
+        The record states only what is certain, so it is true even if an error kept the last effects out of the WAL.
         """
         return effects.Stopped(self._current.view, self._without_vote() - self.in_doubt)
 
     def restore(self, record: effects.Stopped | effects.SigningResumed) -> None:
-        """Replay: an orderly stop counts until the replica signs again."""
+        """Replay a record.  A clean shutdown remains relevant until the replica resumes signing."""
         self._stopped = record if isinstance(record, effects.Stopped) else None
 
     def end_replay(self) -> None:
@@ -66,7 +69,7 @@ class LateVotes:
             self.in_doubt -= self._stopped.not_voted
 
     def _without_vote(self) -> frozenset[Seq]:
-        """Where a vote would be late, and the message log has none."""
+        """Return the sequence numbers at which a vote would be late and the message log contains none."""
         following = [slot.seq + 1 for slot in self._log]
         return frozenset(
             seq for seq in following if seq in self._log and self.is_late(seq) and not self._has_voted(seq)

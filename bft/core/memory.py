@@ -1,4 +1,4 @@
-"""The limits on the core's memory that follow from the parameters, and the bound on each of `Replica.sizes`."""
+"""Limits on the core's memory that are derived from the parameters, including the bounds on `Replica.sizes`."""
 
 from __future__ import annotations
 
@@ -11,26 +11,32 @@ from bft.scheduling.request_pool import ENTRY_BYTES
 
 
 def early_proposal_bytes_max(limits: Parameters) -> int:
-    """The footprint of one sender's early proposals: all that a correct primary has in flight, with one proof."""
+    """Return the memory limit for one sender's early proposals.
+
+    The limit covers everything that a correct primary can have in flight, including one proof.
+    """
     payload_bytes = max(limits.batch_bytes_max, limits.request_bytes_max)
     requests = footprint.of_requests_max(limits.batch_requests_max, payload_bytes, batch_operations_max(limits))
     return limits.pipeline_depth * (MESSAGE_FOOTPRINT_BYTES + requests) + 2 * footprint.of_view_change_max(limits)
 
 
 def step_bytes_max(limits: Parameters) -> int:
-    """A step executes no further batch once its batches and their outcomes have a larger footprint."""
+    """Return the footprint of batches and outcomes above which a step stops executing further batches."""
     return limits.batch_memory_bytes_max // 8
 
 
 def answer_bytes_max(limits: Parameters) -> int:
-    """The footprint of the batches in one message: a single batch, or several with ``transfer_bytes_max`` in all."""
+    """Return the maximum footprint of the batches in one message.
+
+    A message contains either a single batch, or several that total at most ``transfer_bytes_max``.
+    """
     size = limits.transfer_bytes_max
     several = MESSAGE_FOOTPRINT_BYTES * limits.window + footprint.PAYLOAD_FACTOR_MAX * size
     return max(footprint.of_batch_max(limits), several)
 
 
 def sizes_max(limits: Parameters) -> dict[str, int]:
-    """What `Replica.sizes` never exceeds, at a replica whose shell writes each step's records to a WAL."""
+    """Return the upper bound on each entry of `Replica.sizes`, assuming that each step's records go to a WAL."""
     pending = limits.pending_bytes_max // ENTRY_BYTES
     # Any peer's proposals may be early, and the primary's may also wait for the clock.
     early_bytes = limits.n * early_proposal_bytes_max(limits)
@@ -39,7 +45,7 @@ def sizes_max(limits: Parameters) -> dict[str, int]:
         "slots": limits.window,
         "bodies": 3 * limits.window,
         "archived": max(limits.archive_batches_max, limits.window) + limits.checkpoint_interval + limits.window,
-        # One step may bring more: a message, and the early proposals.
+        # A single step can exceed the limit by one message plus the early proposals.
         "batch_bytes": limits.batch_memory_bytes_max + answer_bytes_max(limits) + early_bytes,
         "held": limits.n * (limits.held_messages_max + limits.held_proposals_max),
         "held_bytes": early_bytes,

@@ -1,4 +1,4 @@
-"""The message log: a slot for each sequence number between the watermarks (OSDI'99 §4.2-4.3)."""
+"""The message log, which has a slot for each sequence number between the watermarks (OSDI'99 §4.2-4.3)."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ from bft.protocol.messages import (
 
 
 class Slot(Struct):
-    """Everything known about a sequence number.
+    """Everything that the replica knows about one sequence number.
 
-    ``header``, ``batch`` and the votes belong to the current view; ``prepared`` outlives the view.
+    ``header``, ``batch`` and the votes belong to the current view, whereas ``prepared`` survives view changes.
     """
 
     seq: Seq
-    header: Authenticated[PrePrepare] | None = None  # binds (view, seq): the first accepted, never replaced
-    batch: HeldBatch | None = None  # digest equals the header's; None while a re-proposed body is fetched
-    accepted_ns: int = 0  # when ``batch`` was accepted or proposed, monotonic; 0: before the last start
+    header: Authenticated[PrePrepare] | None = None  # the first one accepted; binds (view, seq) and is never replaced
+    batch: HeldBatch | None = None  # matches the header's digest; None while a re-proposed body is being fetched
+    accepted_ns: int = 0  # monotonic: when ``batch`` was accepted or proposed, or 0 if before the last start
     prepares: dict[ReplicaId, Authenticated[Prepare]] = field(default_factory=dict)  # by backup
     commits: dict[ReplicaId, Authenticated[Commit]] = field(default_factory=dict)  # by replica
     certified: CommittedBatch | None = None  # committed-local
-    prepared: PreparedCertificate | None = None  # of the highest view in which the replica prepared
+    prepared: PreparedCertificate | None = None  # from the highest view in which the replica prepared
     prepared_batch: HeldBatch | None = None  # the body of `prepared`
     earlier: HeldBatch | None = None  # the last batch accepted in an earlier view; see `leave_view`
 
     def leave_view(self) -> None:
-        """Forget the view's votes; keep the prepared batch and the last accepted batch.
+        """Forget the votes of the current view, keeping only the prepared batch and the last accepted batch.
 
-        The prepared batch is enough, because a correct primary can begin a view with the VIEW-CHANGEs of the correct
-        replicas (``new_view.choose``), and each correct replica holds its own ``prepared_batch``.  The accepted batch
-        spares a fetch when a batch was in flight as the view ended.  Keeping more would let faulty primaries fill the
-        memory, view after view.
+        The prepared batch is sufficient, because a correct primary can begin a view with the VIEW-CHANGEs of the
+        correct replicas (see ``new_view.choose``), and each of those holds its own ``prepared_batch``.  Keeping the
+        accepted batch saves a fetch if it was in flight when the view ended.  Keeping any more would let faulty
+        primaries fill the memory over successive views.
         """
         if self.batch is not None:
             self.earlier = self.batch
@@ -51,17 +51,17 @@ class Slot(Struct):
         self.commits = {}
 
     def body(self, digest: Digest) -> HeldBatch | None:
-        """The slot's batch with the given digest, if there is any."""
+        """Return the slot's batch with the given digest, or None if there is none."""
         return next((batch for batch in self.bodies if batch.digest == digest), None)
 
     @property
     def bodies(self) -> list[HeldBatch]:
-        """Every batch held here, at most three different ones: later views propose a committed batch again."""
+        """All batches held in this slot.  At most three differ, because later views re-propose a committed batch."""
         committed = None if self.certified is None else self.certified.batch
         return [batch for batch in (self.batch, self.prepared_batch, self.earlier, committed) if batch is not None]
 
     def has_vote_of(self, replica: ReplicaId) -> bool:
-        """Whether ``replica`` voted on the slot in the current view, and so holds the proposed batch."""
+        """Return whether ``replica`` has voted on this slot in the current view, and thus holds the proposed batch."""
         return replica in self.prepares or replica in self.commits
 
     def matching_prepares(self, digest: Digest) -> list[Authenticated[Prepare]]:
@@ -72,7 +72,7 @@ class Slot(Struct):
 
     @property
     def seen_header(self) -> Authenticated[PrePrepare] | None:
-        """The header to check other headers against: the accepted header, otherwise a header that a PREPARE showed."""
+        """The header to compare other headers with: the accepted one, or failing that one carried by a PREPARE."""
         if self.header is not None:
             return self.header
         for prepare in self.prepares.values():
@@ -81,12 +81,12 @@ class Slot(Struct):
 
 
 class MessageLog:
-    """Slots with low < seq <= low + window, so there are never more than ``window`` slots."""
+    """The slots with low < seq <= low + window.  There are never more than ``window`` of them."""
 
     def __init__(self, window: int, *, low: Seq = 0) -> None:
         self._window = window
         self._slots: dict[Seq, Slot] = {}
-        self._last: Seq = 0  # no slot lies higher
+        self._last: Seq = 0  # there is no slot above this
         self.low = low  # the low watermark: the stable checkpoint
         self.high = low + window
 
@@ -97,7 +97,7 @@ class MessageLog:
         return len(self._slots)
 
     def slot(self, seq: Seq) -> Slot:
-        """The slot of a sequence number between the watermarks (KeyError otherwise)."""
+        """Return the slot for ``seq``, creating it if needed.  Raise KeyError if ``seq`` is outside the watermarks."""
         slot = self._slots.get(seq)
         if slot is None:
             if seq not in self:
@@ -108,25 +108,26 @@ class MessageLog:
 
     @property
     def bodies(self) -> list[HeldBatch]:
-        """The batches that the slots hold, each once."""
+        """The batches held in all slots, without duplicates."""
         return list(dict.fromkeys([batch for slot in self._slots.values() for batch in slot.bodies]))
 
     def get(self, seq: Seq) -> Slot | None:
         return self._slots.get(seq)
 
     def beyond(self, seq: Seq) -> list[Slot]:
-        """The slots above a sequence number, ascending; lower slots cost nothing."""
+        """Return the slots above ``seq`` in ascending order, without visiting the lower ones."""
         if seq >= self._last:
             return []
         slots = self._slots
         return [slots[later] for later in range(max(seq, self.low) + 1, self._last + 1) if later in slots]
 
     def __iter__(self) -> Iterator[Slot]:
-        """Ascending by sequence number."""
+        """Iterate over the slots in ascending order of sequence number."""
         return iter([self._slots[seq] for seq in sorted(self._slots)])
 
     def advance(self, low: Seq) -> None:
-        """Raise the low watermark, never backwards, and drop the slots at or below the watermark."""
+        """Raise the low watermark to ``low`` and drop the slots at or below it.  The watermark never moves back."""
         if low > self.low:
-            self.low, self.high = low, low + self._window
+            self.low = low
+            self.high = low + self._window
             self._slots = {seq: slot for seq, slot in self._slots.items() if seq > low}

@@ -1,6 +1,6 @@
-"""The PRE-PREPAREs with which a view must begin: a pure function of the view's VIEW-CHANGEs (OSDI'99 §4.4).
+"""Computes the PRE-PREPAREs that begin a view, as a pure function of that view's VIEW-CHANGEs (OSDI'99 §4.4).
 
-The primary computes them to write the NEW-VIEW; every backup repeats the computation and must get the same result.
+The primary computes them to build the NEW-VIEW.  Every backup repeats the computation and must get the same result.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from bft.protocol.parameters import Parameters
 
 
 def valid_view_change(view_change: ViewChange, quorums: Quorums, parameters: Parameters) -> bool:
-    """True iff every claim is proven.
+    """Return True if and only if every claim in a VIEW-CHANGE is proven.
 
-    A quorum proves the checkpoint.  A certificate proves each prepared entry; the certificates are of earlier views,
-    inside the watermarks that the checkpoint gives, and at most one for each sequence number.
+    The checkpoint must be proven by a quorum, and each prepared entry by a certificate.  The certificates must come
+    from earlier views and lie within the watermarks that the checkpoint implies, with at most one per sequence number.
     """
     stable = view_change.stable
     seqs = [certificate.seq for certificate in view_change.prepared]
@@ -43,15 +43,16 @@ def valid_view_change(view_change: ViewChange, quorums: Quorums, parameters: Par
 
 
 def starting_checkpoint(view_changes: Sequence[ViewChange]) -> CheckpointCertificate:
-    """min-s: the highest stable checkpoint that any of the VIEW-CHANGEs proves."""
+    """Return the highest stable checkpoint that any of the VIEW-CHANGEs proves (min-s in the paper)."""
     return max((v.stable for v in view_changes), key=lambda certificate: certificate.seq)
 
 
 def reproposals(view_changes: Sequence[ViewChange]) -> list[tuple[Seq, Digest]]:
-    """O: for each sequence number from min-s + 1 on, the digest prepared in the highest view, otherwise null.
+    """Return the sequence numbers and digests that the new view must propose again (the set O in the paper).
 
-    Safe: a quorum prepared each committed batch and shares a correct replica with the senders of the VIEW-CHANGEs, and
-    within a view only one digest can be prepared.
+    Each sequence number from min-s + 1 onwards gets the digest that was prepared in the highest view, or the null
+    digest if none was.  This is safe because every committed batch was prepared by a quorum, which shares a correct
+    replica with the senders of the VIEW-CHANGEs, and because only one digest can be prepared within a view.
     """
     low = starting_checkpoint(view_changes).seq
     chosen: dict[Seq, PreparedCertificate] = {}
@@ -68,20 +69,21 @@ def reproposals(view_changes: Sequence[ViewChange]) -> list[tuple[Seq, Digest]]:
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """The VIEW-CHANGEs with which a view is to begin."""
+    """The VIEW-CHANGEs that the primary has chosen to begin a view with."""
 
-    chosen: tuple[Authenticated[ViewChange], ...]  # a quorum; empty: bodies are missing
-    missing: tuple[tuple[Seq, Digest], ...]  # of re-proposals that were looked at, to be fetched
+    chosen: tuple[Authenticated[ViewChange], ...]  # a quorum, or empty if bodies are missing
+    missing: tuple[tuple[Seq, Digest], ...]  # the bodies to fetch, among the re-proposals that were considered
     looked_at: frozenset[tuple[Seq, Digest]]
 
 
 def choose(votes: Sequence[Authenticated[ViewChange]], quorum: int, has_body: Callable[[Seq, Digest], bool]) -> Choice:
-    """A quorum of VIEW-CHANGEs from distinct senders, such that the primary holds the body of every re-proposal.
+    """Choose a quorum of VIEW-CHANGEs from distinct senders for which the primary holds every re-proposed body.
 
-    TOCS'02 §3.2.4 (condition A3): the primary has the request.  A faulty replica can show an old certificate for a body
-    that no replica keeps any more, which would stop the view; without that VIEW-CHANGE the view begins.  Each correct
-    replica keeps and serves the bodies of its own certificates.  So once the primary has fetched all available bodies,
-    at least the VIEW-CHANGEs of the n - f correct replicas are left.  Safe: any quorum will do (``reproposals``).
+    This is condition A3 of TOCS'02 §3.2.4: the primary has the request.  A faulty replica can present an old
+    certificate for a body that no replica keeps any more.  That would block the view, so the view begins without that
+    VIEW-CHANGE.  Each correct replica keeps and serves the bodies of its own certificates.  Once the primary has
+    fetched all available bodies, at least the VIEW-CHANGEs of the n - f correct replicas therefore remain.  Choosing
+    is safe, because any quorum will do (see ``reproposals``).
     """
     missing: dict[tuple[Seq, Digest], None] = {}
     looked_at: set[tuple[Seq, Digest]] = set()
@@ -99,13 +101,17 @@ def choose(votes: Sequence[Authenticated[ViewChange]], quorum: int, has_body: Ca
 
 
 def headers(view: View, view_changes: Sequence[ViewChange], quorums: Quorums) -> list[PrePrepare]:
-    """The pre-prepares with which the primary begins ``view``."""
+    """Return the PRE-PREPAREs with which the primary begins ``view``."""
     primary = quorums.primary(view)
     return [PrePrepare(view, seq, digest, primary) for seq, digest in reproposals(view_changes)]
 
 
 def valid_new_view(new_view: NewView, quorums: Quorums, parameters: Parameters) -> bool:
-    """A quorum of distinct replicas' valid VIEW-CHANGEs for exactly the new view, and O equal to the recomputed O."""
+    """Return whether a NEW-VIEW follows from the VIEW-CHANGEs that it contains.
+
+    It must contain valid VIEW-CHANGEs for exactly that view from a quorum of distinct replicas, and its PRE-PREPAREs
+    must equal the recomputed ones.
+    """
     view_changes = [v.message for v in new_view.view_changes]
     senders = [v.replica for v in view_changes]
     return (

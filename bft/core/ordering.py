@@ -1,6 +1,7 @@
-"""The three phases: pre-prepare, prepare, commit (OSDI'99 §4.2).
+"""The three phases of the normal case: pre-prepare, prepare and commit (OSDI'99 §4.2).
 
-Handlers record; ``_advance`` tests the paper's predicates and fires each transition once, in any order of arrival.
+The handlers only store messages.  ``_advance`` then tests the paper's predicates and fires each transition once,
+regardless of the order in which the messages arrived.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from bft.protocol.messages import (
 
 
 class Ordering:
-    """Assigns batches to sequence numbers in the current view, and collects the votes on the batches."""
+    """Assigns batches to sequence numbers in the current view and collects the votes for them."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView, held: HeldBatches) -> None:
         self._context = context
@@ -45,9 +46,10 @@ class Ordering:
         self.log = MessageLog(context.parameters.window, low=context.parameters.begins.seq)
         self.late_votes = LateVotes(context, current, self.log)
         self.next_seq = self.log.low + 1  # the sequence number of the next proposal, as primary
-        self._requests_lately = 0  # of the largest recent batch, less a quarter for each batch since
-        self._executed_bytes = self._executed_ns = 0  # about the bytes of the last quarter timeout, and as of when
-        self._withheld: set[Seq] = set()  # fresh proposals that are accepted, and have no PREPARE yet
+        self._requests_lately = 0  # the size of the largest recent batch, reduced by a quarter for each batch since
+        self._executed_bytes = 0  # roughly the bytes executed during the last quarter of a timeout
+        self._executed_ns = 0  # when that figure was last updated
+        self._withheld: set[Seq] = set()  # fresh proposals that were accepted but have not had our PREPARE yet
 
     @property
     def is_primary(self) -> bool:
@@ -56,33 +58,35 @@ class Ordering:
     # --- proposing
 
     def has_capacity(self, *, last_executed: Seq) -> bool:
-        """The primary may propose: inside the watermarks and the pipeline (batching without delay, §5.1.4)."""
+        """Return whether the watermarks and the pipeline leave room for a proposal (batching without delay, §5.1.4)."""
         in_flight = self.next_seq - 1 - last_executed
         has_slot = self.next_seq <= self.log.high and in_flight < self._context.parameters.pipeline_depth
         return has_slot and self.bytes_allowed(last_executed=last_executed) > 0
 
     def bytes_allowed(self, *, last_executed: Seq) -> int:
-        """How long the next batch may be: no more is in flight than the links lately carried in 1/8 of a timeout.
+        """Return the maximum size of the next batch, in bytes.
 
-        On a slow link a small request then waits for a single large request, and not for a pipeline of them.
+        The data in flight is limited to what the links have recently carried in an eighth of a timeout.  On a slow
+        link, a small request then waits behind a single large request rather than a whole pipeline of them.
         """
         in_flight = sum([slot.batch.size for slot in self.log.beyond(last_executed) if slot.batch is not None])
         window = max(self._context.parameters.thresholds.in_flight_bytes_min, self._bytes_lately() // 2)
         return min(window - in_flight, self._context.parameters.batch_bytes_max)
 
     def on_executed(self, batch: Batch) -> None:
-        self._executed_bytes, self._executed_ns = self._bytes_lately() + batch.size, self._context.now_ns
+        self._executed_bytes = self._bytes_lately() + batch.size
+        self._executed_ns = self._context.now_ns
 
     def _bytes_lately(self) -> int:
         quarter_ns = self._context.parameters.request_timeout_ns // 4
         return self._executed_bytes * max(0, self._executed_ns + quarter_ns - self._context.now_ns) // quarter_ns
 
     def is_worth_a_batch(self, requests: int, *, last_executed: Seq) -> bool:
-        """Whether to propose so many requests now, or to wait for more until a batch in flight is executed.
+        """Return whether to propose this many requests now, rather than wait until a batch in flight is executed.
 
-        The requests are worth a batch if they fill a batch, or if they are as many as the requests in flight and at
-        least half as many as recent batches held.  Otherwise small batches would follow each large batch, because
-        clients send the next requests singly as the answers arrive.  No request waits for more than one batch.
+        The requests are worth proposing if they fill a batch, or if there are as many as are in flight and at least
+        half as many as in recent batches.  Without this rule every large batch would be followed by small ones, because
+        clients send their next requests one by one as the answers arrive.  No request waits for more than one batch.
         """
         if self.next_seq == last_executed + 1:
             return True
@@ -92,14 +96,16 @@ class Ordering:
         return not in_flight or requests >= many
 
     def propose(self, batch: Batch) -> None:
-        """As primary, give the batch the next sequence number."""
+        """Assign the next sequence number to a batch and broadcast the proposal.  Only the primary calls this."""
         seq = self.next_seq
         self.next_seq += 1
         self._requests_lately = max(len(batch.requests), self._requests_lately * 3 // 4)
         header = self._context.sign(PrePrepare(self._current.view, seq, batch.digest, self._context.id))
         slot = self.log.slot(seq)
         proposal = Proposal(header, batch)
-        slot.header, slot.batch, slot.accepted_ns = header, self._held.hold(seq, batch), self._context.now_ns
+        slot.header = header
+        slot.batch = self._held.hold(seq, batch)
+        slot.accepted_ns = self._context.now_ns
         self._context.persist(effects.Accepted(proposal, None), is_late=self.late_votes.is_late(seq))
         self._context.broadcast(proposal)
         self._advance(slot)
@@ -116,14 +122,15 @@ class Ordering:
         is_ahead: bool,
         may_vote: bool,
     ) -> bool:
-        """Handle a proposal of the current primary; True if the proposal is accepted.
+        """Handle a proposal from the current primary, and return True if it was accepted.
 
-        ``is_ahead``: the batch's reading of the agreed clock claims more time than has passed here.
-        Deviation (§4.2): without ``may_vote`` the PREPARE for a fresh proposal waits for `release_votes`.
+        ``is_ahead`` means that the batch's reading of the agreed clock claims more time than has passed here.
+
+        Deviation (§4.2): if ``may_vote`` is false, the PREPARE for a fresh proposal waits for `release_votes`.
         """
         header = proposal.header
         slot = self.log.slot(header.message.seq)
-        if slot.seen_header is not None and (proof := evidence_of(slot.seen_header, header)):
+        if proof := _contradiction_with(slot, header):
             self._context.accuse(sender, proposal, proof)
         elif slot.header is not None and slot.batch is not None:
             self._context.reject(sender, proposal, Rejection.DUPLICATE)
@@ -141,12 +148,12 @@ class Ordering:
         return False
 
     def is_open(self, seq: Seq) -> bool:
-        """Whether the current view has bound no batch to ``seq`` here, so that a proposal there is fresh."""
+        """Return whether no batch is bound to ``seq`` in the current view yet, so that a proposal there is fresh."""
         slot = self.log.get(seq)
         return slot is None or slot.header is None
 
     def count_votes(self, seq: Seq, digest: Digest) -> int:
-        """How many replicas have voted for the primary's proposal in the first phase, the primary included."""
+        """Return the number of first-phase votes for the primary's proposal, including the primary's own."""
         slot = self.log.get(seq)
         return 1 if slot is None else 1 + len(slot.matching_prepares(digest))
 
@@ -155,7 +162,10 @@ class Ordering:
         return bool(self._withheld)
 
     def release_votes(self, may_vote: Callable[[Seq, HeldBatch], bool]) -> bool:
-        """Send the PREPAREs that were withheld, unless the batch has committed without; False: none was due."""
+        """Send the withheld PREPAREs that ``may_vote`` now allows, and return whether there were any.
+
+        No PREPARE is sent for a batch that has committed without it.
+        """
         is_any_due = False
         for seq in sorted(self._withheld):
             slot = self.log.get(seq)
@@ -168,22 +178,22 @@ class Ordering:
         return is_any_due
 
     def on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
-        """A backup's PREPARE."""
+        """Handle a backup's PREPARE."""
         prepare = vote.message
         slot = self.log.slot(prepare.seq)
         if prepare.replica == self._context.quorums.primary(prepare.view):
             self._context.reject(sender, vote, Rejection.PRIMARY_PREPARE)
-        elif slot.seen_header is not None and (proof := evidence_of(slot.seen_header, prepare.header)):
-            self._context.accuse(sender, vote, proof)  # two headers by the primary: the voter may be correct
-        elif (seen := slot.prepares.get(prepare.replica)) is not None:
-            self._reject_second(sender, seen, vote)
+        elif proof := _contradiction_with(slot, prepare.header):
+            self._context.accuse(sender, vote, proof)  # the primary signed two headers; the voter may be correct
+        elif prepare.replica in slot.prepares:
+            self._reject_second(sender, slot.prepares[prepare.replica], vote)
         else:
             slot.prepares[prepare.replica] = vote
             self._context.note(effects.USEFUL)
             self._advance(slot)
 
     def on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
-        """A replica's COMMIT."""
+        """Handle a replica's COMMIT."""
         slot = self.log.slot(vote.message.seq)
         seen = slot.commits.get(vote.message.replica)
         if seen is not None:
@@ -194,7 +204,7 @@ class Ordering:
             self._advance(slot)
 
     def _reject_second(self, sender: ReplicaId, first: Authenticated[Any], second: Authenticated[Any]) -> None:
-        """Each replica has one vote: a second vote is a copy, or proves that the sender is faulty."""
+        """Reject a replica's second vote, which is either a duplicate or proof that the sender is faulty."""
         if proof := evidence_of(first, second):
             self._context.accuse(sender, second, proof)
         else:
@@ -214,11 +224,11 @@ class Ordering:
             slot.leave_view()
 
     def prepared_certificates(self) -> tuple[PreparedCertificate, ...]:
-        """P of the VIEW-CHANGE: for each slot above the stable checkpoint, the highest view's certificate."""
+        """Return the certificate from the highest view for each prepared slot (the set P of a VIEW-CHANGE)."""
         return tuple(slot.prepared for slot in self.log if slot.prepared is not None)
 
     def enter_view(self, pre_prepares: Iterable[Authenticated[PrePrepare]], bodies: Iterable[HeldBatch]) -> None:
-        """Adopt the NEW-VIEW's headers; a missing body is fetched before the PREPARE, never replaced by null."""
+        """Adopt the headers of a NEW-VIEW.  A missing body is fetched before the PREPARE, never replaced by null."""
         elsewhere = {(body.seq, body.digest): body for body in bodies}
         self.next_seq = self.log.low + 1
         for header in pre_prepares:
@@ -234,13 +244,14 @@ class Ordering:
                 self._accept_body(slot, body)
 
     def missing_bodies(self) -> list[Digest]:
-        """Digests that the current view re-proposes and for which the replica holds no batch."""
+        """Return the digests that the current view proposes again but for which the replica has no batch."""
         return [slot.header.message.digest for slot in self.log if slot.header is not None and slot.batch is None]
 
     def on_body(self, batch: Batch) -> bool:
-        """Accept a fetched batch in the first slot that lacks it; False if there is none.
+        """Accept a fetched batch in the first slot that is missing it, and return False if there is no such slot.
 
-        Not in all such slots, because each writes the batch, and a faulty primary may have put it into a whole window.
+        Only one slot is filled, because each slot writes the batch to the WAL, and a faulty primary may have proposed
+        the same batch for a whole window.
         """
         for slot in self.log:
             if slot.header is not None and slot.batch is None and slot.header.message.digest == batch.digest:
@@ -249,7 +260,7 @@ class Ordering:
         return False
 
     def has_body(self, seq: Seq, digest: Digest) -> bool:
-        """Whether a view that re-proposes the batch could begin here without a fetch: the batch is held or executed."""
+        """Return whether the batch is held or already executed, so that a view can re-propose it without a fetch."""
         if seq <= self.log.low or digest == NULL_DIGEST:
             return True
         slot = self.log.get(seq)
@@ -258,31 +269,31 @@ class Ordering:
     # --- progress
 
     def certified(self, seq: Seq) -> CommittedBatch | None:
-        """The batch that committed at ``seq``, if the replica saw the commit."""
+        """Return the batch that committed at ``seq``, or None if the replica has not seen it commit."""
         slot = self.log.get(seq)
         return None if slot is None else slot.certified
 
     def age_ns(self, seq: Seq) -> int:
-        """How long ago the batch at ``seq`` was accepted here; 0 if that is unknown."""
+        """Return how long ago the batch at ``seq`` was accepted here, or 0 if that is unknown."""
         slot = self.log.get(seq)
         return self._context.now_ns - slot.accepted_ns if slot is not None and slot.accepted_ns else 0
 
     def unfinished(self, *, last_executed: Seq) -> list[Slot]:
-        """Slots above ``last_executed`` with an accepted header in the current view, ascending."""
+        """Return the slots above ``last_executed`` that have a header in the current view, in ascending order."""
         return [slot for slot in self.log.beyond(last_executed) if slot.header is not None]
 
     def proposed_requests(self, *, last_executed: Seq) -> set[RequestId]:
-        """The requests in the accepted batches of the current view that are not executed."""
+        """Return the ids of the requests in the current view's accepted but unexecuted batches."""
         batches = [slot.batch for slot in self.log.beyond(last_executed) if slot.batch is not None]
         return {request_id for batch in batches for request_id in batch.request_ids()}
 
     def own_votes(self, slot: Slot) -> list[Authenticated[Prepare] | Authenticated[Commit]]:
-        """The replica's own votes on a slot in the current view, for retransmission."""
+        """Return this replica's votes on a slot in the current view, for retransmission."""
         votes = (slot.prepares.get(self._context.id), slot.commits.get(self._context.id))
         return [vote for vote in votes if vote is not None]
 
     def resume_signing(self) -> None:
-        """The replica is no longer recovering: cast the votes that were withheld in the current view."""
+        """Cast the votes in the current view that were withheld while the replica was recovering."""
         for slot in self.log:
             if slot.header is None or slot.batch is None:
                 continue
@@ -294,7 +305,7 @@ class Ordering:
     # --- recovery
 
     def restore_accepted(self, record: effects.Accepted | effects.AcceptedAgain, batch: HeldBatch) -> None:
-        """Restore the replica's votes from before the crash; records come in the order of the WAL."""
+        """Restore an accepted proposal and our vote for it after a restart.  Records must be passed in WAL order."""
         header = record.header
         seq = batch.seq
         if seq not in self.log:
@@ -313,7 +324,7 @@ class Ordering:
             self._withheld.discard(seq)
 
     def restore_prepared(self, record: effects.Prepared) -> None:
-        """As `restore_accepted`."""
+        """Restore a prepared certificate and our COMMIT after a restart.  Records must be passed in WAL order."""
         if record.certificate.seq not in self.log:
             return
         slot = self.log.slot(record.certificate.seq)
@@ -324,7 +335,7 @@ class Ordering:
             slot.prepares.update((p.message.replica, p) for p in record.certificate.prepares)
 
     def restore_headers(self, pre_prepares: Iterable[Authenticated[PrePrepare]]) -> None:
-        """Restore the headers of the NEW-VIEW that began the current view; the headers still bind the replica."""
+        """Restore the headers of the NEW-VIEW that began the current view, which still bind the replica."""
         self.next_seq = self.log.low + 1
         for header in pre_prepares:
             self.next_seq = max(self.next_seq, header.message.seq + 1)
@@ -342,7 +353,10 @@ class Ordering:
         may_be_empty: bool,
         is_ahead: bool,
     ) -> Rejection | None:
-        """Why the batch does not match the header or, for a fresh proposal, why no correct primary makes the batch."""
+        """Return the reason to reject a proposal's batch, or None if it is acceptable.
+
+        The batch must match the header.  A fresh batch must also be one that a correct primary could have proposed.
+        """
         batch = proposal.batch
         if batch.digest != proposal.header.message.digest:
             return Rejection.WRONG_DIGEST
@@ -361,7 +375,7 @@ class Ordering:
         return None
 
     def _is_new_evidence(self, batch: Batch, seq: Seq, convictions: Mapping[ReplicaId, Seq]) -> bool:
-        """Whether no earlier batch recorded the proofs; a correct primary proposes only new proofs (``unrecorded``)."""
+        """Return whether the batch's proofs are valid and not yet recorded, as a correct primary's always are."""
         quorums = self._context.quorums
         parameters = self._context.parameters
         return len(batch.evidence) <= EVIDENCE_IN_BATCH_MAX and all(
@@ -370,11 +384,11 @@ class Ordering:
         )
 
     def unrecorded(self, *, last_executed: Seq, convictions: Mapping[ReplicaId, Seq]) -> tuple[Evidence, ...]:
-        """As primary, the proofs to put on record with the next batch.
+        """Return the proofs that the primary should record in the next batch.
 
-        Such proofs are neither in the state nor in a batch between the state and the next sequence number.  If the
-        primary lacks such a batch, the result is empty: the batch may hold the proof, and backups refuse to record a
-        proof twice.
+        These are the proofs that are neither in the state nor in a batch between the state and the next sequence
+        number.  If the primary is missing one of those batches, the result is empty, because that batch may contain the
+        proof and backups refuse to record a proof twice.
         """
         wanted = [proof for proof in self._context.guilty if proof.accused not in convictions]
         if not wanted or last_executed < self.log.low:
@@ -387,9 +401,12 @@ class Ordering:
         return tuple(proof for proof in wanted if proof.accused not in proposed)[:EVIDENCE_IN_BATCH_MAX]
 
     def _accept_body(self, slot: Slot, batch: Batch | HeldBatch) -> None:
-        """The PRE-PREPARE is complete: bind the slot to the batch and, as backup, send the PREPARE."""
+        """Bind the slot to the batch that completes its PRE-PREPARE and, on a backup, send the PREPARE."""
         header = slot.header
-        invariant(header is not None and header.message.digest == batch.digest, "a body without its header")
+        invariant(
+            header is not None and header.message.digest == batch.digest,
+            "cannot accept a batch without a matching PRE-PREPARE",
+        )
         if header is None:
             return
         held = batch if isinstance(batch, HeldBatch) else slot.body(batch.digest)
@@ -410,7 +427,7 @@ class Ordering:
         self._advance(slot)
 
     def _advance(self, slot: Slot) -> None:
-        """Fire ``prepared`` and ``committed-local`` when the predicates now hold; each once a view."""
+        """Fire the ``prepared`` and ``committed-local`` transitions if their predicates hold, each once per view."""
         header = slot.header
         batch = slot.batch
         if header is None or batch is None:
@@ -431,7 +448,14 @@ class Ordering:
             commits = slot.matching_commits(digest)
             if len(commits) >= quorum:
                 # Deviation (§4.2): committed-local does not wait until this replica has prepared.  A quorum of COMMITs
-                # already says that f + 1 correct replicas prepared, which is all that ``committed`` means.
+                # already shows that f + 1 correct replicas have prepared, which is all that ``committed`` means.
                 slot.certified = CommittedBatch(batch, tuple(commits[:quorum]))
-                # Late, because that quorum has its certificates on disk.  After a crash the batch is fetched.
+                # The record can be late, because that quorum has its certificates on disk.  If a crash loses it, the
+                # replica fetches the batch.
                 self._context.persist(effects.Committed(slot.certified.commits), is_late=True)
+
+
+def _contradiction_with(slot: Slot, header: Authenticated[PrePrepare]) -> Evidence | None:
+    """Return a proof against the primary if ``header`` conflicts with the header already seen for the slot."""
+    seen = slot.seen_header
+    return None if seen is None else evidence_of(seen, header)

@@ -1,6 +1,6 @@
-"""Everything that the core asks of its surroundings synchronously; all other exchanges are events or effects.
+"""The interfaces that the core calls synchronously.  All other communication uses events and effects.
 
-Each port is deterministic and does no I/O that the protocol could observe.
+Each port is deterministic and performs no I/O that the protocol could observe.
 """
 
 from __future__ import annotations
@@ -30,27 +30,27 @@ S = TypeVar("S", bound=SignedMessage)
 
 
 class Signer(Protocol):
-    """Signs the replica's own statements (Ed25519 is deterministic, so signing is a pure function)."""
+    """Signs the replica's own statements.  Ed25519 is deterministic, so signing is a pure function."""
 
     def sign(self, message: S) -> Authenticated[S]:
-        """The statement, encoded canonically and signed."""
+        """Encode a statement canonically and sign it."""
         ...
 
 
 class WrittenBatches(Protocol):
-    """The batches in the replica's own records (`bft.core.effects.batch_in`), above the stable checkpoint."""
+    """Access to the batches above the stable checkpoint in the replica's WAL (see `bft.core.effects.batch_in`)."""
 
     def holds(self, seq: Seq, digest: Digest) -> bool:
-        """Whether the shell has taken such a record from the effects.  The record need not be durable."""
+        """Return whether the shell has received a record containing this batch.  It need not be durable yet."""
         ...
 
     def read(self, seq: Seq, digest: Digest) -> Batch:
-        """A batch that is held.  If the disk fails, the error ends the replica."""
+        """Read a batch for which ``holds`` is true.  A disk error stops the replica."""
         ...
 
 
 class Disposition(Enum):
-    """The outcome that executing a request would have."""
+    """What would happen to a request if it were executed now."""
 
     FRESH = auto()
     EXECUTED = auto()
@@ -59,32 +59,34 @@ class Disposition(Enum):
 
 
 class Upgrade(Enum):
-    """A replica's verdict on a request that raises the version of execution, or proposes or approves that."""
+    """A replica's verdict on a request that proposes, approves or performs an upgrade of the version of execution."""
 
     PERMITTED = auto()
-    NOT_PERMITTED = auto()  # the version is known, but the client has no session or no right
+    NOT_PERMITTED = auto()  # the version is known, but the client has no session or no permission
     UNKNOWN_VERSION = auto()
 
 
 class BatchOutcomes(Struct, frozen=True):
     """The results of executing one batch."""
 
-    requests: tuple[Authenticated[Request], ...]  # in order, without those that a too expensive batch left out
-    outcomes: tuple[Outcome, ...]  # of these requests
-    surpluses: tuple[tuple[Tenant, int], ...]  # of each request that ran for the first time (`bft.scheduling.cost`)
-    operations: int  # executed for the first time
-    convicted: tuple[ReplicaId, ...] = ()  # for the first time
-    disk_costs: tuple[tuple[Authenticated[Request], DiskCost], ...] = ()  # if asked for; of new requests in a session
-    # What the clients of queries get in place of their `outcomes`; None: nothing, until the client asks again.
+    requests: tuple[Authenticated[Request], ...]  # in order, omitting any left out because the batch cost too much
+    outcomes: tuple[Outcome, ...]  # one for each of these requests
+    surpluses: tuple[tuple[Tenant, int], ...]  # for each request that ran for the first time (`bft.scheduling.cost`)
+    operations: int  # the number executed for the first time
+    convicted: tuple[ReplicaId, ...] = ()  # the replicas convicted for the first time
+    # The disk cost of each new request in a session, if the caller asked for it.
+    disk_costs: tuple[tuple[Authenticated[Request], DiskCost], ...] = ()
+    # The answers to send for queries instead of their `outcomes`.  None means no answer until the client asks again.
     answers: Mapping[RequestId, Outcome | None] = {}
-    journal_bytes: int = 0  # of the batch's entry and record
-    event_bytes: Mapping[int, int] = {}  # of that, by the place in the batch of the request that emitted them
+    journal_bytes: int = 0  # the size of the batch's journal entry and journal record
+    event_bytes: Mapping[int, int] = {}  # the part of that used by events, by the index of the emitting request
 
 
 class Executor(Protocol):
-    """The replicated state machine, the paper's ``execute``: a function of the batches so far.  OSDI'99 §4.1
+    """The replicated state machine, called ``execute`` in the paper (OSDI'99 §4.1).
 
-    `bft.execution` has the implementation, with sessions, admin commands and the service.
+    Its state is a function of the batches executed so far.  The implementation in `bft.execution` covers sessions,
+    admin commands and the service.
     """
 
     last_executed: Seq
@@ -96,74 +98,82 @@ class Executor(Protocol):
         ...
 
     def dry_run(self, batch: Batch) -> tuple[Outcome, ...]:
-        """The first outcomes that ``execute`` would return now, as many as are cheap to tell; changes nothing."""
+        """Return the outcomes that ``execute`` would return now, without changing anything.
+
+        Only the first outcomes are returned, for as many requests as are cheap to evaluate.
+        """
         ...
 
     def foresee(self, request: Authenticated[Request]) -> DiskCost | None:
-        """About the disk cost that the request would have now; takes as long as execution, and changes nothing.
+        """Estimate the disk cost that the request would have now, without changing anything.
 
-        None if that cannot be told, because the request's session is not open.  It may be open by the next batch.
+        This takes as long as executing the request.  The result is None if the cost cannot be determined because the
+        request's session is not open, although it may be open by the next batch.
         """
         ...
 
     @property
     def transient_bytes(self) -> int:
-        """About the disk space that the next checkpoint frees: requests in the WAL, results, and replaced blocks."""
+        """Roughly how much disk space the next checkpoint will free: WAL requests, results and replaced blocks."""
         ...
 
     def checkpoint(self) -> Digest:
-        """The root of the state after ``last_executed``; the state stays readable for state transfer until released."""
+        """Return the root of the state after ``last_executed``, and keep that state for transfers until released."""
         ...
 
     def root(self) -> Digest:
-        """A hash of the state after ``last_executed``, right after a checkpoint its root; asking changes no root."""
+        """Return a hash of the state after ``last_executed``, without affecting any root.
+
+        Directly after a checkpoint, this is the checkpoint's root.
+        """
         ...
 
     def adopt(self, seq: Seq) -> None:
-        """Continue from checkpoint ``seq``, whose state a snapshot or a state transfer has just brought."""
+        """Continue from checkpoint ``seq``, whose state has just been loaded from a snapshot or fetched from peers."""
         ...
 
     def judge(self, request: Request) -> Disposition:
-        """The outcome that executing the request would have now."""
+        """Return what would happen to the request if it were executed now."""
         ...
 
     def last_reply(self, request: Authenticated[Request]) -> Outcome:
-        """The outcome for a client that repeats an executed request."""
+        """Return the outcome to send to a client that repeats an already executed request."""
         ...
 
     def upgrade_in(self, request: Request) -> Upgrade | None:
-        """The verdict on the request's upgrade; None for any other request."""
+        """Return the verdict on the upgrade in a request, or None if the request is not about an upgrade."""
         ...
 
     def tenant_of(self, request: Request) -> Tenant | None:
-        """The tenant whose session the request names; None if the request's client has no such session."""
+        """Return the tenant that owns the request's session, or None if the client has no such session."""
         ...
 
     def due_ns_at(self, lead_ns: int) -> int | None:
-        """The reading of the agreed clock from which time alone changes the state; None: never.
+        """Return the reading of the agreed clock at which time alone will change the state, or None if it never will.
 
-        A timer may wait for a date, so that depends on `lead_ns`: how far the wall clock is ahead of the agreed clock.
+        A timer may be waiting for a date, so the answer depends on `lead_ns`, which is how far the wall clock is ahead
+        of the agreed clock.
         """
         ...
 
     @property
     def journal_due_ns(self) -> int | None:
-        """The reading of the agreed clock from which the journal wants a checkpoint; None: it has nothing new."""
+        """The reading of the agreed clock at which the journal needs a checkpoint, or None if it has nothing new."""
         ...
 
     @property
     def parameters(self) -> Parameters:
-        """With the timeouts that the members have agreed on, as of ``last_executed``."""
+        """The protocol parameters, including the timeouts that the members have agreed on as of ``last_executed``."""
         ...
 
     @property
     def may_execute(self) -> bool:
-        """False while the members have not approved the replica's code.  Another state may approve it."""
+        """Whether the members have approved this replica's code.  A different state may give a different answer."""
         ...
 
     @property
     def epoch_end(self) -> Seq | None:
-        """The last sequence number of the epoch; None while no reconfiguration is under way."""
+        """The last sequence number of the epoch, or None if no reconfiguration is in progress."""
         ...
 
     @property
@@ -171,78 +181,79 @@ class Executor(Protocol):
 
     @property
     def cached_result_bytes(self) -> int:
-        """The footprint of the outcomes that the sessions keep."""
+        """The memory footprint of the outcomes cached in the sessions."""
         ...
 
     @property
     def convictions(self) -> Mapping[ReplicaId, Seq]:
-        """For each replica on record as faulty: the sequence number of the first proof."""
+        """A mapping from each replica recorded as faulty to the sequence number of the first proof against it."""
         ...
 
 
 class CheckpointTrees(Protocol):
-    """The Merkle trees of the executor's checkpoints, as sent by state transfer. TOCS'02 §5.2"""
+    """The sending side of state transfer, which reads the Merkle trees of the checkpoints (TOCS'02 §5.2)."""
 
     def release_below(self, seq: Seq, *, keep: frozenset[Seq]) -> None:
-        """Release the checkpoints below ``seq``, except the checkpoints in ``keep``."""
+        """Release the checkpoints below ``seq``, except for those in ``keep``."""
         ...
 
     def read_nodes(self, seq: Seq, names: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
-        """Nodes of the tree of checkpoint ``seq``; None when the checkpoint is not held."""
+        """Read the named nodes from the tree of checkpoint ``seq``, or return None if it is no longer kept."""
         ...
 
 
 class IncomingState(Protocol):
-    """The Merkle tree of a peer's checkpoint, as received by state transfer. TOCS'02 §5.2"""
+    """The receiving side of state transfer, which collects the Merkle tree of a peer's checkpoint (TOCS'02 §5.2)."""
 
     def begin_sync(self, seq: Seq, root: Digest) -> None:
-        """Collect the state with ``root``, reusing equal local nodes and nodes collected for an earlier root."""
+        """Start collecting the state with ``root``, reusing matching local nodes and those collected earlier."""
         ...
 
     def begin_repair(self, seq: Seq, root: Digest) -> Digest:
-        """As ``begin_sync``, for a wrong state; returns the root of the local state."""
+        """Start collecting the state with ``root`` to replace a wrong local state, and return the local root."""
         ...
 
     def differences(self, limit: int) -> list[tuple[bytes, Digest | None, Digest | None]]:
-        """After a repair: the first wrong keys, with the hashes of the values in the old and the new state."""
+        """Return the first keys that were wrong in a replaced state, with the hashes of their old and new values."""
         ...
 
     def missing_nodes(self, limit: int, bytes_max: int) -> dict[bytes, int]:
-        """Names to ask for next, each with about its node's length; at least one node fits in ``bytes_max``.
+        """Return the names of the nodes to request next, each with the node's approximate size.
 
-        No name but the top node's is handed out twice (see ``requeue_nodes``).  The call may complete the sync.
+        At least one node is returned even if it exceeds ``bytes_max``.  Apart from the top node, no name is returned
+        twice unless it is passed to ``requeue_nodes``.  This call may complete the sync.
         """
         ...
 
     def wants_node(self, name: bytes) -> bool:
-        """Whether a node that was asked for has not come yet, from any peer."""
+        """Return whether a requested node has not yet been received from any peer."""
         ...
 
     def accept_node(self, name: bytes, block: bytes) -> bool:
-        """Take a node if the node has the hash in ``name``."""
+        """Store a node if it matches the hash in ``name``, and return whether it was accepted."""
         ...
 
     def requeue_nodes(self, names: Sequence[bytes]) -> None:
-        """The nodes with ``names`` were asked for and did not come."""
+        """Mark nodes that were requested but never arrived, so that they are requested again."""
         ...
 
     def collect_garbage(self) -> object:
-        """Delete some nodes that the collected nodes replace; to be called after each answer."""
+        """Delete some of the nodes that the collected nodes replace.  Call this after each answer."""
         ...
 
     def sync_complete(self) -> bool: ...
 
     def finish_sync(self) -> None:
-        """Adopt the collected state in place of the local state."""
+        """Replace the local state with the collected state."""
         ...
 
     def sync_progress(self) -> tuple[int, int]:
-        """(nodes received, nodes known to be wanted)."""
+        """Return the number of nodes received and the number still known to be missing."""
         ...
 
 
 class TransferableState(Protocol):
-    """The executor's state, with both sides of state transfer."""
+    """The executor's state, with access to the sending and receiving sides of state transfer."""
 
     @property
     def checkpoints(self) -> CheckpointTrees: ...

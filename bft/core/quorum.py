@@ -16,36 +16,36 @@ from bft.protocol.messages import (
 
 @dataclass(frozen=True, slots=True)
 class Quorums:
-    """Vote counts for n replicas of which f = (n - 1) // 3 may be arbitrarily faulty.
+    """The quorum sizes for n replicas, of which f = (n - 1) // 3 may be arbitrarily faulty.
 
-    Invariant: two quorums share at least f + 1 replicas, and the n - f correct replicas alone form one:
-    ``2 * quorum - n >= f + 1`` and ``quorum <= n - f``.
+    Any two quorums share at least f + 1 replicas, and the n - f correct replicas can form a quorum on their own.  That
+    is, ``2 * quorum - n >= f + 1`` and ``quorum <= n - f``.
     """
 
     n: int
     f: int
     quorum: int
-    weak: int  # so many replicas include a correct replica
+    weak: int  # any set of this many replicas includes a correct one
 
     @classmethod
     def of(cls, n: int) -> Quorums:
         if n < 1:
-            raise ValueError(f"a cluster needs at least one replica, not {n}")
+            raise ValueError(f"a cluster needs at least one replica, got {n}")
         f = (n - 1) // 3
         return cls(n=n, f=f, quorum=(n + f + 2) // 2, weak=f + 1)
 
     def primary(self, view: View) -> ReplicaId:
-        """The primary of a view; a fixed mapping, regardless of any evidence."""
+        """Return the primary of a view.  The mapping is fixed, even if there is evidence against that replica."""
         return view % self.n
 
     def _distinct(self, signers: Iterable[ReplicaId]) -> int | None:
-        """How many replicas signed, or None when a signer occurs twice or is no member."""
+        """Return the number of signers, or None if one of them occurs twice or is not a replica of the cluster."""
         seen = list(signers)
         valid = len(set(seen)) == len(seen) and all(0 <= signer < self.n for signer in seen)
         return len(seen) if valid else None
 
     def proves_prepared(self, certificate: PreparedCertificate) -> bool:
-        """A header by the view's primary and equal PREPAREs of distinct backups, a quorum in all."""
+        """Return whether the primary's header and matching PREPAREs from distinct backups add up to a quorum."""
         header = certificate.header.message
         primary = self.primary(header.view)
         votes = [p.message for p in certificate.prepares]
@@ -58,7 +58,7 @@ class Quorums:
         )
 
     def proves_committed(self, certified: CertifiedBatch) -> bool:
-        """A quorum of equal COMMITs of distinct replicas for exactly the given batch."""
+        """Return whether a quorum of distinct replicas has sent matching COMMITs for exactly this batch."""
         votes = [c.message for c in certified.commits]
         signers = self._distinct(v.replica for v in votes)
         return (
@@ -69,7 +69,10 @@ class Quorums:
         )
 
     def proves_stable(self, certificate: CheckpointCertificate) -> bool:
-        """A quorum of equal CHECKPOINTs of distinct replicas; the empty certificate proves genesis."""
+        """Return whether a quorum of distinct replicas has sent matching CHECKPOINTs.
+
+        The empty certificate is also accepted, as the proof of the genesis state.
+        """
         if not certificate.checkpoints:
             return True
         votes = [c.message for c in certificate.checkpoints]

@@ -1,8 +1,8 @@
-"""The replica: ``step(event, now) -> effects``, and how the parts work together.
+"""The replica, which turns events into effects (``step(event, now)``) by connecting the parts of the core.
 
-The sections follow the paper: one event, the normal case, execution and checkpoints, the view change, then the topics
-that the paper leaves to the reader: restart, catch-up, timers.  Each part has one concern, and `Replica` connects them.
-``docs/consensus.md`` tells the same in words.
+The sections of this module follow the paper: handling an event, the normal case, execution and checkpoints, and the
+view change.  They are followed by the topics that the paper leaves to the reader: restart, catch-up and timers.  Each
+part of the core has a single concern.  ``docs/consensus.md`` describes the same protocol in prose.
 """
 
 from __future__ import annotations
@@ -95,14 +95,15 @@ from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import TRANSIENT_BYTES, DiskGuard, DiskUse
 from bft.scheduling.journal_guard import JournalGuard
 
-_AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits while the clock stands still is not looked at more often
-_DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
+_AHEAD_WAIT_MIN_NS = 10 * MS  # the minimum interval between checks of a proposal that waits for a stopped clock
+_DIFFERENCES_REPORTED = 4  # how many differing keys are reported after replacing a wrong state
 
 
 class Replica:
-    """A PBFT replica, sans I/O: the same object runs in production, in the simulator and in scripts.
+    """A PBFT replica that performs no I/O, so the same object runs in production, in the simulator and in scripts.
 
-    A hostile message costs a ``Rejected`` effect, never an exception; ``InvariantViolated`` means a bug in the core.
+    A hostile message results in a ``Rejected`` effect, never in an exception.  ``InvariantViolated`` indicates a bug in
+    the core.
     """
 
     def __init__(
@@ -122,7 +123,7 @@ class Replica:
         self._held = HeldBatches(parameters, wal or Unwritten())
         self._early = EarlyMessages(parameters)
         self._ahead = EarlyMessages(parameters)  # proposals with a clock reading that is not acceptable yet
-        self._ahead_due_ns: int | None = None  # monotonic: when to look at those proposals again
+        self._ahead_due_ns: int | None = None  # monotonic: when to check those proposals again
         self._execution = Execution(parameters, executor)
         self._repair = Repair(parameters)
         self._pending = PendingRequests(context, current, executor, self._repair)
@@ -167,10 +168,11 @@ class Replica:
         )
         self._voters = Voters(context, current)
         self._deadlines = Deadlines()
-        self._is_settled = True  # everything that has become possible is done
-        # When a gap closes, a window of batches is due, and the effects would hold all of them with their outcomes.
+        self._is_settled = True  # whether everything that has become possible has been done
+        # When a gap closes, a whole window of batches becomes executable.  Without a limit, the effects of one step
+        # would hold all of them together with their outcomes.
         self._step_bytes_max = step_bytes_max(parameters)
-        self._step_room_bytes = 0  # below 0, the current step executes no further batch
+        self._step_room_bytes = 0  # once this is negative, the current step executes no further batch
         self._fetched_until: Seq = 0  # the last batch of the last answer to FETCH-BATCHES
         self._status_due_ns = 0  # monotonic
         self._returning_until_ns = 0  # likewise, after a restart
@@ -201,10 +203,10 @@ class Replica:
             ReplyStable: self._on_reply_stable,
         }
 
-    # --- one event: `step`; many events at once: `absorb` for each, then `settle`
+    # --- handling events: `step` for a single event; `absorb` for each of several events, followed by `settle`
 
     def step(self, event: Event, now: Instant) -> list[Effect]:
-        """Consume an event; returns the effects, in order."""
+        """Handle one event and return its effects, in order."""
         out = self._begin(now)
         if not self._repair.must_stop:
             self._consume(event)
@@ -212,10 +214,11 @@ class Replica:
         return out
 
     def absorb(self, event: Event, now: Instant) -> list[Effect]:
-        """As ``step``, for an event that came together with other events: only executes the committed batches.
+        """Handle one of several events that arrived together, and return its effects, in order.
 
-        ``settle`` must follow the last event.  ``settle`` changes the view if there is a reason, proposes the requests
-        of all the events as one batch, and arms the timers.
+        Unlike ``step``, this only consumes the event and executes any committed batches.  You must call ``settle``
+        after the last event.  It changes the view if necessary, proposes the requests from all the events as one batch,
+        and arms the timers.
         """
         out = self._begin(now)
         if not self._repair.must_stop:
@@ -229,7 +232,7 @@ class Replica:
         return out
 
     def settle(self, now: Instant) -> list[Effect]:
-        """End a round of absorbed events."""
+        """Finish a round of absorbed events and return the remaining effects."""
         if self._is_settled or self._repair.must_stop:
             return []
         out = self._begin(now)
@@ -237,7 +240,7 @@ class Replica:
         return out
 
     def _begin(self, now: Instant) -> list[Effect]:
-        """Begin a step.  Batches are evicted only now, when the shell has had the records of the earlier steps."""
+        """Begin a step.  Batches are evicted only here, once the shell has received the earlier steps' records."""
         self._step_room_bytes = self._step_bytes_max
         if self._held.is_full:
             self._held.evict(self._held_batches(), last_executed=self.last_executed, stable=self.stable.seq)
@@ -248,7 +251,7 @@ class Replica:
         held = (*self._ordering.log.bodies, *self._execution.archive, *self._view_changes.fetched.values())
         return list(dict.fromkeys(held))
 
-    def _consume(self, event: Event) -> None:  # noqa: C901, PLR0912 (one case an event)
+    def _consume(self, event: Event) -> None:  # noqa: C901, PLR0912 (one case per event)
         self._discount_pause()
         self._clock.on_event(event.sender if isinstance(event, Received) else None)
         match event:
@@ -292,7 +295,7 @@ class Replica:
         self._follow_timeouts()
         if not self._repair.under_way:
             self._early_replies.send()
-        # The last batch was executed just now.
+        # The last batch that these were waiting for may have just been executed.
         if self._leadership_transfer.is_due or self._requested_view_change is not None:
             self._change_view()
         self._arm_timers()
@@ -313,9 +316,9 @@ class Replica:
     # --- the normal case: request, pre-prepare, prepare, commit (OSDI'99 §4.2)
 
     def _propose_next(self) -> bool:
-        """As primary, propose the pending requests once they are worth a batch; False: there is nothing to propose.
+        """Propose the next batch if this replica is the primary and has enough to propose, and return whether it did.
 
-        Evidence goes on record with a batch.  A batch may also be empty (``_needs_empty_batch``).
+        A batch contains pending requests and any evidence that is not recorded yet.  It may also be empty.
         """
         can_propose = (
             self.active
@@ -356,7 +359,10 @@ class Replica:
         return Batch(self._context.wall_ns, requests, proofs, reading_ns)
 
     def _written_max(self) -> float:
-        """While disk space is tight, the queues wait for the batch in flight and for a checkpoint that frees space."""
+        """Return how many bytes the queued requests in the next batch may write to disk.
+
+        While disk space is tight, the queues wait for the batch in flight and for a checkpoint that frees space.
+        """
         if not self.disk.is_tight:
             return math.inf
         following = self._ordering.next_seq
@@ -399,12 +405,13 @@ class Replica:
         if is_fresh:
             self._voters.on_proposal(batch.time_ns)
         judges_time = is_fresh and not self._lacks_state
-        if judges_time and (wait_ns := self._clock.wait_ns(batch.clock_ns)):
+        wait_ns = self._clock.wait_ns(batch.clock_ns) if judges_time else 0
+        if wait_ns:
             self._ahead.keep(sender, proposal)
             due_ns = self._context.now_ns + max(wait_ns, _AHEAD_WAIT_MIN_NS)
             self._ahead_due_ns = min(due_ns, self._ahead_due_ns or due_ns)
             return
-        # Sessions and permissions are for execution to judge: the primary judged by an earlier state.
+        # Sessions and permissions are checked during execution, because the primary only saw an earlier state.
         if Upgrade.UNKNOWN_VERSION in [self._executor.upgrade_in(each.message) for each in batch.requests]:
             self._ahead.keep(sender, proposal)
             return
@@ -417,7 +424,7 @@ class Replica:
             or header.seq <= self._amnesia.until
             or self._clock.is_due(batch, self._ordering.log)
         )
-        is_null = batch.digest == NULL_DIGEST  # only a NEW-VIEW proposes that
+        is_null = batch.digest == NULL_DIGEST  # only a NEW-VIEW may propose the null batch
         may_be_empty = wanted or (not is_null and self._amnesiac_helper.tolerates_batch(sender))
         if not self._ordering.on_proposal(
             sender,
@@ -435,11 +442,11 @@ class Replica:
         self._slow_primary.on_proposal(header.seq, batch)
 
     def _may_vote(self, seq: Seq, batch: Batch | HeldBatch) -> bool:
-        """Whether the backup votes for a fresh batch now: inside the pipeline, and if the reading is safe.
+        """Return whether a backup may vote for a fresh batch now: it must be in the pipeline and have a safe reading.
 
-        Otherwise a faulty primary could leave a whole window of prepared, expensive batches behind, which the next view
-        would have to execute first.  A replica that lacks the state can judge neither, but its vote may be needed.  It
-        votes after f + 1 others have, because one of those is correct.
+        Without this rule, a faulty primary could leave behind a whole window of prepared, expensive batches, which the
+        next view would have to execute first.  A replica that is missing the state cannot check either condition, but
+        its vote may be needed.  It votes after f + 1 others have, because at least one of those is correct.
         """
         if self._lacks_state:
             return self._ordering.count_votes(seq, batch.digest) >= self.quorums.weak
@@ -448,7 +455,7 @@ class Replica:
 
     @property
     def _lacks_state(self) -> bool:
-        """Whether the replica has to fetch a state, or batches that lie below its watermarks.
+        """Whether the replica has to fetch either a state or batches below its watermarks.
 
         A replica whose release is not approved can follow the others only by fetching their states.
         """
@@ -469,7 +476,10 @@ class Replica:
         return self._is_current(sender, vote, view=vote.message.view, seq=vote.message.seq)
 
     def _is_current(self, sender: ReplicaId, message: PeerMessage, *, view: View, seq: Seq) -> bool:
-        """In the current view and between the watermarks; an early message is kept, a late message rejected."""
+        """Return whether a message is for the current view and between the watermarks.
+
+        An early message is stored for later, and a late one is rejected.
+        """
         current = self._current
         log = self._ordering.log
         if view < current.view or seq <= log.low:
@@ -481,20 +491,20 @@ class Replica:
         return True
 
     def _release_ahead(self) -> None:
-        """Time has passed: look at the waiting proposals again."""
+        """Check the proposals that were ahead of the clock again, now that time has passed."""
         self._ahead_due_ns = None
         for sender, message in self._ahead.release():
             self._on_message(sender, message)
 
     def _release_early(self) -> None:
-        """The view or the watermarks moved: look at the early messages again."""
+        """Check the early messages again, now that the view or the watermarks have moved."""
         for sender, message in (*self._ahead.release(), *self._early.release()):
             self._on_message(sender, message)
 
     # --- execution and checkpoints (OSDI'99 §4.2, §4.3)
 
     def _execute_next(self) -> bool:
-        """Execute the next batch if the batch committed here, and the step has room for its effects."""
+        """Execute the next batch if it has committed here and the current step has room for its effects."""
         committed = self._next_committed()
         if committed is None or self._step_room_bytes < 0:
             return False
@@ -502,7 +512,10 @@ class Replica:
         return True
 
     def _next_committed(self) -> CommittedBatch | None:
-        """The batch to execute next.  The archive has it if it was fetched, or executed before a repair."""
+        """Return the batch to execute next, if there is one.
+
+        A batch that was fetched, or was executed before the state was replaced, is found among the executed batches.
+        """
         seq = self._execution.last_executed + 1
         committed = self._execution.archive.get(seq) or self._ordering.certified(seq)
         if committed is None or self._repair.under_way or not self._execution.can_continue:
@@ -560,7 +573,7 @@ class Replica:
             self._on_stable(certificate)
 
     def _on_stable_checkpoint(self, sender: ReplicaId, message: StableCheckpoint) -> None:
-        """A peer shows a certificate that the replica seems to lack."""
+        """Handle a certificate that a peer has sent because this replica appears to be missing it."""
         certificate = message.certificate
         if certificate.seq <= self.stable.seq:
             self._context.reject(sender, message, Rejection.STALE)
@@ -574,13 +587,13 @@ class Replica:
         return on_boundary and self._context.quorums.proves_stable(certificate)
 
     def _on_stable(self, certificate: CheckpointCertificate) -> None:
-        """A proven stable checkpoint: early messages may now lie between the watermarks."""
+        """Adopt a proven stable checkpoint, and handle the early messages that are now between the watermarks."""
         self._adopt_stable(certificate)
         self._release_early()
         self._vote_for_checkpoints()
 
     def _adopt_stable(self, certificate: CheckpointCertificate) -> None:
-        """Move the watermarks, even before the replica has executed that far; catch-up brings the missing batches."""
+        """Move the watermarks, even if the replica has not executed that far.  Catch-up fetches the missing batches."""
         if not self._checkpoints.adopt(certificate):
             return
         self._ordering.advance(certificate.seq)
@@ -598,7 +611,9 @@ class Replica:
 
     def _vote_for_checkpoints(self) -> None:
         """Cast the checkpoint votes that had to wait."""
-        for voted in () if self._context.recovering else self._checkpoints.resume_signing():
+        if self._context.recovering:
+            return
+        for voted in self._checkpoints.resume_signing():
             self._check_stable(voted)
 
     def _truncate_wal(self) -> None:
@@ -609,7 +624,7 @@ class Replica:
     # --- the view change (OSDI'99 §4.4)
 
     def _leave_view_if_due(self) -> None:
-        """Every reason to leave a view stands here; the first that holds counts."""
+        """Leave the view if there is a reason to.  All reasons are listed here, and the first that applies is used."""
         view = self.view
         requested = self._requested_view_change
         self._requested_view_change = None
@@ -619,24 +634,24 @@ class Replica:
             self._leave_view(ViewChangeCause.PRIMARY_CRASHED, after=view)
         elif self._complaints.are_enough:
             self._leave_view(ViewChangeCause.SLOW_PRIMARY, after=view)
-        elif (cause := self._suspicion.timed_out) is not None:  # for a request, a NEW-VIEW or an empty batch
+        elif cause := self._suspicion.timed_out:  # while waiting for a request, a NEW-VIEW or an empty batch
             self._leave_view(cause, after=view)
-        elif requested is not None:  # a peer cannot come back alone, or another release has taken effect
+        elif requested is not None:  # a peer cannot rejoin without help, or another release has taken effect
             if requested.passed_on is not None:
                 self._context.broadcast(requested.passed_on)
             self._leave_view(requested.cause, after=requested.after)
         elif self._leadership_transfer.is_due:
             self._leave_view(ViewChangeCause.LEADERSHIP_TRANSFER, after=self._leadership_transfer.hand_over())
-        elif (higher := self._view_changes.view_to_join()) is not None:  # f + 1 replicas are in higher views
+        elif higher := self._view_changes.view_to_join():  # f + 1 replicas are in higher views (never view 0)
             self._leave_view(ViewChangeCause.JOINED, after=higher - 1)
-        elif (primary_vote := self._view_changes.primary_left()) is not None:
+        elif primary_vote := self._view_changes.primary_left():
             self._context.broadcast(primary_vote)
             self._leave_view(ViewChangeCause.PRIMARY_LEFT, after=self._view_changes.skipped_by(primary_vote.message))
 
     def _leave_view(self, cause: ViewChangeCause, *, after: View) -> None:
-        """Send the VIEW-CHANGE for the next view above ``after`` with a primary that is not proven faulty.
+        """Send the VIEW-CHANGE for the first view above ``after`` whose primary has not been proven faulty.
 
-        A recovering replica follows the peers instead, unless no earlier statement of the replica can lie in that view.
+        A recovering replica follows its peers instead, unless none of its earlier statements can be in that view.
         """
         view = self._view_changes.next_view(after)
         if self._context.recovering:
@@ -651,7 +666,7 @@ class Replica:
         self._ordering.leave_view()
 
     def _change_view(self) -> None:
-        """Leave the view if there is a reason; as the next primary, begin the view once the VIEW-CHANGEs are there."""
+        """Leave the view if there is a reason to and, as the next primary, begin the new view once that is possible."""
         if self._context.recovering and self._amnesia.may_sign(view=self.view, active=self.active):
             self._resume_signing()
         self._complaints.complain_if_due(has_reason=self._slow_primary.is_slow or self._clock.is_held_back)
@@ -683,9 +698,9 @@ class Replica:
             self._enter_view(new_view)
 
     def _enter_view(self, new_view: Authenticated[NewView]) -> None:
-        """Begin the view of a valid NEW-VIEW: the headers first, then the early messages."""
+        """Begin the view of a valid NEW-VIEW by adopting its headers and then handling the early messages."""
         message = new_view.message
-        # First in the WAL too: in a replay the certificate moves the watermarks to the new view's headers.
+        # This must also come first in the WAL, so that a replay moves the watermarks before it restores the headers.
         self._adopt_stable(starting_checkpoint([v.message for v in message.view_changes]))
         self._amnesia.leave_view()
         self._requested_view_change = None  # granted earlier in this round, for a view that is over now
@@ -706,11 +721,12 @@ class Replica:
         self._release_early()
 
     def _archived_batches_of(self, new_view: NewView) -> list[HeldBatch]:
-        """The batches that the NEW-VIEW proposes again, and that are known here to have committed.
+        """Return the batches that the NEW-VIEW proposes again and that this replica knows to have committed.
 
-        A view keeps every batch that committed in an earlier view.  But a lagging replica may have fetched a batch that
-        committed in a later view, or after a faulty primary's other NEW-VIEW for this one.  Then the header may name
-        another batch.  That one cannot commit, so the replica is as safe as if the NEW-VIEW had come before the batch.
+        A view keeps every batch that committed in an earlier view.  However, a lagging replica may have fetched a batch
+        that committed in a later view, or in this view following a different NEW-VIEW from a faulty primary.  The
+        header may then refer to a different batch.  That batch cannot commit, so the replica is as safe as if the
+        NEW-VIEW had arrived before the fetched batch.
         """
         batches = []
         for header in (each.message for each in new_view.pre_prepares):
@@ -722,13 +738,15 @@ class Replica:
             else:
                 invariant(
                     certified.commits[0].message.view >= new_view.view,
-                    f"new view {new_view.view} re-proposes another batch at executed {header.seq}",
+                    f"the NEW-VIEW for view {new_view.view} replaces the batch that committed at {header.seq}",
                 )
         return batches
 
     def _add_unfinished(self) -> None:
-        """As primary, propose no request again that is in an unexecuted batch of the current view."""
-        for slot in self._ordering.unfinished(last_executed=self.last_executed) if self._ordering.is_primary else ():
+        """Keep the primary from proposing requests again that are in an unexecuted batch of the current view."""
+        if not self._ordering.is_primary:
+            return
+        for slot in self._ordering.unfinished(last_executed=self.last_executed):
             if slot.batch is not None:
                 self._pending.batcher.on_proposed(slot.batch.request_ids())
 
@@ -737,7 +755,7 @@ class Replica:
         return self._ordering.has_body(seq, digest) or (executed is not None and executed.batch.digest == digest)
 
     def _on_bodies(self, sender: ReplicaId, message: Bodies) -> None:
-        """Handle the fetched bodies of re-proposals; while answers bring something, ask for more at once."""
+        """Handle the fetched bodies of re-proposals, and immediately ask for more if any of them was useful."""
         wanted = False
         for batch in message.batches:
             if self._ordering.on_body(batch) or self._view_changes.on_body(batch):
@@ -749,7 +767,7 @@ class Replica:
             self._release_early()
 
     def _on_evidence(self, sender: ReplicaId, evidence: Evidence) -> None:
-        """A peer's proof that a replica is faulty."""
+        """Handle a peer's proof that a replica is faulty."""
         if not proves(evidence, self.quorums, self._context.parameters):
             self._context.reject(sender, evidence, Rejection.NOT_EVIDENCE)
         elif self._context.guilty.holds(evidence.accused):
@@ -760,11 +778,11 @@ class Replica:
     # --- restart
 
     def recover(self, records: Iterable[Record], snapshot: CheckpointCertificate, *, is_lost: bool = False) -> None:
-        """Before ``Start``: continue from a snapshot, which the state holds, and the WAL written since.
+        """Restore the replica from a snapshot and the WAL records written since.  Call this before ``Start``.
 
-        A snapshot from an earlier epoch serves only as a base for state transfer.  If the snapshot ``is_lost``, the
-        state is empty and ``StateDamaged`` has to follow ``Start``.  Raises InvariantViolated when the snapshot and the
-        WAL cannot belong together.
+        The state must already contain the snapshot.  A snapshot from an earlier epoch is used only as a base for state
+        transfer.  If ``is_lost`` is true, the state is empty, and ``Start`` must be followed by ``StateDamaged``.
+        Raises InvariantViolated if the snapshot and the WAL cannot belong together.
         """
         is_earlier = snapshot.seq < self.stable.seq
         if snapshot.seq <= self.stable.seq:  # the epoch's beginning, in the form that comes back in a VIEW-CHANGE
@@ -794,7 +812,7 @@ class Replica:
         self._context.guilty.note_recorded(self._executor.convictions)
 
     def last_record(self) -> Record:
-        """For an orderly stop: the record to write after all records of the effects; no event may follow."""
+        """Return the record to write last, after all others, at a clean shutdown.  No event may follow this call."""
         return self._ordering.late_votes.last_record()
 
     def _on_start(self) -> None:
@@ -818,12 +836,15 @@ class Replica:
             self._ordering.resume_signing()
 
     def _on_query_stable(self, sender: ReplicaId, query: QueryStable) -> None:
-        """A restarted peer asks for its earlier statements; an amnesiac also needs batches and a later view."""
+        """Answer a restarted peer's query for its earlier statements.
+
+        An amnesiac also needs batches and a later view.
+        """
         if not self._amnesia.answer(sender, query) or self._context.recovering:
             return
         if query.nonce:
             self._retransmission.on_restart(sender)
-            # The peer has not measured its downtime, and may be the primary.
+            # The peer could not measure the time while it was down, and it may be the primary.
             self._context.send(sender, self._status())
         self._amnesiac_helper.on_query(sender, query, stable=self.stable.seq)
         self._requested_view_change = self._requested_view_change or self._amnesiac_helper.view_wanted(
@@ -835,16 +856,16 @@ class Replica:
         )
 
     def _on_reply_stable(self, sender: ReplicaId, reply: ReplyStable) -> None:
-        """A peer returns the statements that the replica signed before the restart."""
+        """Handle a peer's answer containing the statements that this replica signed before its restart."""
         if not self._proves_stable(reply.stable):
             self._context.reject(sender, reply, Rejection.BAD_CERTIFICATE)
         elif self._amnesia.on_reply(sender, reply):
             self._on_stable(reply.stable)
 
-    # --- catch-up, and repair of a wrong state
+    # --- catch-up, and the replacement of a wrong state
 
     def _catch_up_now(self) -> None:
-        """Ask for certified batches if a peer has the batches, otherwise for the state at the stable checkpoint."""
+        """Ask for certified batches if a peer has them, and otherwise for the state at the stable checkpoint."""
         can_execute = self._executor.may_execute and not self._repair.under_way
         asked = can_execute and self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
         if not asked and self.stable.seq > self.last_executed:
@@ -858,7 +879,8 @@ class Replica:
         if self._catch_up.transferring:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
             return
-        # Otherwise a peer that withholds the certificates could make the WAL and the checkpoints grow for ever.
+        # Stop at the high watermark.  Otherwise a peer that withholds the certificates could make the WAL and the
+        # checkpoints grow without limit.
         high = self._ordering.log.high
         proven = [each for each in self._catch_up.on_batches(sender, message, self.last_executed) if each.seq <= high]
         if not proven or self._repair.under_way or not self._execution.can_continue:
@@ -900,16 +922,16 @@ class Replica:
         self._context.guilty.note_recorded(self._executor.convictions)
 
     def _repair_if_diverged(self) -> None:
-        """Begin a repair if the local state at a certified checkpoint differs from the quorum's state."""
+        """Start replacing the local state if it differs from the quorum's at a certified checkpoint."""
         roots = self._checkpoints.diverged()
         if roots is not None:
             self._begin_repair(roots[0])
 
     def _begin_repair(self, ours: Digest) -> None:
-        """Replace the local state by the stable checkpoint's; stop for good if a recent repair did not help.
+        """Start replacing the local state with the stable checkpoint's, or stop for good if that recently failed.
 
-        Until the state is here the replica still votes on the order of batches, which takes no state, but executes,
-        answers and certifies nothing.
+        Until the state has arrived, the replica still votes on the order of batches, which does not require the state.
+        It does not execute, answer or certify anything.
         """
         if self._repair.under_way:
             return
@@ -923,7 +945,7 @@ class Replica:
         self._finish_transfer()
 
     def _replace_state(self, seq: Seq) -> None:
-        """The repaired state replaces the local state; the later batches are then executed again."""
+        """Switch from the wrong local state to the fetched one.  The later batches are then executed again."""
         self._readable_from = max(self._readable_from, self.last_executed)
         self._execution.replace(seq)
         found = self._state.fetch.differences(_DIFFERENCES_REPORTED)
@@ -935,9 +957,9 @@ class Replica:
     # --- timers
 
     def _follow_timeouts(self) -> None:
-        """Use the timeouts of the present state, whether a batch, a restart or a state transfer has brought them.
+        """Apply the timeouts from the current state, whether it came from a batch, a restart or a state transfer.
 
-        A timer that runs keeps its deadline.  Safety depends on no timeout, so a replica that lags may use old ones.
+        A running timer keeps its deadline.  Safety does not depend on timeouts, so a lagging replica may use old ones.
         """
         own = self._context.parameters
         agreed = self._executor.parameters
@@ -950,7 +972,7 @@ class Replica:
             self._pending.on_new_timeouts()
 
     def _discount_pause(self) -> None:
-        """If a timer is long overdue, the process did not run for a while, and no peer is at fault."""
+        """Avoid blaming a peer if a timer is long overdue, which means that this process was paused."""
         due_ns = self._deadlines.earliest_ns
         overdue_ns = 0 if due_ns is None else self._context.now_ns - due_ns
         if overdue_ns > 2 * self._context.parameters.status_interval_ns:
@@ -958,12 +980,12 @@ class Replica:
             self._slow_primary.restart()
 
     def _restart_wait(self) -> None:
-        """The primary is not to blame for any delay so far."""
+        """Restart the timers so that the primary is not blamed for any delay up to now."""
         self._pending.timers.restart()
         self._slow_primary.restart()
 
     def _schedule_requests(self) -> int | None:
-        """As backup, relay the requests that are due; returns when to look at the pending requests again."""
+        """Relay the requests that are due on a backup, and return when to check the pending requests again."""
         pending = self._pending
         if not (self.active and pending.pool) or self._ordering.is_primary:
             return None
@@ -1002,8 +1024,8 @@ class Replica:
         now_ns = self._context.now_ns
         if self._deadlines.due(TimerKind.REQUEST, now_ns):
             self._schedule_requests()  # drops the requests that no batch will execute
-            # A replica that restarted in a busy cluster may need long for a few batches.  Leaving the view would
-            # isolate the replica for as long.  Later, a faulty primary may be the reason why the replica is behind.
+            # A replica that has restarted in a busy cluster may take a long time to get a few batches, and leaving the
+            # view would isolate it for just as long.  Later on, a faulty primary may be the reason why it is behind.
             is_returning = now_ns < self._returning_until_ns
             margin = 0 if is_returning else self._context.parameters.checkpoint_interval
             if self._catch_up.far_behind(self.last_executed, margin=margin):
@@ -1022,7 +1044,7 @@ class Replica:
             self._on_status_timeout()
 
     def _on_status_timeout(self) -> None:
-        """Broadcast STATUS; retransmit if nothing was executed since the last STATUS, and catch up if behind."""
+        """Broadcast STATUS, retransmit if nothing was executed since the last one, and catch up if necessary."""
         now_ns = self._context.now_ns
         parameters = self._context.parameters
         executed = self.last_executed
@@ -1062,14 +1084,14 @@ class Replica:
         return self._retransmission.status(clock_ns=self._clock.report_ns(), disk=self.disk.own)
 
     def _on_disk_measured(self, use: DiskUse) -> None:
-        """The peers learn of a change at once, because the writes go on until they know."""
+        """Tell the peers immediately if the free disk space has changed, because writes continue until they know."""
         reported = self.disk.own
         self._pending.on_disk_measured(use)
         if self.disk.own is not reported:
             self._context.broadcast(self._status())
 
     def _on_status(self, sender: ReplicaId, status: Status) -> None:
-        """A peer reports its position."""
+        """Handle a peer's report of its position."""
         self._clock.on_status(sender, status)
         self._pending.on_disk_report(sender, status.disk)
         self._catch_up.on_status(sender, status)
@@ -1084,17 +1106,17 @@ class Replica:
 
     @property
     def waiting_tenants(self) -> Container[Tenant]:
-        """A live view of the tenants with requests that are not executed yet."""
+        """A live view of the tenants that have requests waiting to be executed."""
         return self._pending.pool.bytes_of.keys()
 
     @property
     def disk(self) -> DiskGuard:
-        """How much space the disks have."""
+        """The guard that tracks how much space is left on the cluster's disks."""
         return self._pending.disk
 
     @property
     def journal_guard(self) -> JournalGuard:
-        """Which tenants have added too much to the journal."""
+        """The guard that tracks which tenants have added too much to the journal."""
         return self._pending.journal
 
     @property
@@ -1115,7 +1137,7 @@ class Replica:
 
     @property
     def active(self) -> bool:
-        """In normal operation, not in a view change."""
+        """Whether the replica is in normal operation rather than in a view change."""
         return self._current.active
 
     @property
@@ -1124,7 +1146,7 @@ class Replica:
 
     @property
     def blocks_shutdown(self) -> bool:
-        """Whether clients would wait if the replica stopped now, because no other replica leads yet."""
+        """Whether stopping the replica now would make clients wait, because no other replica has taken over yet."""
         return self._leadership_transfer.blocks_shutdown
 
     @property
@@ -1133,9 +1155,10 @@ class Replica:
 
     @property
     def last_prepared(self) -> Seq:
-        """The highest sequence number that the replica has prepared, in any view, or executed.
+        """The highest sequence number that the replica has executed, or prepared in any view.
 
-        The watermarks may have moved beyond a prepared batch that is not executed: then the stable checkpoint counts.
+        The watermarks may have moved past a prepared batch that has not been executed, so the result is never below
+        the stable checkpoint.
         """
         executed = self.last_executed
         prepared = [slot.seq for slot in self._ordering.log.beyond(executed) if slot.prepared is not None]
@@ -1143,33 +1166,35 @@ class Replica:
 
     @property
     def stable(self) -> CheckpointCertificate:
-        """The highest stable checkpoint known."""
+        """The certificate of the highest known stable checkpoint."""
         return self._checkpoints.stable
 
     @property
     def state_root(self) -> Digest:
-        """A hash of the state after ``last_executed``; the cost grows with the changes since the last call."""
+        """A hash of the state after ``last_executed``.  Its cost depends on the changes since the last call."""
         return self._executor.root()
 
     def repeat_early_replies(self) -> None:
-        """After a replay: dry-run the next batch if it is prepared, because a client may hold its early replies."""
+        """Repeat the dry run of the next batch after a replay, if it is prepared and clients may have early replies."""
         self._early_replies.promised()
 
     @property
     def transferring(self) -> bool:
-        """State transfer is under way, or the fetched state is not on disk yet."""
+        """Whether a state transfer is in progress, or the fetched state is not on disk yet."""
         return self._catch_up.transferring or self._checkpoints.waits_for_disk
 
     @property
     def repairing(self) -> bool:
-        """The local state is wrong and is being fetched from peers: no read may be answered."""
+        """Whether a wrong local state is being replaced from peers, during which no reads may be answered."""
         return self._repair.under_way
 
     @property
     def knows_admitted(self) -> bool:
-        """Whether the state says who is admitted: not before the epoch's first state, in a repair, or after amnesia.
+        """Whether the state can be trusted to say which clients are admitted.
 
-        A replica that is merely behind does know: that state holds no write that followed a missed revocation.
+        It cannot before the epoch's initial state is present, while a wrong state is being replaced, or after amnesia.
+        A replica that is merely behind does know, because its state contains no write that followed a revocation it has
+        missed.
         """
         amnesia = self._amnesia
         if self._repair.under_way or (amnesia.amnesiac and not amnesia.until):
@@ -1178,12 +1203,13 @@ class Replica:
 
     @property
     def readable(self) -> bool:
-        """Whether a read may be answered from the state.
+        """Whether reads may be answered from the current state.
 
-        The state has to be right, and no older than any that a read was answered from before: an answer has to show
-        every batch that the replica ever voted to commit, also after a restart (docs/concepts/reads.md).  A recovering
-        replica may have lost its disk and does not know its earlier position yet.  After the last batch of an epoch,
-        the next epoch may have written since.
+        The state must be correct, and at least as recent as any state that an earlier read was answered from.  An
+        answer has to reflect every batch that the replica ever voted to commit, even after a restart (see
+        docs/concepts/reads.md).  A recovering replica does not answer, because it may have lost its disk and does not
+        know its earlier position yet.  Nor does one that has executed the last batch of an epoch, because the next
+        epoch may have written since.
         """
         if not self._execution.can_continue:
             return False
@@ -1191,17 +1217,21 @@ class Replica:
 
     @property
     def recovery_state(self) -> str:
-        """Why the replica signs nothing, for operators; empty while the replica may sign."""
+        """An explanation for operators of why the replica is not signing, or an empty string if it may sign."""
         return self._amnesia.state
 
     def count_voters(self, now_ns: int, reachable: Container[ReplicaId]) -> int:
-        """The most replicas that vote in one view, by their recent reports; this replica counts if it votes there."""
+        """Return the largest number of replicas that are voting in the same view, according to recent reports.
+
+        This replica is included if it is voting in that view.
+        """
         return max(self._voters.by_view(now_ns, reachable).values(), default=0)
 
     def why_not_ready(self, now_ns: int, reachable: Container[ReplicaId]) -> str:
-        """Empty if the replica votes, has caught up, and hears a quorum that votes; otherwise the reason.
+        """Return the reason why the replica is not ready, or an empty string if it is.
 
-        Only then may an operator rely on the replica, and stop another one.  It can send to the ``reachable`` peers.
+        A replica is ready if it is voting, has caught up, and hears from a voting quorum.  Only then may an operator
+        rely on it and stop another replica.  ``reachable`` contains the peers that it can send to.
         """
         if self._context.recovering:
             return self.recovery_state
@@ -1214,10 +1244,10 @@ class Replica:
         if not self.active:
             return f"it is changing to view {self.view}"
         if self._voters.refuses_proposals(now_ns):
-            return "it refuses the primary's proposals, because their clocks differ"
+            return "it is rejecting the primary's proposals because its clock differs too much from the primary's"
         voters = self._voters.by_view(now_ns, reachable)[self.view]
         if voters < self.quorums.quorum:
-            return f"it hears {voters} voting replicas including itself, and a quorum is {self.quorums.quorum}"
+            return f"it hears {voters} voting replicas including itself, but a quorum requires {self.quorums.quorum}"
         return ""
 
     @property
@@ -1226,12 +1256,12 @@ class Replica:
         return self._amnesia.amnesiac
 
     def asked_before(self, seq: Seq) -> bool:
-        """Whether the process certainly sent QUERY-STABLE before the batch at ``seq`` committed."""
+        """Return whether this process is certain to have sent QUERY-STABLE before the batch at ``seq`` committed."""
         return self._amnesia.asked_before(seq)
 
     @property
     def is_over(self) -> bool:
-        """Whether the last batch of the epoch is executed, and the replicas go on in the next epoch."""
+        """Whether the last batch of the epoch has been executed, so that the replicas continue in the next epoch."""
         return self._execution.is_over
 
     @property
@@ -1240,19 +1270,19 @@ class Replica:
 
     @property
     def convictions(self) -> dict[ReplicaId, Seq]:
-        """Replicas on record as proven faulty, and since which sequence number."""
+        """A mapping from each replica recorded as faulty to the sequence number at which it was recorded."""
         return dict(self._executor.convictions)
 
     def is_redundant(self, vote: Prepare | Commit) -> bool:
-        """Whether a vote, not yet verified, could change nothing here, so that the signature need not be checked.
+        """Return whether an unverified vote cannot change anything here, so that its signature need not be checked.
 
-        A vote that contradicts the accepted header, or an earlier vote of the sender, is never redundant: such a vote
-        may be evidence.
+        A vote that contradicts the accepted header or an earlier vote from the same sender is never redundant, because
+        it may be evidence.
         """
         slot = self._ordering.log.get(vote.seq)
         if slot is None or slot.header is None:
             return False
-        # A batch that committed in an earlier view is prepared again: peers may need the COMMIT in the current view.
+        # A batch that committed in an earlier view is prepared again, because peers may need our COMMIT in this view.
         useless = self.id in slot.commits if isinstance(vote, Prepare) else slot.certified is not None
         if not useless or vote.view != self.view or slot.header.message.digest != vote.digest:
             return False
@@ -1264,7 +1294,7 @@ class Replica:
         return self._view_changes.acks.held
 
     def expects(self, sender: ReplicaId, answer: type) -> bool:
-        """Whether the replica asked ``sender`` for an answer of type Batches, Bodies, StateChunk or ReplyStable."""
+        """Return whether the replica has asked ``sender`` for a Batches, Bodies, StateChunk or ReplyStable message."""
         if answer is ReplyStable:
             return self._amnesia.expects(sender)
         if answer is Batches:
@@ -1275,7 +1305,7 @@ class Replica:
 
     @property
     def sizes(self) -> dict[str, int]:
-        """The size of everything that peers and clients can make grow, for metrics and invariants."""
+        """The sizes of all structures that peers and clients can cause to grow, for metrics and invariant checks."""
         return {
             "slots": len(self._ordering.log),
             "bodies": len(self._ordering.log.bodies),
@@ -1292,16 +1322,19 @@ class Replica:
         }
 
     def waits_ns(self, now_ns: int) -> dict[str, int]:
-        """For each tenant with a pending request: how long the oldest has waited, across view changes."""
+        """Return how long each tenant's oldest pending request has been waiting, including across view changes."""
         return self._pending.pool.waits_ns(now_ns)
 
     @property
     def next_deadline_ns(self) -> int | None:
-        """When the shell must send a ``Tick``, on the monotonic clock."""
+        """The time on the monotonic clock at which the shell must send the next ``Tick``."""
         return None if self._repair.must_stop else self._deadlines.earliest_ns
 
     def read_state(self, query: FetchState, now: Instant) -> StateChunk | StableCheckpoint:
-        """Nodes of a checkpoint for a backup; sequence number 0 asks which checkpoint can be read."""
+        """Read nodes of a checkpoint for a backup of the state.
+
+        A query for sequence number 0 asks which checkpoint is available.
+        """
         self._context.begin(now)
         if query.seq == 0:
             return StableCheckpoint(self.stable) if self.stable.seq else StateChunk(0, ())

@@ -1,7 +1,7 @@
-"""REPLY: one signature for all outcomes of a batch (OSDI'99 §4.1).
+"""Builds the REPLY messages for a batch, using one signature for all of its outcomes (OSDI'99 §4.1).
 
-Deviation (§4.1): the paper signs each reply.  Here a replica signs the Merkle root of the batch's outcomes, and each
-reply carries a Merkle path to that root.
+Deviation (§4.1): the paper signs each reply separately.  Here a replica signs the Merkle root of the batch's outcomes,
+and each reply carries a Merkle path to that root.
 """
 
 from collections.abc import Collection, Sequence
@@ -14,7 +14,7 @@ from bft_crypto import merkle
 def send_replies(
     context: ReplicaContext, outcomes: Sequence[Outcome], indexes: Collection[int], *, view: View, seq: Seq
 ) -> None:
-    """Answer the clients of the outcomes at ``indexes``; a recovering replica signs nothing, and so answers nobody."""
+    """Send the outcomes at ``indexes`` to their clients.  A recovering replica cannot sign, so it sends nothing."""
     if not indexes or context.recovering:
         return
     root, paths = merkle.all_proofs([outcome.leaf for outcome in outcomes])

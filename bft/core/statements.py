@@ -1,4 +1,4 @@
-"""Every signed statement that a message or a WAL record contains, nested ones included."""
+"""Extracts the signed statements, including nested ones, from a message or a WAL record."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _Statements = Sequence[Authenticated[Any]]
 
 
 def statements_in(container: PeerMessage | Record) -> _Statements:
-    """The PRE-PREPAREs, PREPAREs, COMMITs, CHECKPOINTs and VIEW-CHANGEs in a message or record, of all signers."""
+    """Return every PRE-PREPARE, PREPARE, COMMIT, CHECKPOINT and VIEW-CHANGE in a message or a WAL record."""
     match container:
         case Authenticated():
             return _with_nested(container)
@@ -49,7 +49,7 @@ def statements_in(container: PeerMessage | Record) -> _Statements:
     return _in_record(container)
 
 
-def _in_record(record: object) -> _Statements:  # noqa: PLR0911 - one case a record type
+def _in_record(record: object) -> _Statements:  # noqa: PLR0911 - one case per record type
     match record:
         case effects.Accepted(Proposal(header, batch), prepare):
             return [header, *_in_evidence(batch.evidence), *([] if prepare is None else [prepare])]
@@ -79,7 +79,7 @@ def _with_nested(statement: Authenticated[Any]) -> _Statements:
         case ViewChange(stable=stable, prepared=certificates):
             prepared = [found for certificate in certificates for found in _in_prepared(certificate)]
             return [*stable.checkpoints, *prepared, statement]
-        case NewView() as new_view:  # two NEW-VIEWs for a view are no proof, but the headers may be
+        case NewView() as new_view:  # two NEW-VIEWs for one view are not a proof, but their headers may be
             return [*new_view.pre_prepares, *_all_nested(new_view.view_changes)]
     return ()
 

@@ -1,4 +1,4 @@
-"""The core's timers are deadlines on the monotonic clock; the shell arms one alarm for the earliest."""
+"""The core's timers.  Each is a deadline on the monotonic clock, and the shell sets one alarm for the earliest."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from enum import IntEnum
 
 
 class TimerKind(IntEnum):
-    """The purposes of a deadline."""
+    """Identifies one of the core's timers."""
 
     REQUEST = 0  # a relayed request must be executed
-    NEW_VIEW = 1  # the NEW-VIEW must come
+    NEW_VIEW = 1  # the NEW-VIEW must arrive
     STATUS = 2  # broadcast STATUS, retransmit
     TRANSFER = 3  # a peer must have answered a FetchState
     SCHEDULE = 4  # a request may be relayed
@@ -20,7 +20,7 @@ class TimerKind(IntEnum):
 
 
 class Deadlines:
-    """A deadline for each timer, in monotonic nanoseconds."""
+    """The current deadline of each timer, in nanoseconds on the monotonic clock."""
 
     def __init__(self) -> None:
         self._at: tuple[int | None, ...] = (None,) * len(TimerKind)  # by timer
@@ -39,7 +39,7 @@ class Deadlines:
         execute_ns: int | None,
         acks_ns: int | None,
     ) -> None:
-        """Arm or re-arm each; None disarms."""
+        """Set the deadline of every timer.  Pass None to disarm a timer."""
         self._at = (
             request_ns,
             new_view_ns,

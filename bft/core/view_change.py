@@ -1,4 +1,4 @@
-"""Leaving a view and entering the next (OSDI'99 §4.4, TOCS'02 §2.3.5): the VIEW-CHANGEs and the NEW-VIEW."""
+"""Leaving a view with a VIEW-CHANGE and entering the next one with a NEW-VIEW (OSDI'99 §4.4, TOCS'02 §2.3.5)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from bft.protocol.messages import (
 
 
 class ViewChanges:
-    """The only writer of the current view."""
+    """Collects VIEW-CHANGEs and moves the replica between views.  No other part modifies the current view."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView, held: HeldBatches) -> None:
         self._context = context
@@ -35,17 +35,17 @@ class ViewChanges:
         self._held = held
         self._votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # by sender: the vote for the highest view
         self.acks = ViewChangeAcks(context, current)
-        self.own: Authenticated[ViewChange] | None = None  # resent verbatim until the NEW-VIEW comes
-        self.left_ns: int | None = None  # when `own` was broadcast, monotonic; None: before the last start
+        self.own: Authenticated[ViewChange] | None = None  # resent verbatim until the NEW-VIEW arrives
+        self.left_ns: int | None = None  # monotonic: when `own` was broadcast, or None if before the last start
         self.entered: Authenticated[NewView] | None = None  # began the current view; None in view 0
         self.missing: tuple[tuple[Seq, Digest], ...] = ()  # bodies that the primary needs before beginning the view
-        self.fetched: dict[tuple[Seq, Digest], HeldBatch] = {}  # the missing bodies that came
-        self._undecided = True  # something came since the last failed choice of VIEW-CHANGEs
+        self.fetched: dict[tuple[Seq, Digest], HeldBatch] = {}  # the missing bodies that have arrived
+        self._undecided = True  # something has arrived since the last failed attempt to choose VIEW-CHANGEs
 
     # --- leaving
 
     def next_view(self, after: View) -> View:
-        """The next view with a primary that is not proven faulty."""
+        """Return the first view above ``after`` whose primary has not been proven faulty."""
         view = after + 1
         while self._context.quorums.primary(view) in self._context.guilty and view <= after + self._context.quorums.n:
             view += 1
@@ -58,8 +58,8 @@ class ViewChanges:
         stable: CheckpointCertificate,
         prepared: tuple[PreparedCertificate, ...],
     ) -> None:
-        """Send the VIEW-CHANGE for ``view``: from here on the replica signs nothing in any lower view."""
-        invariant(view > self._current.view, f"a view change from view {self._current.view} to view {view}")
+        """Send the VIEW-CHANGE for ``view``, after which the replica signs nothing in any lower view."""
+        invariant(view > self._current.view, f"cannot change from view {self._current.view} to view {view}: not higher")
         self._current.view = view
         self._current.active = False
         self.entered = None
@@ -73,12 +73,16 @@ class ViewChanges:
         self._context.note(effects.ViewChangeStarted(view, cause))
 
     def on_view_change(self, sender: ReplicaId, vote: Authenticated[ViewChange]) -> None:
-        """A replica's VIEW-CHANGE, from that replica or relayed by another."""
+        """Handle a VIEW-CHANGE, whether it comes from its signer or was relayed by another replica."""
         message = vote.message
         known = self._votes.get(message.replica)
         if message.replica == self._context.id:
             self._context.reject(sender, vote, Rejection.OWN_STATEMENT)
-        elif known is not None and message.view == known.message.view and (proof := evidence_of(known, vote)):
+            return
+        proof = None
+        if known is not None and message.view == known.message.view:
+            proof = evidence_of(known, vote)
+        if proof is not None:
             self._context.accuse(sender, vote, proof)
         elif reason := self._reject_reason(message, known):
             self._context.reject(sender, vote, reason)
@@ -87,19 +91,19 @@ class ViewChanges:
             self._undecided = True
 
     def on_ack(self, sender: ReplicaId, ack: ViewChangeAck) -> None:
-        """A peer lists the VIEW-CHANGEs that it holds."""
+        """Handle a peer's list of the VIEW-CHANGEs that it holds."""
         self.acks.on_ack(sender, ack)
         self._undecided = True
 
     def acknowledge(self) -> None:
-        """During a view change, tell the peers about the VIEW-CHANGEs that have arrived."""
+        """Tell the peers which VIEW-CHANGEs have arrived for the view change in progress."""
         self.acks.acknowledge(self._votes_for_current_view())
 
     def _votes_for_current_view(self) -> list[Authenticated[ViewChange]]:
         return [vote for vote in self._votes.values() if vote.message.view == self._current.view]
 
     def _reject_reason(self, message: ViewChange, known: Authenticated[ViewChange] | None) -> Rejection | None:
-        """Why the VIEW-CHANGE does not count, when ``known`` is the latest of the same replica."""
+        """Return the reason to reject a VIEW-CHANGE, if any.  ``known`` is the latest one from the same replica."""
         if self._is_over(message.view) or (known is not None and message.view < known.message.view):
             return Rejection.STALE
         if known is not None and message.view == known.message.view:
@@ -109,31 +113,31 @@ class ViewChanges:
         return None
 
     def _is_over(self, view: View) -> bool:
-        """Whether the replica is beyond the change to ``view``."""
+        """Return whether the replica has already entered ``view`` or moved past it."""
         return view < self._current.view or (view == self._current.view and self._current.active)
 
     def in_higher_views(self) -> list[ReplicaId]:
-        """The replicas that have sent a VIEW-CHANGE for a view above the current one."""
+        """Return the replicas that have sent a VIEW-CHANGE for a view above the current one."""
         return [replica for replica, vote in self._votes.items() if vote.message.view > self._current.view]
 
     def view_to_join(self) -> View | None:
-        """The smallest higher view once f + 1 replicas are in higher views, because f + 1 include a correct replica."""
+        """Return the lowest higher view once f + 1 replicas, and thus a correct one, are in higher views."""
         higher = [self._votes[replica].message.view for replica in self.in_higher_views()]
         return min(higher) if len(higher) >= self._context.quorums.weak else None
 
     def vote_of(self, replica: ReplicaId) -> Authenticated[ViewChange] | None:
-        """The highest valid VIEW-CHANGE of ``replica``, if that is above the view that was entered last."""
+        """Return the highest valid VIEW-CHANGE from ``replica``, if it is above the last view that was entered."""
         return self._votes.get(replica)
 
     def highest_besides(self, replica: ReplicaId) -> View:
-        """The highest later view for which a replica other than ``replica`` sent a VIEW-CHANGE; 0: none did."""
+        """Return the highest later view for which any replica but ``replica`` has sent a VIEW-CHANGE, or 0."""
         return max((v.message.view for sender, v in self._votes.items() if sender != replica), default=0)
 
     def primary_left(self) -> Authenticated[ViewChange] | None:
-        """The VIEW-CHANGE with which the primary left the current view: there is nothing to wait for.
+        """Return the primary's VIEW-CHANGE if it has left the current view, in which case there is no point in waiting.
 
-        A faulty primary can end its own view that way, as by sending nothing.  Once relayed, the VIEW-CHANGE ends the
-        view for all replicas.
+        A faulty primary can end its own view this way, just as it can by staying silent.  Once the VIEW-CHANGE has been
+        relayed, it ends the view for all replicas.
         """
         if not self._current.active or self._context.recovering:
             return None
@@ -141,27 +145,28 @@ class ViewChanges:
         return vote if vote is not None and vote.message.view > self._current.view else None
 
     def skipped_by(self, primary_vote: ViewChange) -> View:
-        """When the primary left, the view to go on after: the current view, or the next if the primary skipped that.
+        """Return the view to move past after the primary has left: the current one, or the next if it was skipped.
 
-        A primary that leaves for an amnesiac skips the amnesiac's view, because that view could only time out
-        (``AmnesiacHelper``).  No further skip is allowed, regardless of the view that the primary names: the bound V in
-        ``amnesia`` depends on that.
+        A primary that leaves to help an amnesiac skips the amnesiac's own view, because that view could only time out
+        (see ``AmnesiacHelper``).  No further views may be skipped, whichever view the primary specifies.  The bound V
+        in ``amnesia`` depends on this.
         """
         following = self.next_view(self._current.view)
         return following if primary_vote.view == self.next_view(following) else self._current.view
 
     @property
     def has_quorum(self) -> bool:
-        """A quorum left for the current view, or for a higher view."""
+        """Whether a quorum has sent VIEW-CHANGEs for the current view or a higher one."""
         supporters = sum(v.message.view >= self._current.view for v in self._votes.values())
         return supporters >= self._context.quorums.quorum
 
     # --- entering
 
     def make_new_view(self, has_body: Callable[[Seq, Digest], bool]) -> Authenticated[NewView] | None:
-        """As primary of the next view, the NEW-VIEW once a quorum of acknowledged VIEW-CHANGEs and the bodies are here.
+        """Create the NEW-VIEW if this replica is the next primary and has everything that it needs.
 
-        Bodies that are lacking are then in ``missing``.
+        This requires a quorum of acknowledged VIEW-CHANGEs and the bodies of the batches that they refer to.  Any
+        bodies that still have to be fetched are listed in ``missing`` afterwards.
         """
         view = self._current.view
         quorums = self._context.quorums
@@ -187,7 +192,7 @@ class ViewChanges:
         return self._context.sign(NewView(view, chosen, pre_prepares, self._context.id))
 
     def on_body(self, batch: Batch) -> bool:
-        """Take a fetched body; False if no re-proposal of the new primary waits for the body."""
+        """Store a fetched body, or return False if none of the new primary's re-proposals is waiting for it."""
         seq = next((seq for seq, digest in self.missing if digest == batch.digest), None)
         if seq is None:
             return False
@@ -198,13 +203,16 @@ class ViewChanges:
         return True
 
     def take_bodies(self) -> list[HeldBatch]:
-        """The bodies that were fetched for the view that begins now."""
+        """Remove and return the bodies that were fetched for the view that is now beginning."""
         fetched = list(self.fetched.values())
         self._forget_bodies()
         return fetched
 
     def reconsider(self) -> None:
-        """Time has passed: missing bodies may have come in another way, and more VIEW-CHANGEs may be usable."""
+        """Allow another attempt at the NEW-VIEW after some time has passed.
+
+        Missing bodies may have arrived by another route, and more VIEW-CHANGEs may have become usable.
+        """
         self._undecided = True
 
     def _forget_bodies(self) -> None:
@@ -213,7 +221,7 @@ class ViewChanges:
         self._undecided = True
 
     def accepts_new_view(self, sender: ReplicaId, received: Authenticated[NewView]) -> bool:
-        """Whether the NEW-VIEW begins a view here; the first NEW-VIEW accepted for a view binds."""
+        """Return whether a NEW-VIEW begins a view here.  The first one accepted for a view is binding."""
         if self._is_over(received.message.view):
             self._context.reject(sender, received, Rejection.STALE)
         elif not new_view.valid_new_view(received.message, self._context.quorums, self._context.parameters):
@@ -223,7 +231,7 @@ class ViewChanges:
         return False
 
     def enter(self, entered: Authenticated[NewView]) -> None:
-        """Normal operation in the view of a NEW-VIEW found valid."""
+        """Begin normal operation in the view of a NEW-VIEW that has been validated."""
         view = entered.message.view
         self._current.view = view
         self._current.active = True
@@ -236,7 +244,7 @@ class ViewChanges:
         self._context.note(effects.ViewEntered(view, self._context.quorums.primary(view)))
 
     def restore(self, record: effects.LeftView | effects.EnteredView) -> None:
-        """Replay after a restart: restore the view."""
+        """Restore the view from a WAL record after a restart."""
         if isinstance(record, effects.LeftView):
             vote = record.view_change
             self._current.view = vote.message.view

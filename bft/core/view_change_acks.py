@@ -1,21 +1,21 @@
 """Tracks which replica holds which VIEW-CHANGE, so that a NEW-VIEW need not carry them again (TOCS'02 §3.2.4).
 
-A whole NEW-VIEW contains a quorum of VIEW-CHANGEs, each with a quorum of votes for every batch, and goes to every peer.
-That grows with n³, although each peer has already received nearly all of it.  So:
+A full NEW-VIEW contains a quorum of VIEW-CHANGEs, each with a quorum of votes for every batch, and is sent to every
+peer.  The traffic grows with n³, although each peer has already received nearly all of it.  Four rules avoid this:
 
-1. During a view change, a replica tells all peers the digests of the VIEW-CHANGEs that it holds for the new view.  It
+1. During a view change, a replica sends all peers the digests of the VIEW-CHANGEs that it holds for the new view.  It
    keeps those VIEW-CHANGEs until the view change ends.
-2. The new primary uses only VIEW-CHANGEs that a quorum holds.  All correct replicas' VIEW-CHANGEs come to qualify.  One
-   that a faulty replica has shown to few peers does not, so the primary never has to forward it to many.
-3. With their own acknowledgements, faulty replicas can still make it forward theirs to f peers.  So for a moment the
-   primary also leaves out VIEW-CHANGEs that are much larger than a correct replica's.
-4. A NEW-VIEW is sent without the VIEW-CHANGEs that the receiver has acknowledged.  The receiver puts them back, and
-   verifies the primary's signature over the whole.
+2. The new primary uses only VIEW-CHANGEs that a quorum holds.  Those of all correct replicas eventually qualify.  One
+   that a faulty replica has shown to only a few peers does not, so the primary never has to forward it to many.
+3. With their own acknowledgements, faulty replicas can still make the primary forward their VIEW-CHANGEs to f peers.
+   For a short time it therefore also leaves out VIEW-CHANGEs that are much larger than a correct replica's.
+4. A NEW-VIEW is sent without the VIEW-CHANGEs that the receiver has acknowledged.  The receiver puts them back and
+   verifies the primary's signature over the whole message.
 
-Safety depends on none of this, because any quorum of VIEW-CHANGEs will do and the signed NEW-VIEW is unchanged.  A
-replica that acknowledges too much only fails to rebuild its own copy.
+Safety does not depend on any of this, because any quorum of VIEW-CHANGEs will do and the signed NEW-VIEW is unchanged.
+A replica that acknowledges too much merely fails to rebuild its own copy.
 
-Release 0.1 sends no acknowledgements.  Its replicas get the whole NEW-VIEW, so they count as holders in rule 2.
+Release 0.1 does not send acknowledgements.  Its replicas receive the full NEW-VIEW, so rule 2 treats them as holders.
 
 Deviation (§3.2.4): the paper needs the acknowledgements as proof, because its VIEW-CHANGEs are not signed.
 """
@@ -27,17 +27,17 @@ from collections.abc import Iterable
 from bft.core.context import CurrentView, ReplicaContext
 from bft.protocol.messages import Authenticated, Digest, ReplicaId, Status, View, ViewChange, ViewChangeAck
 
-_PATIENCE_PART = 8  # of the view-change timeout
+_PATIENCE_PART = 8  # the primary waits for this fraction of the view-change timeout
 
 
 class ViewChangeAcks:
-    """The VIEW-CHANGEs that this replica has acknowledged, and the latest acknowledgement of each peer."""
+    """The VIEW-CHANGEs that this replica has acknowledged, and the latest acknowledgement from each peer."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView) -> None:
         self._context = context
         self._current = current
-        self.held: dict[Digest, Authenticated[ViewChange]] = {}  # for the current view; at most one of each replica
-        self.acknowledging_peers: set[ReplicaId] = set()  # whose wire version is known to have VIEW-CHANGE-ACK
+        self.held: dict[Digest, Authenticated[ViewChange]] = {}  # for the current view; at most one per replica
+        self.acknowledging_peers: set[ReplicaId] = set()  # peers whose wire version is known to support VIEW-CHANGE-ACK
         self._acks: dict[ReplicaId, ViewChangeAck] = {}
         self._patient_until_ns: int | None = None  # as the next primary, once a quorum of VIEW-CHANGEs is widely held
 
@@ -52,21 +52,21 @@ class ViewChangeAcks:
             self.repeat()
 
     def repeat(self) -> None:
-        """Send the acknowledgement, if a view change is under way."""
+        """Send the acknowledgement to the peers if a view change is in progress."""
         if self.held:
             ack = ViewChangeAck(self._current.view, tuple(self.held))
             for peer in sorted(self.acknowledging_peers):
                 self._context.send(peer, ack)
 
     def clear(self) -> None:
-        """The view change has ended, or another one begins."""
+        """Forget the acknowledged VIEW-CHANGEs, because the view change has ended or another one is beginning."""
         self.held = {}
         self._patient_until_ns = None
 
     # --- the peers' acknowledgements
 
     def on_connected(self, peer: ReplicaId, *, is_old_release: bool) -> None:
-        """The peer may have restarted, and lost what it had acknowledged."""
+        """Forget a reconnected peer's acknowledgement, since it may have restarted and lost those VIEW-CHANGEs."""
         self._acks.pop(peer, None)
         if is_old_release:
             self.acknowledging_peers.discard(peer)
@@ -77,13 +77,13 @@ class ViewChangeAcks:
         self._acks[sender] = ack
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
-        """An acknowledgement is valid only while its sender is changing to that view."""
+        """Drop a peer's acknowledgement if its STATUS shows that it is no longer changing to that view."""
         ack = self._acks.get(sender)
         if ack is not None and (status.active or status.view != ack.view):
             del self._acks[sender]
 
     def held_by(self, peer: ReplicaId, view: View) -> frozenset[Digest]:
-        """The digests of the VIEW-CHANGEs for ``view`` that the peer claims to hold."""
+        """Return the digests of the VIEW-CHANGEs for ``view`` that a peer claims to hold."""
         ack = self._acks.get(peer)
         if ack is None or ack.view != view:
             return frozenset()
@@ -97,7 +97,7 @@ class ViewChangeAcks:
         return self._context.parameters.view_change_timeout_ns // _PATIENCE_PART
 
     def usable(self, votes: Iterable[Authenticated[ViewChange]]) -> list[Authenticated[ViewChange]]:
-        """Those of the VIEW-CHANGEs for the current view with which the primary may begin it now (rules 2 and 3)."""
+        """Return the VIEW-CHANGEs with which the primary may begin the current view now (rules 2 and 3)."""
         quorums = self._context.quorums
         now_ns = self._context.now_ns
         holdings = [self.held_by(peer, self._current.view) for peer in self.acknowledging_peers]
@@ -116,6 +116,6 @@ class ViewChangeAcks:
 
     @property
     def due_ns(self) -> int | None:
-        """When `usable` will stop leaving out oversized VIEW-CHANGEs, monotonic; None if it does not."""
+        """The monotonic time at which `usable` stops leaving out oversized VIEW-CHANGEs, or None if it is not."""
         until_ns = self._patient_until_ns
         return until_ns if until_ns is not None and until_ns > self._context.now_ns else None

@@ -1,7 +1,8 @@
-"""Which replicas vote, as far as this replica can tell.  For readiness probes and alerts: the protocol never asks.
+"""Tracks which replicas are voting, as far as this replica can tell.
 
-A peer counts if this replica can send to it, and if its latest STATUS is recent and says that it works in a view.  A
-recovering replica reports no reading of the agreed clock (`AgreedClock.report_ns`), and is recognised by that.
+This is used only for readiness probes and alerts, never by the protocol.  A peer is counted if this replica can send to
+it and its latest STATUS is recent and shows normal operation in a view.  A recovering replica is recognised by the fact
+that it reports no reading of the agreed clock (see `AgreedClock.report_ns`).
 """
 
 from __future__ import annotations
@@ -12,12 +13,13 @@ from collections.abc import Container
 from bft.core.context import CurrentView, ReplicaContext
 from bft.protocol.messages import ReplicaId, Status, View
 
-_SILENT_INTERVALS = 3  # so many idle status intervals without a STATUS, and a peer no longer counts
-_REFUSAL_INTERVALS = 10  # for so many, a refused proposal counts; otherwise one could make an idle replica unready
+_SILENT_INTERVALS = 3  # a peer is no longer counted after this many idle status intervals without a STATUS
+# A refused proposal is forgotten after this many intervals.  Otherwise just one could leave an idle replica unready.
+_REFUSAL_INTERVALS = 10
 
 
 class Voters:
-    """The peers' latest reports."""
+    """Counts the voting replicas based on the latest STATUS from each peer."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView) -> None:
         self._context = context
@@ -29,7 +31,7 @@ class Voters:
         self._latest[sender] = (self._context.now_ns, status)
 
     def on_proposal(self, time_ns: int) -> None:
-        """The primary has proposed a fresh batch with this wall-clock time."""
+        """Note whether the wall-clock time of a fresh proposal is too far from the local clock."""
         context = self._context
         parameters = self._context.parameters
         self._refuses_until_ns = 0
@@ -37,11 +39,11 @@ class Voters:
             self._refuses_until_ns = context.now_ns + _REFUSAL_INTERVALS * parameters.idle_status_interval_ns
 
     def refuses_proposals(self, now_ns: int) -> bool:
-        """Whether the latest proposal was recent, and its time too far from this replica's clock."""
+        """Return whether the latest proposal was recent and its time was too far from this replica's clock."""
         return now_ns < self._refuses_until_ns
 
     def by_view(self, now_ns: int, reachable: Container[ReplicaId]) -> Counter[View]:
-        """The number of replicas that vote in each view, including this one."""
+        """Return the number of replicas that are voting in each view, including this one."""
         since_ns = now_ns - _SILENT_INTERVALS * self._context.parameters.idle_status_interval_ns
         voters: Counter[View] = Counter()
         for peer, (heard_ns, status) in self._latest.items():

@@ -1,1 +1,1 @@
-"""The vocabulary that replicas and clients share: the messages and the parameters.  The rules are in `bft.core`."""
+"""The messages and parameters that replicas and clients share.  The protocol's rules are in `bft.core`."""

@@ -1,10 +1,10 @@
-"""The protocol's messages, each a frozen type (Castro & Liskov, OSDI'99 §4, TOCS'02 §2-4).
+"""The messages of the protocol, as immutable types (Castro & Liskov, OSDI'99 §4, TOCS'02 §2-4).
 
-A statement that a replica or client signs travels as ``Authenticated[T]``.  A message without a signature
-(``Proposal``, ``Status``, ``Fetch*`` and the answers, ``Reply``) is trusted only as far as the sender's connection and
-the signed statements inside the message.  Views, sequence numbers and times are unsigned 64-bit integers.
+A statement signed by a replica or a client is wrapped in ``Authenticated[T]``.  An unsigned message (``Proposal``,
+``Status``, ``Fetch*`` and their answers, ``Reply``) is trusted only as far as the sender's connection and the signed
+statements inside it.  Views, sequence numbers and times are unsigned 64-bit integers.
 
-Messages are trees, so the garbage collector need not track messages (``gc=False``).
+Messages never contain reference cycles, so the garbage collector does not need to track them (``gc=False``).
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ ClientKey: TypeAlias = bytes  # raw Ed25519 public key, 32 bytes: the client's i
 SessionId: TypeAlias = int
 FirstValues: TypeAlias = tuple[tuple[str, str], ...]  # keys of cluster.toml in order, and their values as text
 FIRST_VALUES_MAX: Final = 80
-FIRST_VALUE_CHARACTERS_MAX: Final = 48  # of a key or a value, in printable ASCII
-_VOTE_BYTES: Final = 110  # on the wire, about: a signed PRE-PREPARE or CHECKPOINT
-_PREPARE_BYTES: Final = 182  # likewise, with the header inside
+FIRST_VALUE_CHARACTERS_MAX: Final = 48  # the maximum length of a key or a value, in printable ASCII
+_VOTE_BYTES: Final = 110  # the approximate size on the wire of a signed PRE-PREPARE or CHECKPOINT
+_PREPARE_BYTES: Final = 182  # the same for a PREPARE, including its header
 
 M_co = TypeVar("M_co", covariant=True)
 T = TypeVar("T")
 
 
 class _Cached(Generic[T]):
-    """`functools.cached_property`, which in Python 3.11 takes a lock and so costs more than a hash."""
+    """A replacement for `functools.cached_property`, whose lock in Python 3.11 costs more than computing a hash."""
 
     def __init__(self, compute: Callable[[Any], T]) -> None:
         self._compute = compute
@@ -52,9 +52,9 @@ class _Cached(Generic[T]):
 
 
 class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True):
-    """A statement whose signature and all nested signatures were verified or made here.
+    """A statement whose signature, and all nested signatures, have been verified or were created locally.
 
-    Only ``bft.codec.auth`` and a ``Signer`` construct the type, so the core checks only the meaning of the statement.
+    Only ``bft.codec.auth`` and a ``Signer`` construct this type, so the core only has to check what a statement means.
     """
 
     message: M_co
@@ -63,12 +63,12 @@ class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True)
 
     @_Cached
     def digest(self) -> Digest:
-        """Identifies the exact signed bytes; two signatures of the same payload give different digests."""
+        """A hash of the exact signed bytes.  Two different signatures of the same payload have different digests."""
         return sha256(self.payload + self.signature).digest()
 
 
 class RequestKind(IntEnum):
-    """The ways in which replicas treat a request's operations."""
+    """The kind of a request, which determines how replicas handle its operations."""
 
     APPLICATION = 0  # each operation goes to the service's ``apply``
     # Opens a session: operations = (X.509 certificate in DER,); session = 0; number = a fresh nonce, by convention the
@@ -79,7 +79,7 @@ class RequestKind(IntEnum):
     OFFSET = 3  # asks for the offset of the next operation or event, with which a subscription begins
     POLICY = 4  # asks for the policy
     QUERY = 5  # an ordered read: each operation goes to the service's ``query``
-    NO_OP = 6  # only uses its number up
+    NO_OP = 6  # does nothing except use up its request number
     SETTINGS = 7  # asks for the settings that admin commands have changed
     PROPOSAL = 8  # a member's proposal, approval or query; see pending_commands.py
     AUDIT = 9  # the number of a line of the audit trail, 8 bytes: asks for the following lines
@@ -95,14 +95,14 @@ NO_OP = RequestKind.NO_OP, (b"",)
 class Request(Struct, frozen=True, gc=False):
     """REQUEST: a bundle of operations under one client signature, executed in order. OSDI'99 §4.1
 
-    Deviation (§4.1): the paper's timestamp is a (session, number) pair with a window, so that a client can have several
-    requests in flight and no request can be censored by executing a later request first.
+    Deviation (§4.1): the paper's timestamp is replaced by a (session, number) pair with a window.  This lets a client
+    have several requests in flight, and prevents a request from being censored by executing a later one first.
     """
 
     client: ClientKey
-    session: SessionId  # given by the replicas in answer to REGISTER
+    session: SessionId  # assigned by the replicas in response to REGISTER
     number: int  # 1, 2, 3, ... within the session
-    acked: int  # the client holds the results of every number <= acked and never resends such a request
+    acked: int  # the client has the results of all numbers <= acked and will never resend those requests
     kind: RequestKind
     operations: tuple[bytes, ...]  # 1..operations_max
 
@@ -115,23 +115,24 @@ RequestId: TypeAlias = tuple[ClientKey, SessionId, int]
 
 
 class Batch(Struct, frozen=True, dict=True):
-    """The content of a sequence number: requests, the time of the primary's proposal, and evidence."""
+    """The requests and evidence that are ordered at one sequence number, with the time of the primary's proposal."""
 
     time_ns: int  # the primary's wall clock, ns since 1970; 0 only in the null batch
     requests: tuple[Authenticated[Request], ...]
-    evidence: tuple[Evidence, ...] = ()  # EVIDENCE_IN_BATCH_MAX at most: a proof may be large
-    reading_ns: int = 0  # of the agreed clock (``AgreedClock``); 0: the same as ``time_ns``
+    evidence: tuple[Evidence, ...] = ()  # at most EVIDENCE_IN_BATCH_MAX, because a proof may be large
+    reading_ns: int = 0  # the reading of the agreed clock (``AgreedClock``), or 0 if it equals ``time_ns``
 
     @property
     def clock_ns(self) -> int:
-        """The reading of the agreed clock."""
+        """The batch's reading of the agreed clock, in nanoseconds."""
         return self.reading_ns or self.time_ns
 
     @_Cached
     def digest(self) -> Digest:
-        """Binds both times and the exact bytes of every signed request, in order, and of all evidence.
+        """A hash over both times, the exact bytes of every signed request in order, and all evidence.
 
-        A part of 32 bytes is a request's digest; the part for the evidence is longer, the clock reading's shorter.
+        The parts cannot be confused: a request's digest is 32 bytes long, the part for the evidence is longer, and the
+        part for the clock reading is shorter.
         """
         parts = [r.digest for r in self.requests]
         if self.evidence:
@@ -142,15 +143,15 @@ class Batch(Struct, frozen=True, dict=True):
 
     @_Cached
     def size(self) -> int:
-        """Bytes of the payloads of the requests, and of the statements that the evidence is about."""
+        """The total payload size of the requests and of the statements in the evidence, in bytes."""
         size = sum([len(request.payload) for request in self.requests])
         for proof in self.evidence:
             size += len(proof.first.payload) + len(proof.second.payload)
         return size
 
 
-EARLY_OPERATIONS_MAX = 16  # in a batch that is answered early
-EARLY_RESULT_BYTES_MAX = 4096  # of the results in an EARLY-REPLY
+EARLY_OPERATIONS_MAX = 16  # the maximum number of operations in a batch that is answered early
+EARLY_RESULT_BYTES_MAX = 4096  # the maximum total size of the results in an EARLY-REPLY
 EVIDENCE_IN_BATCH_MAX = 1  # at most n proofs are ever recorded, so there is no hurry
 NULL_BATCH = Batch(0, ())  # the null request: consumes a sequence number, executes nothing. OSDI'99 §4.4
 NULL_DIGEST = NULL_BATCH.digest
@@ -159,8 +160,8 @@ NULL_DIGEST = NULL_BATCH.digest
 class PrePrepare(Struct, frozen=True, gc=False):
     """PRE-PREPARE: the primary of ``view`` assigns ``seq`` to the batch with ``digest``. OSDI'99 §4.2
 
-    The header only: the batch travels in ``Proposal``, bound by the digest, so certificates stay small. The PRE-PREPARE
-    counts as the primary's prepare vote.
+    This is only the header.  The batch is sent in a ``Proposal`` and bound by the digest, which keeps certificates
+    small.  The PRE-PREPARE also serves as the primary's prepare vote.
     """
 
     view: View
@@ -170,7 +171,7 @@ class PrePrepare(Struct, frozen=True, gc=False):
 
 
 class Proposal(Struct, frozen=True, gc=False):
-    """A PRE-PREPARE with its batch; only the header is signed, and ``batch.digest`` equals the header's digest."""
+    """A PRE-PREPARE together with its batch.  Only the header is signed, and its digest must equal ``batch.digest``."""
 
     header: Authenticated[PrePrepare]
     batch: Batch
@@ -179,7 +180,7 @@ class Proposal(Struct, frozen=True, gc=False):
 class Prepare(Struct, frozen=True, gc=False):
     """PREPARE: ``replica``, a backup, accepts the primary's proposal. OSDI'99 §4.2
 
-    Carries the primary's signed header, so that two backups prove an equivocation by exchanging PREPAREs.
+    It carries the primary's signed header, so that two backups can prove an equivocation by exchanging PREPAREs.
     """
 
     header: Authenticated[PrePrepare]
@@ -216,7 +217,7 @@ class Checkpoint(Struct, frozen=True, gc=False):
 
 
 class PreparedCertificate(Struct, frozen=True, gc=False):
-    """A header and matching PREPAREs of distinct backups: a quorum of votes in all.  OSDI'99 §4.2"""
+    """A header and matching PREPAREs from distinct backups, which together form a quorum of votes.  OSDI'99 §4.2"""
 
     header: Authenticated[PrePrepare]
     prepares: tuple[Authenticated[Prepare], ...]
@@ -235,13 +236,13 @@ class PreparedCertificate(Struct, frozen=True, gc=False):
 
 
 class CheckpointCertificate(Struct, frozen=True, gc=False):
-    """A quorum of equal CHECKPOINTs of distinct replicas: a stable checkpoint.
+    """Matching CHECKPOINTs from a quorum of distinct replicas, which prove that a checkpoint is stable.
 
-    Empty only for the beginning of the epoch, which all know from the configuration.
+    The certificate is empty only for the beginning of the epoch, which every replica knows from the configuration.
     """
 
     checkpoints: tuple[Authenticated[Checkpoint], ...]
-    begins: Beginning = ORIGIN  # of the empty certificate; never sent
+    begins: Beginning = ORIGIN  # the checkpoint that an empty certificate stands for; never sent
 
     @property
     def seq(self) -> Seq:
@@ -256,7 +257,7 @@ GENESIS = CheckpointCertificate(())
 
 
 class CertifiedBatch(Struct, frozen=True, gc=False):
-    """A batch with a quorum of equal COMMITs of distinct replicas: proof that ``seq`` is this batch, for ever."""
+    """A batch with matching COMMITs from a quorum of distinct replicas, which permanently prove its position."""
 
     batch: Batch
     commits: tuple[Authenticated[Commit], ...]
@@ -271,16 +272,16 @@ class CertifiedBatch(Struct, frozen=True, gc=False):
 
 
 class ViewChange(Struct, frozen=True, gc=False):
-    """VIEW-CHANGE: ``replica`` left every view below ``view`` and proves its prepared batches. OSDI'99 §4.4"""
+    """VIEW-CHANGE: ``replica`` has left every view below ``view`` and proves what it has prepared. OSDI'99 §4.4"""
 
     view: View
     stable: CheckpointCertificate
-    prepared: tuple[PreparedCertificate, ...]  # ascending by seq, one each: that of the highest view
+    prepared: tuple[PreparedCertificate, ...]  # one per sequence number, from the highest view, in ascending order
     replica: ReplicaId
 
     @property
     def size(self) -> int:
-        """About how many bytes the message has on the wire."""
+        """The approximate size of the message on the wire, in bytes."""
         prepares = sum([len(certificate.prepares) for certificate in self.prepared])
         return _VOTE_BYTES * (len(self.stable.checkpoints) + len(self.prepared)) + _PREPARE_BYTES * prepares
 
@@ -288,7 +289,7 @@ class ViewChange(Struct, frozen=True, gc=False):
 class ViewChangeAck(Struct, frozen=True, gc=False):
     """VIEW-CHANGE-ACK: the sender is changing to ``view``, and holds these VIEW-CHANGEs for it. TOCS'02 §3.2.4
 
-    Not signed, because nobody shows it to a third party.
+    The message is not signed, because it is never shown to a third party.
     """
 
     view: View
@@ -319,14 +320,14 @@ class ShortNewView(Struct, frozen=True, gc=False):
 
     @classmethod
     def of(cls, signed: Authenticated[NewView], omitted: Container[Digest]) -> ShortNewView:
-        """Leave out the VIEW-CHANGEs whose digests are in ``omitted``."""
+        """Create the short form of a NEW-VIEW, leaving out the VIEW-CHANGEs whose digests are in ``omitted``."""
         whole = signed.message
         digests = tuple([vote.digest for vote in whole.view_changes])
         included = tuple([vote for vote in whole.view_changes if vote.digest not in omitted])
         return cls(whole.view, digests, included, whole.pre_prepares, whole.replica, signed.signature)
 
     def rebuild(self, held: Mapping[Digest, Authenticated[ViewChange]]) -> NewView | None:
-        """The whole NEW-VIEW, not yet verified; None if an omitted VIEW-CHANGE is not in ``held``."""
+        """Return the full, still unverified NEW-VIEW, or None if an omitted VIEW-CHANGE is not in ``held``."""
         known = {vote.digest: vote for vote in self.view_changes} | dict(held)
         if not all(digest in known for digest in self.digests):
             return None
@@ -337,10 +338,10 @@ Statement: TypeAlias = PrePrepare | Prepare | Commit | Checkpoint | ViewChange
 
 
 class Evidence(Struct, frozen=True, gc=False):
-    """Two signatures of the same replica over conflicting statements: proof of misbehaviour.
+    """Two conflicting statements signed by the same replica, which prove that it is faulty.
 
-    The replicas' public keys suffice to verify the evidence.  No schedule makes a correct replica sign both statements;
-    ``bft.core.evidence`` defines which statements conflict.
+    Verifying the evidence requires only the replicas' public keys.  A correct replica never signs both statements,
+    regardless of timing.  ``bft.core.evidence`` defines which statements conflict.
     """
 
     first: Authenticated[Statement]
@@ -352,12 +353,12 @@ class Evidence(Struct, frozen=True, gc=False):
 
     @property
     def digest(self) -> Digest:
-        """Identifies the exact bytes of both statements; the signatures cover the statements' types."""
+        """A hash of the exact bytes of both statements.  Their types are covered by the signatures."""
         return tagged(b"bft-evidence-v1", self.first.digest, self.second.digest)
 
 
 class DiskRoom(IntEnum):
-    """How much space a disk has left (`bft.scheduling.disk_guard`)."""
+    """How much space is left on a disk (see `bft.scheduling.disk_guard`)."""
 
     AMPLE = 0
     TIGHT = 1  # enough for the state, and for a short WAL
@@ -366,10 +367,10 @@ class DiskRoom(IntEnum):
 
 
 class Status(Struct, frozen=True, gc=False):
-    """STATUS: the sender's progress. TOCS'02 §4.6 (retransmission by status messages)
+    """STATUS: the sender reports its progress, so that peers can retransmit what it is missing. TOCS'02 §4.6
 
-    Deviation (TOCS'02 §4.6): not signed.  A STATUS only asks for retransmissions to the sender, and the connection
-    authenticates the sender.
+    Deviation (TOCS'02 §4.6): the message is not signed.  It only causes retransmissions to the sender, and the
+    connection authenticates the sender.
     """
 
     view: View
@@ -379,89 +380,92 @@ class Status(Struct, frozen=True, gc=False):
     oldest_batch: Seq  # lowest sequence number whose certified batch the sender can serve; last_executed + 1 if none
     accused: tuple[ReplicaId, ...] = ()  # the replicas against which the sender holds proofs, ascending
     clock_ns: int = 0  # the sender's reading of the agreed clock
-    disk: DiskRoom = DiskRoom.AMPLE  # the sender's own
+    disk: DiskRoom = DiskRoom.AMPLE  # the space on the sender's own disk
 
 
 class Complaint(Struct, frozen=True, gc=False):
-    """COMPLAINT: the sender wants to replace the primary of ``view``, but goes on voting until a quorum does.
+    """COMPLAINT: the sender wants to replace the primary of ``view``, but continues to vote until a quorum agrees.
 
-    Not signed, because nobody shows it to a third party.
+    The message is not signed, because it is never shown to a third party.
     """
 
     view: View
 
 
 class FetchBatches(Struct, frozen=True, gc=False):
-    """Asks a peer for the certified batches after ``after``, in order."""
+    """A request to a peer for the certified batches that follow sequence number ``after``, in order."""
 
     after: Seq
 
 
 class Batches(Struct, frozen=True, gc=False):
-    """Answers ``FetchBatches``: consecutive batches, each with a certificate."""
+    """The answer to ``FetchBatches``, containing consecutive batches with their certificates."""
 
     batches: tuple[CertifiedBatch, ...]
 
 
 class FetchBodies(Struct, frozen=True, gc=False):
-    """Asks for the bodies of digests that a NEW-VIEW re-proposes and the sender lacks."""
+    """A request for the bodies of batches that a NEW-VIEW proposes again and that the sender does not have."""
 
     digests: tuple[Digest, ...]
 
 
 class Bodies(Struct, frozen=True, gc=False):
-    """Answers ``FetchBodies``; the requested digest proves each batch."""
+    """The answer to ``FetchBodies``.  Each batch is authenticated by the digest that was requested."""
 
     batches: tuple[Batch, ...]
 
 
 class StableCheckpoint(Struct, frozen=True, gc=False):
-    """Shows a lagging replica the latest stable checkpoint, so that state transfer can begin."""
+    """The latest stable checkpoint, sent to a lagging replica so that it can begin a state transfer."""
 
     certificate: CheckpointCertificate
 
 
 class FetchState(Struct, frozen=True, gc=False):
-    """Asks for nodes of the Merkle tree of the state at stable checkpoint ``seq``."""
+    """A request for nodes of the state's Merkle tree at stable checkpoint ``seq``."""
 
     seq: Seq
-    names: tuple[bytes, ...]  # as the parents have them; empty for the top node
+    names: tuple[bytes, ...]  # as listed in the parent nodes; the name of the top node is empty
 
 
 class StateChunk(Struct, frozen=True, gc=False):
-    """Answers ``FetchState``; the hash in the parent proves each node. Empty: the checkpoint is no longer held."""
+    """The answer to ``FetchState``.  Each node is authenticated by the hash in its parent.
+
+    An empty answer means that the sender no longer has the checkpoint.
+    """
 
     seq: Seq
     nodes: tuple[tuple[bytes, bytes], ...]  # (name, block)
 
 
 class QueryStable(Struct, frozen=True, gc=False):
-    """QUERY-STABLE: a restarted replica asks for its earlier statements, and says when it may sign again.
+    """QUERY-STABLE: a restarted replica asks for its earlier statements and announces when it may sign again.
 
-    TOCS'02 §4.3.2 (estimation of H_M).  Deviation: not signed; the connection vouches for the asker, the nonce for the
-    answer.
+    This is the estimation of H_M in TOCS'02 §4.3.2.  Deviation: the message is not signed.  The connection
+    authenticates the sender, and the nonce shows that the answer is fresh.
     """
 
-    nonce: int  # new at each start of the asker, and repeated in the answer; 0: no answer is wanted
-    until: Seq  # the asker lost its disk and may not sign until this checkpoint is stable; 0: no loss, or not known yet
-    above: View  # nor until the asker is in a higher view than ``above``
+    nonce: int  # new for each start of the sender, and repeated in the answer; 0 if no answer is wanted
+    until: Seq  # after a lost disk, the sender may not sign until this checkpoint is stable; 0 if none or unknown
+    above: View  # it also may not sign until it is in a view higher than this
 
 
 class ReplyStable(Struct, frozen=True, gc=False):
-    """REPLY-STABLE: where the sender stands, and the asker's own statements that the sender holds.
+    """REPLY-STABLE: the sender's position, and the statements signed by the asking replica that the sender holds.
 
-    ``stable`` and the statements are proven; ``view`` is a claim, and one true claim in a quorum is enough.
+    ``stable`` and the statements are proven.  ``view`` is only a claim, but one true claim in a quorum is enough.
     """
 
     nonce: int
-    view: View  # the highest in which the sender made a statement
+    view: View  # the highest view in which the sender has made a statement
     stable: CheckpointCertificate
-    votes: tuple[Authenticated[PrePrepare | Prepare | Commit | Checkpoint], ...]  # at most 4 windows, the latest
-    view_changes: tuple[Authenticated[ViewChange], ...]  # the one of the highest view, or none
+    votes: tuple[Authenticated[PrePrepare | Prepare | Commit | Checkpoint], ...]  # the latest, at most 4 windows
+    view_changes: tuple[Authenticated[ViewChange], ...]  # the one for the highest view, if any
 
 
 class ReplyStatus(IntEnum):
-    """How the replicas disposed of a request."""
+    """Indicates whether the replicas executed a request and, if not, why."""
 
     EXECUTED = 0
     UNKNOWN_SESSION = 1  # never registered, or evicted: register again
@@ -471,7 +475,7 @@ class ReplyStatus(IntEnum):
 
 
 class BatchResult(Struct, frozen=True, gc=False):
-    """Signed once a batch by each replica: the results of ``seq`` have Merkle root ``root``."""
+    """A replica's statement, signed once per batch, that the results of ``seq`` have the Merkle root ``root``."""
 
     view: View  # the replica's current view: tells the client the primary
     seq: Seq
@@ -480,17 +484,20 @@ class BatchResult(Struct, frozen=True, gc=False):
 
 
 class Outcome(Struct, frozen=True, dict=True):
-    """The result of a request, equal at all replicas. Clients compare ``leaf``, and receipts prove ``leaf``."""
+    """The result of a request, which is identical at all correct replicas.
+
+    Clients compare outcomes by their ``leaf``, which is also what a receipt proves.
+    """
 
     client: ClientKey
     session: SessionId
     number: int
     request_digest: Digest
-    seq: Seq  # of the batch that executed the request
+    seq: Seq  # the batch that executed the request
     status: ReplyStatus
-    results: tuple[bytes, ...]  # one per operation; fewer: execution stopped at result_bytes_max
+    results: tuple[bytes, ...]  # one per operation, or fewer if execution stopped at result_bytes_max
     name: str  # the certified name of the session in which the request executed; empty unless EXECUTED
-    time_ns: int  # of the batch at ``seq``, by the primary's wall clock, ns since 1970
+    time_ns: int  # the time of the batch at ``seq`` on the primary's wall clock, in ns since 1970
 
     @_Cached
     def result_bytes(self) -> int:
@@ -498,7 +505,7 @@ class Outcome(Struct, frozen=True, dict=True):
 
     @_Cached
     def leaf(self) -> bytes:
-        """Merkle leaf that binds every field; cached, because a client may ask again and again."""
+        """The Merkle leaf that covers every field.  It is cached, because a client may ask for it repeatedly."""
         numbers = struct.pack(">5Q", self.session, self.number, self.seq, self.status, self.time_ns)
         return tagged(b"bft-outcome-v1", self.client, self.name.encode(), numbers, self.request_digest, *self.results)
 
@@ -510,14 +517,15 @@ class Reply(Struct, frozen=True, gc=False):
     result: Authenticated[BatchResult]
     index: int
     count: int
-    path: bytes  # the siblings' digests from the leaf to the root, joined
+    path: bytes  # the concatenated digests of the siblings, from the leaf to the root
 
 
 @final
 class EarlyReply(Struct, frozen=True, gc=False):
-    """EARLY-REPLY: a request's outcome if the batch commits that the sender prepared in ``view``.  TOCS'02 §6.1
+    """EARLY-REPLY: the outcome of a request if the batch that the sender prepared in ``view`` commits.  TOCS'02 §6.1
 
-    Unsigned, because the connection vouches for the sender; so never part of a receipt.
+    The message is not signed, because the connection authenticates the sender.  It can therefore never be part of a
+    receipt.
     """
 
     view: View
@@ -526,7 +534,7 @@ class EarlyReply(Struct, frozen=True, gc=False):
 
 @final
 class Refusal(Struct, frozen=True, gc=False):
-    """Tells a client that the sender did not accept a request (a hint from a single replica, not an outcome)."""
+    """Tells a client that the sender did not accept a request.  This is a hint from one replica, not an outcome."""
 
     session: SessionId
     number: int

@@ -1,4 +1,4 @@
-"""The protocol's numbers, the same at every replica of a cluster unless said otherwise."""
+"""The protocol's parameters.  Unless noted otherwise, they are the same at every replica of a cluster."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ SECOND = 1_000 * MS
 class Beginning:
     """The start of an epoch. A later epoch continues with the previous epoch's sequence numbers and state."""
 
-    seq: int = 0  # the last checkpoint of the epoch before, a multiple of K
-    root: bytes = b""  # of the state there
+    seq: int = 0  # the last checkpoint of the previous epoch, a multiple of K
+    root: bytes = b""  # the root of the state at that checkpoint
     view: int = 0  # the first view, so that an epoch need not begin with a primary that is down
-    # For each replica, the number that the replica had in the epoch before; None: the replica is new.
+    # For each replica, its number in the previous epoch, or None if it is new.
     previous: tuple[int | None, ...] = ()
     epoch: int = 0
 
 
-ORIGIN = Beginning()  # of a new cluster
+ORIGIN = Beginning()  # the beginning of a new cluster
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thresholds:
-    """Spans of time and sizes that no file sets.  The simulator scales them down, so that a short run reaches each."""
+    """Durations and sizes that cannot be configured.  The simulator scales them down so that short runs reach them."""
 
     clock_lag_max_ns: int = 30 * SECOND  # a primary may hold the agreed clock back by this much
     transfer_lease_ns: int = 30 * SECOND  # a checkpoint that a peer is reading is kept this long after its last query
@@ -34,21 +34,24 @@ class Thresholds:
     milestone_intervals: int = 16  # checkpoints between two milestones, which peers keep for a lagging replica
     repair_intervals: int = 16  # a state that goes wrong again within this many checkpoints will always do so
     handover_ns: int = 5 * SECOND  # a primary that is about to stop waits this long for a checkpoint
-    roll_call_repeat_ns: int = 2 * SECOND  # until a replica checks again whether it is ready, and asks a newcomer again
-    journal_repeat_ns: int = 2 * SECOND  # until it sends its latest signature of the journal again
+    roll_call_repeat_ns: int = 2 * SECOND  # how often a replica checks whether it is ready, and asks a newcomer
+    journal_repeat_ns: int = 2 * SECOND  # how often it resends its latest signature of the journal
     in_flight_bytes_min: int = 256 << 10  # a primary may always have this much in flight
     resent_slots: int = 16  # the unfinished slots for which a stalled replica repeats its votes
-    resent_proposals: int = 4  # and its proposals
-    fetched_bodies: int = 16  # in one FETCH-BODIES
+    resent_proposals: int = 4  # the number of those slots for which it also repeats its proposals
+    fetched_bodies: int = 16  # the number of bodies requested in one FETCH-BODIES
     large_batch_bytes: int = 64 << 10  # a larger batch is not repeated while the first copy may still be in transit
     commits_measured: int = 16  # the recent commit times against which a backup compares the primary
-    late_proposals: int = 8  # late proposals, less two for each prompt one, until a backup finds the primary slow
+    late_proposals: int = 8  # late proposals, minus two for each prompt one, until a backup finds the primary slow
     prompt_proposals: int = 256  # prompt proposals until a backup tolerates less delay again
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parameters:
-    """Sizes, limits and timeouts of the protocol; times in nanoseconds. Raises ValueError for unworkable values."""
+    """The sizes, limits and timeouts of the protocol, with all times in nanoseconds.
+
+    Raises ValueError if the values cannot work together.
+    """
 
     n: int  # replicas
     begins: Beginning = ORIGIN
@@ -63,8 +66,8 @@ class Parameters:
     # The limits on waiting requests, cached results and held batches count memory (`bft.protocol.footprint`).
     pending_bytes_max: int = 40 << 20  # received from clients and not executed; a request counts at least 4 KiB
     pending_bytes_per_tenant_max: int = 16 << 20
-    result_bytes_max: int = 1 << 20  # beyond so many bytes of results, a request's further operations are skipped
-    batch_cost_max: int = 12 << 20  # in units of work; beyond so many, a batch executes only small requests
+    result_bytes_max: int = 1 << 20  # once a request's results exceed this, its remaining operations are skipped
+    batch_cost_max: int = 12 << 20  # in units of work; beyond this, a batch executes only small requests
 
     session_window: int = 128  # numbers of one session in flight
     sessions_max: int = 4_096
@@ -72,18 +75,19 @@ class Parameters:
     session_reply_bytes_max: int = 4 << 20  # cached results of one session
     tenant_reply_bytes_max: int = 8 << 20  # cached results of all sessions of one tenant
     reply_bytes_max: int = 32 << 20  # cached results of all sessions
-    registration_age_max_ns: int = 600 * SECOND  # of a registration that evicts a session, by the client's clock
+    registration_age_max_ns: int = 600 * SECOND  # for a registration that evicts a session, by the client's clock
 
     request_timeout_ns: int = 2 * SECOND  # from a backup's relay of a small request to the request's execution
     view_change_timeout_ns: int = 2 * SECOND  # from a quorum of VIEW-CHANGEs to the NEW-VIEW
-    timeout_min_ns: int = 0  # of one replica alone: it waits at least so long, whatever the two timeouts are
-    journal_bytes_max: int = 0  # likewise: the size of its journal, and how long that has to last; 0: no limit
-    journal_lasts_ns: int = 0
+    # The next three are set for each replica separately.
+    timeout_min_ns: int = 0  # the replica waits at least this long, regardless of the two timeouts above
+    journal_bytes_max: int = 0  # the size of the replica's journal, or 0 for no limit
+    journal_lasts_ns: int = 0  # how long that size has to last, or 0 for no limit
     timeout_doublings_max: int = 6  # both timeouts double for each failed attempt, up to this often
     status_interval_ns: int = 200 * MS  # while something is pending
     idle_status_interval_ns: int = 1 * SECOND
     rejoin_interval_ns: int = 600 * SECOND  # between two view changes requested by a peer with amnesia
-    straggler_wait_ns: int = 30 * SECOND  # a peer alone in a view change waits so long for other replicas to follow
+    straggler_wait_ns: int = 30 * SECOND  # how long a peer alone in a view change waits for the others to follow
     straggler_doublings_max: int = 7  # that wait doubles each time, up to this often: an hour
     journal_interval_ns: int = 60 * SECOND  # between two checkpoints that an idle cluster takes for its journal
     clock_bound_ns: int = 30 * SECOND  # a fresh proposal's time may differ this much from the local wall clock
@@ -92,7 +96,7 @@ class Parameters:
     held_messages_max: int = 512  # per sender: votes and proposals that are early for this view or window
     held_proposals_max: int = 32  # per sender: proposals among the early messages
     archive_batches_max: int = 512  # executed batches kept for lagging peers, besides all above the stable checkpoint
-    archive_settled_bytes_max: int = 4 << 20  # of archived batches that every peer reports as executed
+    archive_settled_bytes_max: int = 4 << 20  # the size of those batches that every peer reports as executed
     transfer_nodes_max: int = 256  # nodes asked for in one FetchState
     transfer_bytes_max: int = 1 << 20  # answer to one Fetch*
     transfer_timeout_ns: int = 1 * SECOND  # until another peer is asked
@@ -100,15 +104,23 @@ class Parameters:
 
     @property
     def silence_max_ns(self) -> int:
-        """A peer whose STATUS is missing for longer counts as gone."""
+        """How long a peer may go without sending a STATUS before it is considered gone."""
         return 3 * self.idle_status_interval_ns
 
     def __post_init__(self) -> None:
         if self.checkpoint_interval < 1 or self.window < 2 * self.checkpoint_interval:
-            raise ValueError("window must be at least twice checkpoint_interval, and both positive")
+            raise ValueError(
+                "window must be at least twice checkpoint_interval, and both must be positive, "
+                f"got window={self.window} and checkpoint_interval={self.checkpoint_interval}"
+            )
         if self.window % self.checkpoint_interval:
-            raise ValueError("window must be a multiple of checkpoint_interval")
+            raise ValueError(
+                f"window must be a multiple of checkpoint_interval ({self.checkpoint_interval}), got {self.window}"
+            )
         if not 1 <= self.pipeline_depth <= self.window:
-            raise ValueError("pipeline_depth must be between 1 and window")
+            raise ValueError(f"pipeline_depth must be between 1 and window ({self.window}), got {self.pipeline_depth}")
         if self.session_window < 1 or self.batch_requests_max < 1:
-            raise ValueError("session_window and batch_requests_max must be positive")
+            raise ValueError(
+                "session_window and batch_requests_max must be positive, "
+                f"got {self.session_window} and {self.batch_requests_max}"
+            )

@@ -1,4 +1,4 @@
-"""The samples in which a replica's status tells the last ten minutes."""
+"""The samples that describe the last ten minutes in a replica's status."""
 
 from typing import Final, NamedTuple, TypeAlias
 
@@ -11,10 +11,10 @@ Standing: TypeAlias = tuple[int, View | None, tuple[ReplicaId, ...], tuple[Repli
 
 
 class Sample(NamedTuple):
-    """One interval at one replica; an array in JSON.
+    """The measurements for one interval at one replica, encoded as an array in JSON.
 
-    A batch's latency begins when the replica first has the batch's PRE-PREPARE or one of the batch's requests, and ends
-    when the replica has executed the batch.  Both latencies are 0 if no batch with requests was executed.
+    A batch's latency is measured from when the replica first has its PRE-PREPARE or one of its requests until the
+    replica has executed it.  Both latencies are 0 if no batch containing requests was executed.
     """
 
     time: int  # the interval's end on the replica's wall clock, in seconds: a multiple of INTERVAL_S

@@ -1,1 +1,4 @@
-"""Which request is kept, relayed and proposed: the cost model, the pool, admission and batches.  Pure."""
+"""Decides which requests are kept, relayed and proposed.
+
+This package contains the cost model, the request pool, admission control and batching.  It performs no I/O.
+"""

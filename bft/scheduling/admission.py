@@ -1,4 +1,4 @@
-"""Admission control: how much a tenant may have in the pool, and how much a backup may relay."""
+"""Admission control, which limits how much a tenant may have in the pool and how much a backup may relay."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from bft.rules.prices import SMALL
 from bft.scheduling.cost import Estimate, Tenant, pace_ns
 from bft.scheduling.request_pool import RequestPool
 
-TENANTS: Final = 12  # a backup may relay small requests at the full pace for so many tenants
+TENANTS: Final = 12  # a backup may relay small requests at the full pace for this many tenants
 
 
 def make_capacity(pool: RequestPool, tenant: Tenant, size: int, limits: Parameters) -> bool:
-    """Whether ``size`` more bytes of the tenant fit.  In a full pool the largest tenant's newest request is evicted.
+    """Try to make room in the pool for ``size`` more bytes from a tenant, and return whether they fit.
 
-    So no tenant crowds out a tenant that holds less.  A request that has left its queue is never evicted.
+    If the pool is full, the newest requests of the largest tenant are evicted, so a tenant can never crowd out one that
+    holds less.  A request that has left its queue is never evicted.
     """
     wanted = pool.bytes_of[tenant] + size
     if wanted > limits.pending_bytes_per_tenant_max:
@@ -30,21 +31,21 @@ def make_capacity(pool: RequestPool, tenant: Tenant, size: int, limits: Paramete
 
 
 def relayed_bytes_max(limits: Parameters, *, is_small: bool) -> int:
-    """The footprint of one backup's small or large relays that the primary keeps, should it execute none of them.
+    """Return the maximum footprint of one backup's small or large relays that the primary keeps unexecuted.
 
-    A correct backup stays below this while the primary is timely.  It times one large request at a time.  In a timeout
-    and with its burst it relays small requests that cost 2.5 `SMALL` for each of `TENANTS`, and a footprint is at most
-    a quarter of the cost.
+    A correct backup stays below this limit as long as the primary is timely.  It times only one large request at a
+    time.  Within one timeout, including its burst, it relays small requests that cost 2.5 `SMALL` for each of
+    `TENANTS`, and a request's footprint is at most a quarter of its cost.
     """
     return 3 * TENANTS * SMALL // 4 if is_small else 2 * footprint.of_request_max(limits)
 
 
 class RelayBudget:
-    """How fast one backup may relay in one view: small requests for `TENANTS` tenants, and large requests for one.
+    """The rate at which one backup may relay in one view: small requests for `TENANTS` tenants, large ones for one.
 
-    The backup keeps to this budget, and the primary holds the backup to a budget that is a third larger and tolerates
-    longer bursts.  So a correct primary takes every relay of a correct backup, and a faulty backup gets little more.
-    The algorithm is the leaky bucket (virtual scheduling; ITU-T I.371).
+    The backup stays within this budget.  The primary enforces a budget that is a third larger and tolerates longer
+    bursts.  A correct primary therefore accepts every relay from a correct backup, while a faulty backup gains little
+    more.  The algorithm is a leaky bucket (virtual scheduling, ITU-T I.371).
     """
 
     def __init__(self, timeout_ns: int, *, at_primary: bool) -> None:
@@ -53,16 +54,19 @@ class RelayBudget:
         self._paid_until_ns = {True: 0, False: 0}  # monotonic, by whether the requests are small
 
     def allowed_from_ns(self, estimate: Estimate) -> int:
-        """From when on such a request may be relayed, monotonic."""
+        """Return the monotonic time from which a request with this estimate may be relayed."""
         return self._paid_until_ns[estimate.is_small] - self._burst_ns
 
     def charge(self, estimate: Estimate, now_ns: int) -> int:
-        """Returns when the relay is paid for: the more a backup has relayed lately, the later."""
+        """Charge a relay to the budget and return when it is paid off, which is later the more was relayed recently."""
         is_small = estimate.is_small
         pause_ns = pace_ns(estimate.cost, self._timeout_ns) // (TENANTS if is_small else 1)
         self._paid_until_ns[is_small] = max(self._paid_until_ns[is_small], now_ns) + pause_ns
         return self._paid_until_ns[is_small]
 
     def refund(self, estimate: Estimate, now_ns: int) -> None:
-        """The latest such request was executed before its relay was due, so the next need not wait."""
+        """Refund the latest request of this size, which was executed before its relay was due.
+
+        The next request then does not have to wait.
+        """
         self._paid_until_ns[estimate.is_small] = now_ns

@@ -1,6 +1,6 @@
-"""The primary's choice of requests: first those that backups wait for, then each tenant's in turn.
+"""Chooses the requests for the primary's batches: first those that backups are waiting for, then each tenant's in turn.
 
-Only the first rule matters for the bound on delay.  Turns and throttling share out the remaining time.
+Only the first rule matters for the bound on delay.  Taking turns and throttling distribute the remaining time.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from bft.scheduling.request_pool import RequestPool
 
 
 class Relay(Struct, gc=False):
-    """A request for which a backup's timer runs."""
+    """A request that a backup has relayed to the primary and is timing."""
 
     request: Authenticated[Request]
     estimate: Estimate
     arrived_ns: int
     paid_ns: int  # relays are proposed in this order, so that one backup's burst delays no other backup
-    backups: tuple[ReplicaId, ...] = ()  # that relayed the request; the first pays for it
+    backups: tuple[ReplicaId, ...] = ()  # the backups that relayed the request; the first one pays for it
 
 
 class Batcher:
-    """The primary's side of one view; all times monotonic."""
+    """Builds the primary's batches during one view.  All times are monotonic."""
 
     def __init__(
         self, parameters: Parameters, pool: RequestPool, throttled: Container[Tenant], expected: ExpectedCosts
@@ -39,31 +39,35 @@ class Batcher:
         self._pool = pool
         self._throttled = throttled
         self._expected = expected
-        # By digest: a client may give each replica another request with the same id, and executing any settles all.
+        # Keyed by digest, because a client may send each replica a different request with the same id.  Executing any
+        # of them settles them all.
         self._relays: dict[Digest, Relay] = {}
         self._relayed_bytes: Counter[tuple[ReplicaId, bool]] = Counter()  # by backup, and whether they are small
         self._in_flight: set[RequestId] = set()
-        self._expensive: set[RequestId] = set()  # in flight, of expensive tenants
+        self._expensive: set[RequestId] = set()  # the requests in flight that belong to expensive tenants
         self._stale_until_ns: dict[Tenant | None, int] = {}  # see `on_expensive`
 
     def set_parameters(self, parameters: Parameters) -> None:
-        """Each backup's budget restarts, at the pace of this request timeout."""
+        """Apply new parameters, and restart each backup's budget at the pace of the new request timeout."""
         self._parameters = parameters
         self._budgets = [RelayBudget(parameters.request_timeout_ns, at_primary=True) for _ in range(parameters.n)]
 
     def __len__(self) -> int:
-        """The requests that are relayed or in flight."""
+        """Return the number of requests that have been relayed or are in flight."""
         return len(self._in_flight.union([relay.request.message.id for relay in self._relays.values()]))
 
     # --- relays
 
     @property
     def relayed_bytes(self) -> int:
-        """The footprint of the relayed requests."""
+        """The total memory footprint of the relayed requests."""
         return self._relayed_bytes.total()
 
     def on_relay(self, backup: ReplicaId, request: Authenticated[Request], now_ns: int) -> bool:
-        """Take a relayed request, whatever the pool holds; False for a second copy, or beyond the backup's budget."""
+        """Accept a relayed request, regardless of what the pool contains.
+
+        Returns False if the backup has already relayed this request or has exceeded its budget.
+        """
         relay = self._relays.get(request.digest)
         if relay is None:
             estimate = self._expected.estimate(request, now_ns)
@@ -81,9 +85,10 @@ class Batcher:
         return True
 
     def on_expensive(self, tenant: Tenant, now_ns: int) -> None:
-        """The tenant's requests ceased to be small: drop the relays that backups sent before they knew that.
+        """Drop the small relays of a tenant that has become expensive, which backups sent before they knew that.
 
-        The backups stop those timers.  Relays that are still under way must not use up the budget for large requests.
+        The backups stop those timers too.  Relays that are still in transit must not use up the budget for large
+        requests.
         """
         self._stale_until_ns = {
             other: until_ns for other, until_ns in self._stale_until_ns.items() if until_ns > now_ns
@@ -92,22 +97,23 @@ class Batcher:
         self._forget(lambda relay: relay.estimate.is_small and relay.estimate.tenant == tenant)
 
     def longest_wait_ns(self, now_ns: int) -> int:
-        """How long the oldest relayed request has waited here."""
+        """Return how long the oldest relayed request has been waiting here."""
         return next((now_ns - relay.arrived_ns for relay in self._relays.values()), 0)
 
     # --- proposing
 
     def ready_count(self, now_ns: int) -> int:
-        """About how many requests may be proposed now."""
+        """Return the approximate number of requests that could be proposed now."""
         queues = self._pool.queues
         return len(self._ready_relays(now_ns)) + sum([len(queues[tenant]) for tenant in self._ready_tenants(now_ns)])
 
     def take(
         self, bytes_max: int, now_ns: int, *, written_max: float = math.inf
     ) -> list[tuple[Authenticated[Request], Tenant | None, int]]:
-        """The next batch's requests, each with tenant and declared cost; only a single request exceeds ``bytes_max``.
+        """Return the requests for the next batch, each with its tenant and declared cost.
 
-        No request is taken from a queue once those from the queues are foreseen to write ``written_max`` bytes.
+        The batch exceeds ``bytes_max`` only if it consists of a single request.  No more requests are taken from the
+        queues once those already taken from there are expected to write ``written_max`` bytes to disk.
         """
         taken: list[tuple[Authenticated[Request], Tenant | None, int]] = []
         expensive: set[RequestId] = set()
@@ -128,7 +134,7 @@ class Batcher:
         return taken
 
     def _candidates(self, now_ns: int, written_max: float) -> Iterator[tuple[Authenticated[Request], Tenant | None]]:
-        """Requests in the order of proposing.  The caller proposes each request before asking for the next."""
+        """Yield requests in the order of proposal.  The caller must propose each one before asking for the next."""
         for relay in sorted(self._ready_relays(now_ns), key=lambda relay: (not relay.estimate.is_small, relay.paid_ns)):
             if relay.request.message.id not in self._in_flight:
                 yield relay.request, relay.estimate.tenant
@@ -152,18 +158,21 @@ class Batcher:
         return [tenant for tenant in tenants if not self._waits_for_batch(tenant, now_ns)]
 
     def _waits_for_batch(self, tenant: Tenant | None, now_ns: int) -> bool:
-        """All expensive tenants share one batch in flight, so that a small request waits for only one such batch."""
+        """Return whether the tenant must wait for an expensive batch in flight.
+
+        All expensive tenants share one batch in flight, so that a small request never waits for more than one of them.
+        """
         return bool(self._expensive) and self._expected.is_expensive(tenant, now_ns)
 
     # --- requests in flight
 
     def on_request(self, request: Authenticated[Request]) -> None:
-        """The pool took a client's request, which a backup's relay may have overtaken."""
+        """Handle a request that was added to the pool, and may already be in flight because a relay overtook it."""
         if request.message.id in self._in_flight:
             self.on_proposed((request.message.id,))
 
     def on_proposed(self, request_ids: Iterable[RequestId]) -> None:
-        """The requests are in a batch of this view."""
+        """Mark requests as part of a proposed batch in this view, and remove them from their queues."""
         for request_id in request_ids:
             self._in_flight.add(request_id)
             pending = self._pool.get(request_id)
@@ -171,7 +180,7 @@ class Batcher:
                 self._pool.dequeue(pending)
 
     def on_executed(self, executed: Iterable[RequestId], ordered: Sequence[RequestId]) -> None:
-        """A batch was executed.  The ``ordered`` requests that execution left out are proposed again."""
+        """Forget the requests of an executed batch, and requeue the ``ordered`` ones that execution left out."""
         done = set(executed)
         self._pool.put_back([request_id for request_id in ordered if request_id in self._in_flight])
         self._in_flight.difference_update(done, ordered)

@@ -1,7 +1,8 @@
-"""The one cost model: how much of a replica's time a request takes, in units of about 5 ns.
+"""The cost model, which measures how much of a replica's time a request takes, in units of about 5 ns.
 
-A cost is a function of the request and of the agreed state, and so is the same at every replica.  The *declared* cost
-can be read off the request.  The *surplus* shows only in execution: a request of 100 bytes may read a megabyte.
+A cost depends only on the request and the agreed state, so it is the same at every replica.  The *declared* cost can be
+computed from the request alone.  The *surplus* becomes known only during execution; for example, a 100-byte request may
+read a megabyte.
 """
 
 from __future__ import annotations
@@ -16,50 +17,51 @@ from bft.rules.prices import CERTIFICATE_COST, OPERATION_COST, REQUEST_BYTE_COST
 Tenant: TypeAlias = str  # see `bft_crypto.names.tenant_of`: more keys or names give a member no more shares
 
 UNIT_NS: Final = 5
-SESSIONLESS_MAX: Final = SMALL // 4  # of a request without a session; a registration fits
+SESSIONLESS_MAX: Final = SMALL // 4  # the maximum cost of a request without a session; enough for a registration
 _REMEMBERED_TIMEOUTS: Final = 4
 
 
 def declared(request: Authenticated[Request]) -> int:
-    """The cost that is known before execution."""
+    """Return the part of a request's cost that is known before execution."""
     message = request.message
     each = CERTIFICATE_COST if message.kind is RequestKind.REGISTER else OPERATION_COST
     return REQUEST_COST + REQUEST_BYTE_COST * len(request.payload) + each * len(message.operations)
 
 
 def batch_declared_max(limits: Parameters) -> int:
-    """What the requests of a correct primary's batch declare together, unless the batch has only one.
+    """Return the maximum total declared cost of a correct primary's batch, unless it contains only one request.
 
-    Half of a batch's cost, so that execution seldom leaves a request out.  It leaves out nothing within `SMALL`.
+    The limit is half of `batch_cost_max`, so that execution rarely has to leave a request out.  Execution never leaves
+    anything out of a batch that costs at most `SMALL`.
     """
     return max(limits.batch_cost_max // 2, SMALL)
 
 
 def batch_operations_max(limits: Parameters) -> int:
-    """The most operations in a correct primary's batch."""
+    """Return the maximum number of operations in a correct primary's batch."""
     return max(limits.operations_max, batch_declared_max(limits) // OPERATION_COST)
 
 
 def surplus(declared_cost: int, *, work: int, result_bytes: int) -> int:
-    """By how much the service's work, or the results, exceeded the declared cost."""
+    """Return the amount by which the service's work or the size of the results exceeded the declared cost."""
     return max(0, max(work, RESULT_BYTE_COST * result_bytes) - declared_cost)
 
 
 def pace_ns(cost: int, timeout_ns: int) -> int:
-    """The pause that a relay of this cost earns: half the timeout for `SMALL`, and at most the timeout."""
+    """Return the pause required after a relay of this cost: half the timeout for `SMALL`, and at most the timeout."""
     return min(timeout_ns, timeout_ns * cost // (2 * SMALL))
 
 
 class Estimate(NamedTuple):
-    """What a request is expected to cost."""
+    """The expected cost of a request."""
 
-    tenant: Tenant | None  # of the request's session; None: no session, so the request cannot reach the service
+    tenant: Tenant | None  # the owner of the session, or None if there is none and the request cannot reach the service
     declared: int
     surplus: int
 
     @property
     def cost(self) -> int:
-        """The cost by which relays are paced.  Without a session, always half of `SMALL`: keys can be made up."""
+        """The cost used for pacing relays.  Without a session it is half of `SMALL`, since anyone can create a key."""
         if self.tenant is None:
             return 2 * SESSIONLESS_MAX
         return min(self.declared + self.surplus, SMALL) if self.is_small else self.declared + self.surplus
@@ -70,7 +72,7 @@ class Estimate(NamedTuple):
 
 
 class ExpectedCosts:
-    """Each request is expected to have the highest surplus that its tenant had within the last few timeouts."""
+    """Estimates the cost of requests, assuming the highest surplus that the tenant had in the last few timeouts."""
 
     def __init__(self, timeout_ns: int, tenant_of: Callable[[Request], Tenant | None]) -> None:
         self.timeout_ns = timeout_ns
@@ -78,7 +80,7 @@ class ExpectedCosts:
         self._until_ns: dict[Tenant | None, dict[int, int]] = {}  # by surplus, rounded down to a power of two
 
     def note(self, tenant: Tenant, found: int, now_ns: int) -> bool:
-        """A request of the tenant had a surplus; True if the tenant's requests thereby cease to be small."""
+        """Record the surplus of a tenant's request, and return True if this makes the tenant expensive."""
         was_expensive = self.is_expensive(tenant, now_ns)
         remembered_ns = _REMEMBERED_TIMEOUTS * self.timeout_ns
         own = self._until_ns[tenant] = self._until_ns.pop(tenant, {})
@@ -89,11 +91,11 @@ class ExpectedCosts:
         return found >= SMALL and not was_expensive
 
     def is_expensive(self, tenant: Tenant | None, now_ns: int) -> bool:
-        """Whether none of the tenant's requests is expected to be small."""
+        """Return whether the tenant's recent surplus is so high that none of its requests is expected to be small."""
         return tenant in self._until_ns and self._surplus(tenant, now_ns) >= SMALL
 
     def estimate(self, request: Authenticated[Request], as_of_ns: int) -> Estimate:
-        """An earlier ``as_of_ns`` gives an estimate that is no lower."""
+        """Estimate the cost of a request as of a given time.  An earlier ``as_of_ns`` never gives a lower estimate."""
         tenant = self._tenant_of(request.message)
         return Estimate(tenant, declared(request), self._surplus(tenant, as_of_ns))
 

@@ -1,15 +1,18 @@
-"""Which requests a replica admits while disk space is low: those that free space, and a small allowance of others.
+"""Decides which requests to admit while disk space is low: those that free space, and a small allowance of others.
 
-1. Each replica judges its own disk (`room_of`), and tells the peers with STATUS.  The cluster has as much space as a
-   quorum has.  So a replica with a large disk does not fill the others' disks, and f liars refuse nobody.
-2. While the cluster's space is low, a replica tries a client's request on a scratch copy of the state, and judges the
-   request by its `DiskCost`.  The request's size says little: 120 bytes may copy a megabyte.
-3. Execution reports the true disk costs, so all replicas keep about the same accounts.  A tenant whose requests add
-   much more than their dry runs did has planned that, and is refused until the disks have space again.
-4. The WAL and replaced blocks take space until the next checkpoint.  So the primary lets the queues wait after each
-   MiB, and orders empty batches up to the checkpoint.  It does so already when the space is only tight.
+1. Each replica assesses its own disk (see `room_of`) and reports the result in STATUS.  The cluster is considered to
+   have as much space as a quorum has.  A replica with a large disk therefore does not fill the others' disks, and f
+   faulty replicas cannot cause any request to be refused.
+2. While the cluster's space is low, a replica tries each client request on a scratch copy of the state and judges it by
+   its `DiskCost`.  The size of a request says little, because 120 bytes may copy a megabyte.
+3. Execution reports the actual disk costs, so all replicas keep roughly the same accounts.  If a tenant's requests add
+   much more than their dry runs did, this is taken to be deliberate, and the tenant is refused until there is space
+   again.
+4. The WAL and replaced blocks occupy space until the next checkpoint.  The primary therefore pauses the queues after
+   each MiB and orders empty batches up to the checkpoint.  It starts doing this as soon as space is tight.
 
-The guard decides only what enters the pool.  A primary takes every relay, so no difference between disks ends a view.
+The guard only decides what enters the pool.  A primary accepts every relay, so differences between disks never cause a
+view change.
 """
 
 from __future__ import annotations
@@ -21,39 +24,39 @@ from bft.protocol.messages import DiskRoom, ReplicaId
 from bft.scheduling.cost import Tenant
 
 # --- the disk
-RESERVE_BYTES: Final = 16 << 20  # a file holds so much space for a replica whose disk is full
-WAL_BYTES: Final = 8 << 20  # two further segments; gaps are of no use to the WAL
+RESERVE_BYTES: Final = 16 << 20  # a file reserves this much space for use when the disk is full
+WAL_BYTES: Final = 8 << 20  # two more segments; the WAL cannot use gaps in the state's files
 _MARGIN_BYTES: Final = 12 << 20  # for the batches in flight, the allowances, and the WAL up to the next checkpoints
-_MARGIN_SHARE: Final = 16  # and this part of the state: a delete writes before it frees anything
+_MARGIN_SHARE: Final = 16  # plus this fraction of the state, because a delete writes before it frees anything
 _TIGHT_BYTES: Final = 24 << 20  # above that margin, checkpoints free the WAL before any request is refused
-_KEPT_GAPS_BYTES: Final = 512 << 20  # the batches between checkpoints leave so much, and soon use it again
+_KEPT_GAPS_BYTES: Final = 512 << 20  # the batches between checkpoints leave this much in gaps, and soon reuse it
 _DEFRAGMENTED_BYTES_MIN: Final = 1 << 20
 
 # --- requests, while space is low
 _SMALL_WRITE_BYTES: Final = 8 << 10
-_TENANT_BYTES: Final = 256 << 10  # that a tenant may add in small writes, until the disks have space again
+_TENANT_BYTES: Final = 256 << 10  # how much a tenant may add in small writes until the disks have space again
 _ALL_TENANTS_BYTES: Final = 2 << 20
 _TINY_WRITE_BYTES: Final = 128  # such as a compaction's; these may exceed the two allowances by a quarter
-_FREE_RESULT_BYTES: Final = 1024  # of each session's cached results count for nothing
-_UNFORESEEN_BYTES: Final = 256 << 10  # that a tenant may add beyond its dry runs, because the state changes meanwhile
-_WRITTEN_BYTES: Final = {DiskRoom.LOW: 8 << 20, DiskRoom.NONE: 1 << 20}  # by one request, at most
-# A checkpoint is worth empty batches if it frees so much, and a batch takes no further request once it writes so much.
+_FREE_RESULT_BYTES: Final = 1024  # this much of each session's cached results is not counted
+_UNFORESEEN_BYTES: Final = 256 << 10  # how much a tenant may add beyond its dry runs, since the state keeps changing
+_WRITTEN_BYTES: Final = {DiskRoom.LOW: 8 << 20, DiskRoom.NONE: 1 << 20}  # the most that one request may write
+# A checkpoint is worth empty batches if it frees this much, and a batch is closed once it writes this much.
 TRANSIENT_BYTES: Final = 1 << 20
 
 
 class DiskUse(NamedTuple):
-    """The bytes on a replica's disk."""
+    """The space used and available on a replica's disk, in bytes."""
 
-    free: int  # in the file system; without the reserve, so negative once the replica has used a part of that
-    gaps: int  # in the state's files
-    used: int  # likewise
-    unsaved: int  # that the executed batches will still take there
-    slivers: int = 0  # of the gaps, the bytes that the next blocks may be unable to use
-    free_files: int | None = None  # inodes; None if the file system does not count them
+    free: int  # in the file system, excluding the reserve; negative once the replica has used part of the reserve
+    gaps: int  # the unused space inside the state's files
+    used: int  # the used space inside the state's files
+    unsaved: int  # the space that batches already executed will still need in those files
+    slivers: int = 0  # the part of the gaps that the next blocks may be unable to use
+    free_files: int | None = None  # the number of free inodes, or None if the file system does not count them
 
 
 def room_of(use: DiskUse) -> DiskRoom:
-    """How much space a disk has left."""
+    """Classify how much space is left on a disk."""
     left = use.free + use.gaps - use.slivers - use.unsaved
     if left < -RESERVE_BYTES // 2:
         return DiskRoom.NONE
@@ -64,16 +67,17 @@ def room_of(use: DiskUse) -> DiskRoom:
 
 
 def lacking_for_copy(use: DiskUse) -> int:
-    """The bytes that the disk lacks for a copy of the state without gaps, if the copy may use the reserve."""
+    """Return how many more bytes are needed for a copy of the state without gaps, if it may use the reserve."""
     return use.used + WAL_BYTES - use.free - RESERVE_BYTES
 
 
 def should_defragment(use: DiskUse, *, is_asked: bool) -> bool:
-    """Whether a copy of the state is worth the gaps that it gives back.
+    """Return whether the gaps that a copy of the state would reclaim are worth the effort.
 
-    Gaps count as free, so a replica that nobody has asked copies only for the sake of the WAL, or if the gaps have
-    outgrown the state: a client that stores ever longer values could otherwise fill the disk with gaps that are too
-    short.  An administrator that asks again and again gets no further copy until the gaps are as large again.
+    Gaps are counted as free space.  Unless it is asked to, a replica therefore makes a copy only if the WAL needs the
+    space or the gaps have outgrown the state.  Without the second rule, a client that stores ever longer values could
+    fill the disk with gaps that are too short to reuse.  An administrator who asks repeatedly does not get another copy
+    until the gaps have grown large again.
     """
     least = _DEFRAGMENTED_BYTES_MIN if is_asked else WAL_BYTES // 2
     is_needed = use.free < WAL_BYTES or use.gaps > max(use.used, _KEPT_GAPS_BYTES)
@@ -82,31 +86,38 @@ def should_defragment(use: DiskUse, *, is_asked: bool) -> bool:
 
 
 class DiskCost(NamedTuple):
-    """The bytes that a request puts on each replica's disk; the same at every replica."""
+    """The number of bytes that a request writes to each replica's disk, which is the same at every replica."""
 
-    tenant: Tenant | None = None  # None: a registration, a no-op, or an administrator's admin command
-    written: int = 0  # in all, with the request, the results, and the nodes that are written again
-    grown: int = 0  # by how much the state's records are larger afterwards, history and events included
-    credit: int = 0  # for removed keys, because a service may keep a note of each for a while
-    results_before: int = 0  # that the session has cached
+    tenant: Tenant | None = None  # None for a registration, a no-op, or an administrator's admin command
+    written: int = 0  # the total, including the request, the results, and the nodes that are rewritten
+    grown: int = 0  # how much the contents of the state grow, including history and events
+    credit: int = 0  # granted for removed keys, because a service may keep a note of each for a while
+    results_before: int = 0  # the size of the session's cached results
     results_after: int = 0
 
     def added(self, *, has_credit: bool = True) -> int:
-        """The bytes that stay after the next checkpoints; negative only for results that the client gave up."""
+        """Return the number of bytes that remain on disk after the next checkpoints.
+
+        The result is negative only if the client has released cached results.
+        """
         results = max(self.results_after, _FREE_RESULT_BYTES) - max(self.results_before, _FREE_RESULT_BYTES)
-        return max(self.grown - self.credit * has_credit + results, min(results, 0))
+        credit = self.credit if has_credit else 0
+        return max(self.grown - credit + results, min(results, 0))
 
 
 class DiskGuard:
-    """The space of all replicas' disks, and what each tenant has added since the space is low; times monotonic."""
+    """Tracks the space on all replicas' disks, and what each tenant has added since space became low.
+
+    All times are monotonic.
+    """
 
     def __init__(self, *, quorum: int, silence_max_ns: int) -> None:
         self._quorum: Final = quorum
         self._silence_max_ns: Final = silence_max_ns
-        self._reports: Final[dict[ReplicaId, tuple[DiskRoom, int]]] = {}  # of the peers, and when
+        self._reports: Final[dict[ReplicaId, tuple[DiskRoom, int]]] = {}  # each peer's latest report, and its time
         self.own = DiskRoom.AMPLE
-        self.least = DiskRoom.AMPLE  # that any replica claims
-        self.room = DiskRoom.AMPLE  # of the cluster
+        self.least = DiskRoom.AMPLE  # the least space that any replica claims to have
+        self.room = DiskRoom.AMPLE  # the space of the cluster as a whole
         self.added: Final[Counter[Tenant]] = Counter()
         self._added_by_all = 0
         self._unforeseen: Final[Counter[Tenant]] = Counter()
@@ -115,26 +126,29 @@ class DiskGuard:
 
     @property
     def is_low(self) -> bool:
-        """Whether requests are judged."""
+        """Whether space is so low that each request is checked before it is admitted."""
         return self.room >= DiskRoom.LOW
 
     @property
     def is_tight(self) -> bool:
-        """Whether the primary takes a checkpoint whenever that frees `TRANSIENT_BYTES`; true too if `is_low`."""
+        """Whether the primary takes a checkpoint whenever that frees `TRANSIENT_BYTES`.  Implied by `is_low`."""
         return self.room >= DiskRoom.TIGHT
 
     def on_measured(self, use: DiskUse, now_ns: int) -> None:
-        """The replica has measured its own disk."""
+        """Update the guard with a measurement of this replica's own disk."""
         self.own = room_of(use)
         self._weigh(now_ns)
 
     def on_report(self, peer: ReplicaId, room: DiskRoom, now_ns: int) -> None:
-        """A peer's STATUS."""
+        """Update the guard with the disk space that a peer has reported in its STATUS."""
         self._reports[peer] = room, now_ns
         self._weigh(now_ns)
 
     def _weigh(self, now_ns: int) -> None:
-        """A silent peer is no help: with one replica of four down, the cluster cannot afford to lose another."""
+        """Recompute the cluster's space from the replicas that were heard recently.
+
+        Silent peers are left out, because with one of four replicas down the cluster cannot afford to lose another.
+        """
         heard = [room for room, at_ns in self._reports.values() if now_ns - at_ns <= self._silence_max_ns]
         rooms = sorted([self.own, *heard])
         self.room = rooms[: self._quorum][-1]
@@ -147,7 +161,7 @@ class DiskGuard:
     # --- requests, while space is low
 
     def admits(self, foreseen: DiskCost) -> bool:
-        """Whether a request with this disk cost may be ordered now."""
+        """Return whether a request with this disk cost may be ordered now."""
         if foreseen.tenant is None:
             return True
         if foreseen.written > _WRITTEN_BYTES[self.room] or self._unforeseen[foreseen.tenant] > _UNFORESEEN_BYTES:
@@ -156,10 +170,11 @@ class DiskGuard:
         return added <= min(_SMALL_WRITE_BYTES, self._left(foreseen.tenant, added))
 
     def on_executed(self, disk_cost: DiskCost, foreseen: DiskCost | None) -> None:
-        """Account for a request; `foreseen` is its dry run, if this replica has admitted the request by one.
+        """Charge an executed request to its tenant.
 
-        A request takes no more than is left.  Otherwise writes that were under way when the space became low would
-        keep their tenant from a compaction.
+        `foreseen` is the result of the dry run, if this replica admitted the request based on one.  A request is never
+        charged more than the remaining allowance.  Otherwise writes that were in flight when space became low would
+        prevent their tenant from running a compaction.
         """
         tenant = disk_cost.tenant
         if tenant is None:
@@ -172,11 +187,14 @@ class DiskGuard:
             self._unforeseen[tenant] = max(0, self._unforeseen[tenant] + disk_cost.added() - max(0, foreseen.added()))
 
     def _added_by(self, disk_cost: DiskCost) -> int:
-        """Without any space, many deletes have to wait until the history of the earlier deletes is gone."""
+        """Return the bytes to charge for a request.
+
+        When no space is left, deletes get no credit, so many have to wait until the history of earlier ones is gone.
+        """
         return disk_cost.added(has_credit=self.room is DiskRoom.LOW)
 
     def _left(self, tenant: Tenant, added: int) -> int:
-        """The rest of the tenant's allowance, or of the allowance of all tenants, for a write of this size."""
+        """Return the remaining allowance for a write of this size: the tenant's or the shared one, if that is less."""
         quarters = 5 if added <= _TINY_WRITE_BYTES else 4
         own = _TENANT_BYTES * quarters // 4
         shared = _ALL_TENANTS_BYTES * quarters // 4

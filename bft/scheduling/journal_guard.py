@@ -1,18 +1,19 @@
-"""Which tenants may add to the journal, so that it lasts for a stated time whatever hostile tenants send.
+"""Limits what tenants add to the journal, so that it lasts for a configured time even if some of them are hostile.
 
-A request of 150 bytes can have a result of megabytes, and the journal keeps both.  So each replica keeps an account:
+A 150-byte request can produce megabytes of results, and the journal keeps both.  Each replica therefore keeps accounts:
 
-1. All tenants share a reserve of a third of the journal's size, which is refilled once in the stated time.  While the
-   reserve lasts, nobody is limited.
-2. Beyond that, each tenant owes its own bytes.  The refill then goes to the debtors in equal parts, and each of them is
-   also forgiven `FREE_BYTES_PER_S`.
-3. The requests of a tenant that owes more than `DEBT_BYTES_MAX` are refused, and its client sends them again later.
+1. All tenants share a reserve of a third of the journal's size, which is refilled once per configured period.  Nobody
+   is limited while the reserve lasts.
+2. Beyond that, each tenant owes the bytes that it adds.  The refill is then divided equally among the debtors, and each
+   of them is also forgiven `FREE_BYTES_PER_S`.
+3. Requests from a tenant that owes more than `DEBT_BYTES_MAX` are refused, and the client retries them later.
 
-A tenant has a second account for its administrators' commands, so that a hostile client cannot block its revocation.
+Each tenant has a second account for its administrators' commands, so that a hostile client cannot block its own
+revocation.
 
-So within the stated time the tenants add at most two thirds of the size, and each account its free bytes, its debt and
-its requests in flight.  As `DiskGuard` does, the guard decides only what enters the pool.  A primary takes every relay,
-so no difference between the replicas' settings or accounts ends a view.
+Within the configured period, the tenants therefore add at most two thirds of the journal's size, plus each account's
+free bytes, debt and requests in flight.  Like `DiskGuard`, this guard only decides what enters the pool.  A primary
+accepts every relay, so differences between the replicas' settings or accounts never cause a view change.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,11 +25,14 @@ from bft.scheduling.cost import Tenant
 FREE_BYTES_PER_S: Final = 64 << 10
 DEBT_BYTES_MAX: Final = 4 << 20
 _RESERVE_PART: Final = 3
-OF_ADMINISTRATORS: Final = "+admin"  # after a tenant's name, for its second account
+OF_ADMINISTRATORS: Final = "+admin"  # appended to a tenant's name to form the name of its second account
 
 
 class JournalGuard:
-    """Limits nobody if `size_bytes` or `lasts_ns` is 0.  Times are monotonic."""
+    """Tracks how much each tenant has added to the journal, and throttles those that add too much.
+
+    The guard is disabled if `size_bytes` or `lasts_ns` is 0.  All times are monotonic.
+    """
 
     def __init__(self, *, size_bytes: int, lasts_ns: int) -> None:
         self._is_on: Final = bool(size_bytes and lasts_ns)
@@ -39,7 +43,10 @@ class JournalGuard:
         self._refilled_ns = 0
 
     def on_executed(self, size: int, shares: Callable[[], Iterable[tuple[Tenant, int]]], now_ns: int) -> None:
-        """A batch has added `size` bytes.  `shares` tells each tenant's part, and is called only if that matters."""
+        """Account for a batch that has added `size` bytes to the journal.
+
+        `shares` returns each tenant's part of that, and is called only if the reserve does not cover the batch.
+        """
         if not self._is_on:
             return
         self._refill(now_ns)
@@ -50,13 +57,13 @@ class JournalGuard:
             self._debts[tenant] = self._debts.get(tenant, 0) + share
 
     def admits(self, tenant: Tenant, now_ns: int) -> bool:
-        """Whether a request of the tenant may enter the pool."""
+        """Return whether a request from this tenant may enter the pool."""
         if self._debts.get(tenant, 0) > DEBT_BYTES_MAX:
             self._refill(now_ns)
         return self._debts.get(tenant, 0) <= DEBT_BYTES_MAX
 
     def throttled(self, now_ns: int) -> list[Tenant]:
-        """The tenants whose requests are refused now."""
+        """Return the tenants whose requests are currently refused."""
         if not self._debts:
             return []
         self._refill(now_ns)

@@ -1,4 +1,4 @@
-"""The queue: requests that came from clients' own connections and are not executed yet, by tenant."""
+"""The pool of unexecuted requests that arrived on clients' own connections, with a queue for each tenant."""
 
 from __future__ import annotations
 
@@ -13,53 +13,53 @@ from bft.protocol.messages import Authenticated, ClientKey, Request, RequestId
 from bft.scheduling.cost import Tenant
 from bft.scheduling.disk_guard import DiskCost
 
-ENTRY_BYTES: Final = 4096  # the least that a request counts, so that a bound on bytes also bounds the number
-_QUEUED_BYTES: Final = 1024  # of a request's entries in the pool, and of its timer
+ENTRY_BYTES: Final = 4096  # the minimum size charged for a request, so that a limit on bytes also limits their number
+_QUEUED_BYTES: Final = 1024  # the memory used by a request's entries in the pool and by its timer
 
 
 def size_of(request: Authenticated[Request]) -> int:
-    """The memory that the request takes in the pool."""
+    """Return the memory that a request occupies in the pool, in bytes."""
     return max(ENTRY_BYTES, _QUEUED_BYTES + footprint.of_request(request))
 
 
 class PendingRequest(Struct, gc=False):
-    """A request that waits for execution."""
+    """A request that is waiting to be executed."""
 
     request: Authenticated[Request]
     id: RequestId
-    tenant: Tenant  # of the connection that brought the request
+    tenant: Tenant  # the tenant of the connection on which the request arrived
     arrived_ns: int  # monotonic
     size: int  # `size_of` the request
-    foreseen: DiskCost | None = None  # by which the request was admitted while disk space was low
-    account: Tenant = ""  # that pays for its part of the journal
-    was_left_out: bool = False  # of a batch's execution, at the account's expense
+    foreseen: DiskCost | None = None  # the dry run's result, if the request was admitted while disk space was low
+    account: Tenant = ""  # the account that is charged for the request's part of the journal
+    was_left_out: bool = False  # whether the account was already charged for a batch that left the request out
 
 
 class RequestPool:
-    """One request for each id (client, session, number).
+    """Holds at most one pending request for each id (client, session, number).
 
-    A request stands in its tenant's queue until the primary proposes the request, or a backup starts a timer for the
-    request.  The request stays in the pool until executed.
+    A request waits in its tenant's queue until the primary proposes it or a backup starts a timer for it.  It remains
+    in the pool until it has been executed.
     """
 
     def __init__(self) -> None:
         self._by_id: dict[RequestId, PendingRequest] = {}  # in order of arrival
         self.queues: OrderedDict[Tenant, OrderedDict[RequestId, PendingRequest]] = OrderedDict()  # none is empty
-        self.bytes_of: Counter[Tenant] = Counter()  # of the tenants that have a request here
+        self.bytes_of: Counter[Tenant] = Counter()  # only for the tenants that have a request here
         self.bytes = 0
 
     def __len__(self) -> int:
         return len(self._by_id)
 
     def __iter__(self) -> Iterator[PendingRequest]:
-        """Oldest first; requests may be removed meanwhile."""
+        """Iterate over the requests, oldest first.  It is safe to remove requests during the iteration."""
         return iter(list(self._by_id.values()))
 
     def get(self, request_id: RequestId) -> PendingRequest | None:
         return self._by_id.get(request_id)
 
     def head(self, tenant: Tenant) -> PendingRequest:
-        """The first request in the tenant's queue, which must exist."""
+        """Return the first request in the tenant's queue, which must not be empty."""
         return next(iter(self.queues[tenant].values()))
 
     def add(
@@ -79,20 +79,20 @@ class RequestPool:
         self.bytes += pending.size
 
     def dequeue(self, pending: PendingRequest) -> None:
-        """Take the request out of its queue, if the request stands there."""
+        """Remove a request from its queue, if it is queued, but keep it in the pool."""
         queue = self.queues.get(pending.tenant)
         if queue is not None and queue.pop(pending.id, None) is not None and not queue:
             del self.queues[pending.tenant]
 
     def put_back(self, request_ids: Iterable[RequestId]) -> None:
-        """Put those requests that are in the pool at the front of their queues, in the given order."""
+        """Move requests to the front of their queues in the given order, ignoring any that are not in the pool."""
         for pending in reversed([self._by_id[each] for each in request_ids if each in self._by_id]):
             queue = self._queue_of(pending.tenant)
             queue[pending.id] = pending
             queue.move_to_end(pending.id, last=False)
 
     def remove(self, request_id: RequestId) -> None:
-        """Forget the request, if the pool holds the request."""
+        """Remove a request from the pool, if it is present."""
         pending = self._by_id.pop(request_id, None)
         if pending is not None:
             self.dequeue(pending)
@@ -102,12 +102,12 @@ class RequestPool:
                 del self.bytes_of[pending.tenant]
 
     def drop_queued(self, tenant: Tenant, client: ClientKey) -> None:
-        """Forget the client's requests that stand in the tenant's queue."""
+        """Remove all of a client's requests that are still in the tenant's queue."""
         for request_id in [queued for queued in self.queues.get(tenant, ()) if queued[0] == client]:
             self.remove(request_id)
 
     def waits_ns(self, now_ns: int) -> dict[Tenant, int]:
-        """For each tenant with a pending request: how long the oldest has waited, across view changes."""
+        """Return how long each tenant's oldest pending request has been waiting, including across view changes."""
         return {pending.tenant: now_ns - pending.arrived_ns for pending in reversed(self._by_id.values())}
 
     def _queue_of(self, tenant: Tenant) -> OrderedDict[RequestId, PendingRequest]:

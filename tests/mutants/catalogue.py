@@ -245,7 +245,7 @@ MUTANTS = (
     Mutant(
         "a second header is taken as well",
         _ORDERING,
-        "        if slot.seen_header is not None and (proof := evidence_of(slot.seen_header, header)):\n"
+        "        if proof := _contradiction_with(slot, header):\n"
         "            self._context.accuse(sender, proposal, proof)\n"
         "        elif slot.header is not None and slot.batch is not None:\n"
         "            self._context.reject(sender, proposal, Rejection.DUPLICATE)\n"
@@ -255,11 +255,8 @@ MUTANTS = (
     Mutant(
         "conflicting headers in PREPAREs go unnoticed",
         _ORDERING,
-        "        elif slot.seen_header is not None"
-        " and (proof := evidence_of(slot.seen_header, prepare.header)):\n"
-        "            self._context.accuse(sender, vote, proof)"
-        "  # two headers by the primary: the voter may be correct\n",
-        "",
+        "        elif proof := _contradiction_with(slot, prepare.header):\n",
+        "        elif proof := None:\n",
     ),
     Mutant(
         "equivocation goes unnoticed",
@@ -489,8 +486,8 @@ MUTANTS = (
     Mutant(
         "halt: a recovering replica casts a released vote",
         _REPLICA,
-        "() if self._context.recovering else self._checkpoints.resume_signing()",
-        "self._checkpoints.resume_signing()",
+        "        if self._context.recovering:\n            return\n        for voted in",
+        "        for voted in",
     ),
     Mutant(
         "halt: one member releases the vote of another",
@@ -947,7 +944,7 @@ MUTANTS = (
     Mutant(
         "peers are asked in the order of their numbers",
         _TRANSFER,
-        "                self._sources[peer] = self._sources.pop(peer)  # last in turn now\n",
+        "                self._sources[peer] = self._sources.pop(peer)  # move the peer to the back of the line\n",
         "",
     ),
     Mutant(
@@ -1008,8 +1005,8 @@ MUTANTS = (
     Mutant(
         "backups wait for a primary that left",
         _REPLICA,
-        "elif (primary_vote := self._view_changes.primary_left()) is not None:",
-        "elif (primary_vote := None) is not None:",
+        "elif primary_vote := self._view_changes.primary_left():",
+        "elif primary_vote := None:",
     ),
     Mutant(
         "prompt proposals do not count",

@@ -1,1 +1,1 @@
-"""How requests keep moving: what a backup waits for, and when the replicas replace their primary."""
+"""The parts that keep requests moving: what a backup waits for, and when the replicas replace their primary."""

@@ -1,19 +1,20 @@
-"""The replicas agree that the primary is too slow before any of them leaves the view.
+"""Lets the replicas agree that the primary is too slow before any of them leaves the view.
 
-A backup can find two faults that cause no timeout: the primary delays requests (`slow_primary`), or holds the agreed
-clock back (`clock`).  Both verdicts depend on the backup's own measurements, so they can be wrong, and backups reach
-them at different times.  A backup that left alone would take its vote away.  With f replicas down that stops the
-cluster until a timeout.  So the backup only sends a COMPLAINT, and goes on voting:
+A backup can detect two faults that do not cause a timeout: the primary delays requests (see `slow_primary`), or it
+holds the agreed clock back (see `clock`).  Both verdicts depend on the backup's own measurements, so they can be wrong,
+and different backups reach them at different times.  A backup that left the view alone would take its vote with it.
+With f replicas down, that would stop the cluster until a timeout.  The backup therefore only sends a COMPLAINT and
+continues to vote:
 
-1. A replica complains if it has a reason, or if f + 1 replicas have complained, because one of those is correct.
+1. A replica complains if it has a reason to, or if f + 1 replicas have complained, because one of those is correct.
 2. A replica leaves the view once a quorum has complained.
 
 A quorum includes f + 1 correct replicas, which repeat their complaints until they leave.  So when one correct replica
-leaves, all correct replicas complain, the primary included, and then all leave (Bracha 1987).  The faulty replicas
-alone achieve nothing.  A VIEW-CHANGE for a later view counts as its sender's complaint.
+leaves, all correct replicas complain, including the primary, and then all of them leave (Bracha 1987).  The faulty
+replicas cannot achieve anything on their own.  A VIEW-CHANGE for a later view is treated as a complaint by its sender.
 
-Release 0.1 knows no COMPLAINT, so a quorum could never be reached without its replicas.  They count towards the quorum,
-though not towards the f + 1.  At worst a backup then leaves alone, as every backup of 0.1 does.
+Release 0.1 does not support COMPLAINT, so a quorum could never be reached without counting its replicas.  They count
+towards the quorum, but not towards the f + 1.  At worst a backup then leaves alone, as every backup does in 0.1.
 """
 
 from __future__ import annotations
@@ -25,14 +26,14 @@ from bft.protocol.messages import Complaint, ReplicaId, View
 
 
 class Complaints:
-    """The latest complaint of each replica."""
+    """Tracks each replica's latest complaint, and decides when to complain and when to leave the view."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView, view_changes: ViewChanges) -> None:
         self._context = context
         self._current = current
         self._view_changes = view_changes
-        self._views: dict[ReplicaId, View] = {}  # by replica, this one included
-        self._old_peers: set[ReplicaId] = set()  # that run release 0.1
+        self._views: dict[ReplicaId, View] = {}  # by replica, including this one
+        self._old_peers: set[ReplicaId] = set()  # the peers that run release 0.1
 
     def on_connected(self, peer: ReplicaId, *, is_old_release: bool) -> None:
         if is_old_release:
@@ -52,7 +53,7 @@ class Complaints:
         return self._current.active and self._views.get(self._context.id) == self._current.view
 
     def complain_if_due(self, *, has_reason: bool) -> None:
-        """Complain about the current view, once."""
+        """Complain about the current view, once, if there is a reason to or f + 1 replicas have complained."""
         if not self._current.active or self.has_complained:
             return
         if has_reason or len(self._complainers()) >= self._context.quorums.weak:
@@ -69,7 +70,7 @@ class Complaints:
 
     @property
     def are_enough(self) -> bool:
-        """Whether to leave the view."""
+        """Whether enough replicas have complained for this one to leave the view."""
         if not self.has_complained or self._context.recovering:
             return False
         complainers = self._complainers()
@@ -77,6 +78,6 @@ class Complaints:
         return len(complainers) >= quorums.weak and len(complainers | self._old_peers) >= quorums.quorum
 
     def _complainers(self) -> set[ReplicaId]:
-        """The replicas that complain about the current view, or have left it; empty while none complains."""
+        """Return the replicas that have complained about the current view or left it, provided any has complained."""
         found = {replica for replica, view in self._views.items() if view >= self._current.view}
         return found.union(self._view_changes.in_higher_views()) if found else found

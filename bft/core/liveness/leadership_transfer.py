@@ -1,27 +1,27 @@
-"""A primary that is about to stop transfers leadership first, so that a planned stop costs no timeout.
+"""Transfers leadership away from a primary that is about to stop, so that a planned stop causes no timeout.
 
-1. The primary leads on until a checkpoint is stable and saved, with empty batches if there are too few requests.  A
-   view begins by voting again on everything after the last stable checkpoint, and clients would wait for that.
-2. It proposes nothing more, and lets the proposed batches commit.
+1. The primary keeps leading until a checkpoint is stable and saved, proposing empty batches if there are too few
+   requests.  A new view votes again on everything after the last stable checkpoint, and clients would wait for that.
+2. It stops proposing and lets the proposed batches commit.
 3. It sends a VIEW-CHANGE for the next view, or for the one after that if the next primary is unreachable, recovering or
-   behind.  All backups follow at once (``ViewChanges.primary_left``).
-4. In the new view the old primary relays its pending requests to the new one, like every backup.  Once a batch is
-   executed, the clients know the new primary, and the old one may stop.
+   behind.  All backups follow immediately (see ``ViewChanges.primary_left``).
+4. In the new view the old primary relays its pending requests to the new one, like any other backup.  Once a batch has
+   been executed, the clients know the new primary, and the old one may stop.
 
-A leadership transfer is nothing but the primary's own VIEW-CHANGE.  So a faulty primary can do no more with a transfer
-than by sending nothing:
+A leadership transfer is simply the primary's own VIEW-CHANGE, so a faulty primary can do no more harm with a transfer
+than by staying silent:
 
-- The primary ends only its own view, because the VIEW-CHANGE is signed, and a backup's VIEW-CHANGE is a single vote.
+- The primary can end only its own view, because the VIEW-CHANGE is signed and a backup's VIEW-CHANGE is just one vote.
   After that the faulty replica has no influence until its next turn as primary, and the correct primaries before that
-  stay.  So f liars that transfer leadership without end cause at most f view changes in a row, in an idle or a busy
-  cluster.
-- A transfer skips at most one primary.  Otherwise two liars could hand the view to each other for ever; with steps of
-  one or two, f of 3f + 1 replicas cannot.
-- A transfer is safe at any moment.  Every batch that may have committed is in the VIEW-CHANGEs, as after a crash.
-- A peer's STATUS is only a claim, and only about that peer.  A liar that claims to be able to lead gets a view that is
-  its turn in any case.
-- Backups accept as many empty batches as ``AmnesiacHelper`` tolerates.
-- Replicas that stop together transfer leadership in turn, each once.
+  turn stay in place.  Even if f faulty replicas transfer leadership endlessly, they cause at most f view changes in a
+  row, whether the cluster is idle or busy.
+- A transfer skips at most one primary.  Otherwise two faulty replicas could pass the view back and forth forever.  With
+  steps of one or two, f out of 3f + 1 replicas cannot do that.
+- A transfer is safe at any time.  As after a crash, every batch that may have committed is in the VIEW-CHANGEs.
+- A peer's STATUS is only a claim, and only about that peer.  A faulty replica that claims to be able to lead gets a
+  view in which it would have been the primary anyway.
+- Backups accept only as many empty batches as ``AmnesiacHelper`` tolerates.
+- Replicas that stop at the same time transfer leadership one after the other, each of them once.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ from bft.scheduling.request_pool import RequestPool
 
 
 class LeadershipTransfer:
-    """When the replica transfers leadership, and to which peer; all times monotonic. Reads the other parts."""
+    """Decides when the replica transfers leadership, and to which peer.
+
+    All times are monotonic.  This class only reads the other parts of the replica.
+    """
 
     def __init__(
         self,
@@ -57,36 +60,36 @@ class LeadershipTransfer:
         self._checkpoints = checkpoints
         self._view_changes = view_changes
         self._checkpoint_wait_ns = context.parameters.thresholds.handover_ns
-        self._commit_wait_ns = self._checkpoint_wait_ns * 6 // 5  # from the same moment
-        self._is_needed = context.quorums.quorum == context.quorums.n  # the peers alone are no quorum
+        self._commit_wait_ns = self._checkpoint_wait_ns * 6 // 5  # measured from the same moment
+        self._is_needed = context.quorums.quorum == context.quorums.n  # the peers cannot form a quorum without us
         self._can_lead_ns: dict[ReplicaId, int] = {}  # when each peer last claimed to be able to lead
         self._since_ns: int | None = None
-        self._checkpoint: Seq = 0  # to be stable and saved first
+        self._checkpoint: Seq = 0  # the checkpoint that must be stable and saved before the transfer
         self._saved: Seq = 0
         self._handed_over_at: Seq | None = None  # the last executed batch at the transfer
 
     def begin(self) -> None:
-        """Transfer leadership in the current view and in every later view, if the peers can go on alone."""
+        """Start transferring leadership, in this view and any later one, if the peers can continue on their own."""
         if self._since_ns is not None or self._is_needed:
             return
         self._since_ns = self._context.now_ns
         self._saved = self._checkpoints.stable.seq
-        # The first checkpoint after which there is no more than a pipeline of batches.
+        # Wait for the first checkpoint that is followed by no more than a pipeline of batches.
         interval = self._context.parameters.checkpoint_interval
         before = max(0, self._ordering.next_seq - 1 - self._context.parameters.pipeline_depth)
         self._checkpoint = -(-before // interval) * interval
 
     def on_saved(self, seq: Seq) -> None:
-        """The state at checkpoint ``seq`` is on disk."""
+        """Note that the state at checkpoint ``seq`` is on disk."""
         self._saved = max(self._saved, seq)
 
     def wants_batch(self, seq: Seq) -> bool:
-        """Whether an empty batch brings the checkpoint nearer."""
+        """Return whether an empty batch at ``seq`` leads towards the checkpoint that the transfer is waiting for."""
         return self._since_ns is not None and seq <= self._checkpoint
 
     @property
     def has_closed(self) -> bool:
-        """Whether to propose nothing more: the checkpoint is there, or does not come in time."""
+        """Whether the primary should stop proposing, because the checkpoint is either complete or overdue."""
         if self._since_ns is None:
             return False
         is_late = self._context.now_ns >= self._since_ns + self._checkpoint_wait_ns
@@ -94,7 +97,7 @@ class LeadershipTransfer:
 
     @property
     def is_due(self) -> bool:
-        """Whether to leave the view now: every proposed batch is executed here, or will not be in time."""
+        """Whether to leave the view now, because the proposed batches are all executed here or are overdue."""
         if self._since_ns is None or not self.has_closed:
             return False
         if self._context.recovering or not (self._current.active and self._ordering.is_primary):
@@ -104,7 +107,7 @@ class LeadershipTransfer:
 
     @property
     def blocks_shutdown(self) -> bool:
-        """Whether clients would wait if the replica stopped now: it leads, or its successor has answered no client."""
+        """Whether stopping now would make clients wait: this replica leads, or its successor has not answered yet."""
         if self._context.recovering or self._is_needed:
             return False
         if self._ordering.is_primary:
@@ -118,7 +121,7 @@ class LeadershipTransfer:
     # --- the successor
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
-        """Note whether the sender could lead: a primary that is further behind may not propose."""
+        """Note whether the sender could take over as primary.  A replica that is too far behind could not propose."""
         is_behind = status.last_executed + self._context.parameters.pipeline_depth < self._execution.last_executed
         is_recovering = status.clock_ns == 0
         if status.active and not is_recovering and not is_behind:
@@ -127,13 +130,13 @@ class LeadershipTransfer:
             self._can_lead_ns.pop(sender, None)
 
     def hand_over(self) -> View:
-        """The view to go on after: the current view, or the next if only the primary after the next could lead."""
+        """Return the view to move past: the current one, or the next one if only the primary after that could lead."""
         self._handed_over_at = self._execution.last_executed
         following = self._view_changes.next_view(self._current.view)
         after_that = self._view_changes.next_view(following)
         return following if not self._can_lead(following) and self._can_lead(after_that) else self._current.view
 
     def _can_lead(self, view: View) -> bool:
-        """Whether the primary of ``view`` could lead, according to that primary's last STATUS."""
+        """Return whether the primary of ``view`` could lead, according to its last STATUS."""
         heard_ns = self._can_lead_ns.get(self._context.quorums.primary(view))
         return heard_ns is not None and self._context.now_ns - heard_ns <= self._context.parameters.silence_max_ns

@@ -1,8 +1,8 @@
-"""A request's way from its arrival to its execution: into the pool, then to the batcher or to a timer.
+"""Tracks a request from its arrival to its execution: first in the pool, then in the batcher or under a timer.
 
-The primary and the backups judge a request by the same rule, `PendingRequests.refusal`.  So no backup waits for a
-request that a correct primary refuses.  `DiskGuard` and `JournalGuard` judge by what each replica has seen, and so
-judge no relay.
+The primary and the backups judge a request by the same rule, `PendingRequests.refusal`, so a backup never waits for a
+request that a correct primary refuses.  `DiskGuard` and `JournalGuard` depend on what each replica has seen, so they
+are not applied to relayed requests.
 """
 
 from __future__ import annotations
@@ -26,12 +26,13 @@ from bft.scheduling.journal_guard import OF_ADMINISTRATORS, JournalGuard
 from bft.scheduling.request_pool import RequestPool, size_of
 from bft_crypto.names import tenant_of
 
-_REQUEST_BYTES: Final = 400  # of the journal, besides the payload and the results: a signature, a name, an entry
-_RESULT_BYTES: Final = 5  # likewise for each result
+# The journal space that a request needs besides its payload and results, for a signature, a name and an entry.
+_REQUEST_BYTES: Final = 400
+_RESULT_BYTES: Final = 5  # the overhead in the journal for each result
 
 
 class PendingRequests:
-    """The pool, and the two parts that take requests out of the pool's queues: as primary, or as backup."""
+    """The request pool and its two consumers: the batcher on the primary, and the request timers on a backup."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView, executor: Executor, repair: Repair) -> None:
         self._context = context
@@ -48,7 +49,7 @@ class PendingRequests:
         self._begin_anew()
 
     def _begin_anew(self) -> None:
-        """No request is proposed or timed."""
+        """Put all requests back in their queues, so that none is proposed or timed."""
         context = self._context
         self.pool.put_back([pending.id for pending in self.pool])
         self.batcher = Batcher(context.parameters, self.pool, self._throttled, self._expected)
@@ -56,7 +57,7 @@ class PendingRequests:
         self._drop_for_disk()
 
     def refusal(self, request: Authenticated[Request]) -> Rejection | None:
-        """Why the request need not be ordered, by the replica's present state."""
+        """Return the reason not to order a request, based on the replica's current state, or None if there is none."""
         if not self._executor.may_execute:  # the request would time out here, however good the primary
             return Rejection.NOT_WANTED
         if self._repair.under_way:  # while the state is wrong, so are the sessions in the state
@@ -67,13 +68,13 @@ class PendingRequests:
             return Rejection.ALREADY_EXECUTED
         if disposition is Disposition.OUTSIDE_WINDOW:
             return Rejection.OUTSIDE_WINDOW
-        # Anybody can make up a key.  A small request is ordered all the same, because the replica may be behind.
+        # Anyone can generate a key.  A small request is ordered anyway, because this replica may simply be behind.
         if declared(request) > SESSIONLESS_MAX and self._executor.tenant_of(message) is None:
             return Rejection.NO_SESSION
         return None if self._executor.upgrade_in(message) in (None, Upgrade.PERMITTED) else Rejection.UPGRADE_REFUSED
 
     def on_request(self, request: Authenticated[Request], tenant: Tenant, *, is_administrator: bool) -> None:
-        """A request from the client's own connection."""
+        """Handle a request that arrived on the client's own connection."""
         context = self._context
         client = request.message.client
         is_command = is_administrator and request.message.kind not in SERVICE_KINDS
@@ -87,14 +88,17 @@ class PendingRequests:
             context.refuse(request, reason)
 
     def wait_for(self, requests: Iterable[Authenticated[Request]]) -> None:
-        """Take requests of a batch as if their clients had sent them here."""
+        """Add requests from a batch to the pool, as if their clients had sent them to this replica."""
         for request in requests:
             tenant = self._executor.tenant_of(request.message)
             if tenant is not None and not self.refusal(request):
                 self._add(request, tenant, tenant)
 
     def _admit(self, request: Authenticated[Request], tenant: Tenant, account: Tenant) -> Rejection | None:
-        """The dry run is part of handling the client's frame, so the tenant pays for it."""
+        """Add a request to the pool, after a dry run if disk space is low.
+
+        The dry run happens while the client's frame is being handled, so the tenant is charged for it.
+        """
         if not self.disk.is_low or self.pool.get(request.message.id) is not None:
             return self._add(request, tenant, account)
         if self._repair.under_way:
@@ -107,7 +111,10 @@ class PendingRequests:
     def _add(
         self, request: Authenticated[Request], tenant: Tenant, account: Tenant, foreseen: DiskCost | None = None
     ) -> Rejection | None:
-        """A second request with the same id is the client's fault: the first stays, and either settles both."""
+        """Add a request to the pool, or return the reason for refusing it.
+
+        A second request with the same id is the client's fault.  The first is kept, and executing either settles both.
+        """
         known = self.pool.get(request.message.id)
         if known is not None:
             return None if known.request.digest == request.digest else Rejection.CONFLICTING
@@ -120,7 +127,10 @@ class PendingRequests:
         return None
 
     def on_relay(self, sender: ReplicaId, request: Authenticated[Request]) -> None:
-        """A request from a peer.  Only the primary takes it, so no peer decides what a backup waits for."""
+        """Handle a request that was relayed by a peer.
+
+        Only the primary accepts relays, so a peer can never decide what a backup waits for.
+        """
         context = self._context
         if not self._current.active or context.quorums.primary(self._current.view) != context.id:
             context.reject(sender, request, Rejection.NOT_WANTED)
@@ -136,17 +146,18 @@ class PendingRequests:
         self._throttled.update(tenants)
 
     def take(self, bytes_max: int, *, written_max: float) -> tuple[Authenticated[Request], ...]:
-        """As primary, the requests of the next batch; see `Batcher.take`."""
+        """Return the requests for the primary's next batch.  See `Batcher.take` for the arguments."""
         taken = self.batcher.take(bytes_max, self._context.now_ns, written_max=written_max)
         if costs := tuple([(tenant, cost) for _, tenant, cost in taken if tenant is not None]):
             self._context.note(Proposed(costs))
         return tuple([request for request, _, _ in taken])
 
     def answer(self, executed: BatchOutcomes, seq: Seq) -> None:
-        """Before `on_executed`: answer each request once; from the cache only if the client asked here.
+        """Send one reply for each request in an executed batch.  Call this before `on_executed`.
 
-        Otherwise a faulty primary could fill a client's connections by ordering old requests again and again.  An
-        outcome of this batch goes out in any case, because the client needs f + 1 replies about the same batch.
+        A cached outcome is sent only if the client has asked this replica.  Otherwise a faulty primary could flood a
+        client's connections by repeatedly ordering old requests.  An outcome produced by this batch is always sent,
+        because the client needs f + 1 replies about the same batch.
         """
         indexes: dict[RequestId, int] = {}
         for index, (request, outcome) in enumerate(zip(executed.requests, executed.outcomes, strict=True)):
@@ -155,17 +166,17 @@ class PendingRequests:
                 indexes.setdefault(request_id, index)
         for request_id, answer in executed.answers.items():
             del indexes[request_id]
-            if answer is not None:  # signed by itself, because replicas may differ on it
+            if answer is not None:  # signed separately, because it may differ between replicas
                 send_replies(self._context, (answer,), (0,), view=self._current.view, seq=seq)
         send_replies(self._context, executed.outcomes, indexes.values(), view=self._current.view, seq=seq)
 
     def longest_wait_ns(self, executed: BatchOutcomes) -> int:
-        """Before `on_executed`: how long the oldest of the executed requests has been in the pool; 0 if none is."""
+        """Return how long the oldest executed request has been in the pool, or 0.  Call this before `on_executed`."""
         waiting = [self.pool.get(request.message.id) for request in executed.requests] if self.pool else []
         return max([self._context.now_ns - each.arrived_ns for each in waiting if each is not None], default=0)
 
     def on_executed(self, batch: Batch, executed: BatchOutcomes) -> None:
-        """Forget the executed requests, and note which tenants proved expensive."""
+        """Remove the executed requests, and note which tenants have turned out to be expensive."""
         now_ns = self._context.now_ns
         self.journal.on_executed(executed.journal_bytes, partial(self._journal_shares, batch, executed), now_ns)
         for request, disk_cost in executed.disk_costs:
@@ -174,7 +185,7 @@ class PendingRequests:
             self.disk.on_executed(disk_cost, pending.foreseen if pending and is_same else None)
         if self.pool or self.batcher:
             done = [request.message.id for request in executed.requests]
-            # In this state the primary refuses these relays, though a later batch may give the permission back.
+            # In this state the primary refuses these relays, although a later batch may restore the permission.
             timed = [timer.request.message for timer in self.timers.running.values()]
             done += [request.id for request in timed if self._executor.upgrade_in(request) is Upgrade.NOT_PERMITTED]
             for request_id in done:
@@ -189,18 +200,21 @@ class PendingRequests:
         self._drop_for_journal()
 
     def _drop_for_journal(self) -> None:
-        """Forget the queued requests of throttled accounts; their clients send again.  A timer that runs goes on."""
+        """Drop the queued requests of throttled accounts.  Their clients will retry, and running timers continue."""
         for account in self.journal.throttled(self._context.now_ns):
             queue = self.pool.queues.get(account.removesuffix(OF_ADMINISTRATORS))
-            for pending in [] if queue is None else list(queue.values()):
+            if queue is None:
+                continue
+            for pending in list(queue.values()):
                 if pending.account == account:
                     self.pool.remove(pending.id)
 
     def _journal_shares(self, batch: Batch, executed: BatchOutcomes) -> list[tuple[Tenant, int]]:
-        """A request counts against the account that brought it here, or else against the tenant that it ran for.
+        """Return the account to charge for each request's part of the journal, with the number of bytes.
 
-        A request that the execution leaves out is in the journal too.  It counts so only once, because a faulty primary
-        could propose it again and again, and so have an honest tenant throttled.
+        A request is charged to the account that submitted it here, or failing that to the tenant that it ran for.  A
+        request that execution leaves out is in the journal too.  It is charged for that only once, because otherwise a
+        faulty primary could get an honest tenant throttled by proposing the request repeatedly.
         """
         seq = self._executor.last_executed
         outcomes = {outcome.request_digest: outcome for outcome in executed.outcomes if outcome.seq == seq}
@@ -235,9 +249,9 @@ class PendingRequests:
             self._drop_for_disk()
 
     def _drop_for_disk(self) -> None:
-        """While disk space is low, forget the queued requests that no dry run admits now; their clients send again.
+        """Drop the queued requests that no dry run admits while disk space is low.  Their clients will retry.
 
-        A timer that runs goes on.  Otherwise a peer that changes its report would save a faulty primary.
+        Running timers continue.  Otherwise a peer could save a faulty primary by changing its disk report.
         """
         if self.disk.is_low:
             for pending in [pending for queue in self.pool.queues.values() for pending in queue.values()]:
@@ -245,23 +259,23 @@ class PendingRequests:
                     self.pool.remove(pending.id)
 
     def on_new_timeouts(self) -> None:
-        """The pace of relays follows the request timeout, at the primary and at the backups after the same batch."""
+        """Adapt the pace of relays to a new request timeout.  Primary and backups do so after the same batch."""
         self._expected.timeout_ns = self._context.parameters.request_timeout_ns
         self.batcher.set_parameters(self._context.parameters)
         self.timers.set_pace()
 
     def on_state(self) -> None:
-        """A state transfer passed over batches, which may have held any pending request."""
+        """Recheck the pool after a state transfer, since the skipped batches may have contained any pending request."""
         for pending in self.pool:
             if self.refusal(pending.request):
                 self.pool.remove(pending.id)
         self._begin_anew()
 
     def enter_view(self) -> None:
-        """In the new view nothing is proposed yet, and every request gets the full timeout again.
+        """Reset the requests for a new view, in which none is proposed yet and each gets its full timeout again.
 
-        An upgrade is dropped, and its administrator has to repeat the command: if too few replicas know the next
-        version, no primary can commit the command, and view would follow view for ever.
+        A pending upgrade is dropped, and its administrator has to repeat the command.  If too few replicas know the
+        next version, no primary can commit the command, so keeping it would cause endless view changes.
         """
         for pending in self.pool:
             if self._executor.upgrade_in(pending.request.message) is not None:

@@ -1,11 +1,12 @@
-"""A backup's timers: which requests it relays to the primary, and when each has to be executed.
+"""A backup's request timers, which decide when to relay a request to the primary and when it must be executed.
 
-A timer starts with the relay, and the relays keep to a budget that a correct primary always grants (`RelayBudget`).
-Each tenant's requests are relayed in order and at that tenant's pace, whether or not the earlier ones were executed.
-Small requests of all tenants are timed side by side, large ones one at a time.  A timer's length depends on the request
-and its tenant, and on nothing that the primary chooses.  ``docs/consensus.md`` derives the bound.
+A timer starts when the request is relayed, and relays stay within a budget that a correct primary always grants (see
+`RelayBudget`).  Each tenant's requests are relayed in order and at that tenant's pace, whether or not the earlier ones
+have been executed.  Small requests from all tenants are timed concurrently, and large ones one at a time.  The length
+of a timer depends on the request and its tenant, never on anything that the primary chooses.  The resulting bound on
+delay is derived in ``docs/consensus.md``.
 
-Deviation (§4.4): the paper has one timer, which starts again whenever a request is executed.  A faulty primary with
+Deviation (§4.4): the paper has a single timer, which restarts whenever a request is executed.  A faulty primary with
 hostile clients could then keep a request waiting for as many timeouts as there are requests ahead of it.
 """
 
@@ -22,17 +23,17 @@ from bft.scheduling.admission import TENANTS, RelayBudget
 from bft.scheduling.cost import Estimate, ExpectedCosts, Tenant, pace_ns
 from bft.scheduling.request_pool import PendingRequest, RequestPool
 
-_BYTES_A_TIMEOUT = 1 << 20  # the slowest link carries at least so much in a timeout
-_FEW_TENANTS = 4  # each tenant's pace is faster when fewer tenants wait, but no faster than for so many
-_SENDS = 4  # of a request while its timer runs, because a copy may be lost
+_BYTES_A_TIMEOUT = 1 << 20  # the slowest link is assumed to carry at least this much per timeout
+_FEW_TENANTS = 4  # each tenant's pace increases as fewer tenants are waiting, down to this many tenants
+_SENDS = 4  # how often a request is sent while its timer runs, in case a copy is lost
 
 
 class RequestTimer(Struct, gc=False):
-    """The timer of one request; times are monotonic."""
+    """The timer for one request.  All times are monotonic."""
 
     request: Authenticated[Request]
     estimate: Estimate
-    started_ns: int  # with the first send
+    started_ns: int  # the time of the first send
     length_ns: int
     due_ns: int
     check_ns: int  # when to send the request next
@@ -42,7 +43,7 @@ class RequestTimer(Struct, gc=False):
 
 
 class RequestTimers:
-    """The backup's side of one view."""
+    """The request timers of a backup during one view."""
 
     def __init__(
         self, context: ReplicaContext, current: CurrentView, pool: RequestPool, expected: ExpectedCosts
@@ -55,10 +56,10 @@ class RequestTimers:
         self.set_pace()
 
     def set_pace(self) -> None:
-        """Relay at the pace of the agreed timeout, neither doubled nor raised: the pace has to match the primary's."""
+        """Set the pace of relays from the agreed timeout, neither doubled nor raised, so it matches the primary's."""
         self._timeout_ns = self._context.parameters.request_timeout_ns
         self._budget = RelayBudget(self._timeout_ns, at_primary=False)
-        self._paced_until_ns: dict[Tenant, int] = {}  # of each tenant: no timer starts before then
+        self._paced_until_ns: dict[Tenant, int] = {}  # by tenant: the earliest time at which its next timer may start
 
     def advance(
         self,
@@ -67,10 +68,10 @@ class RequestTimers:
         refusal: Callable[[Authenticated[Request]], object],
         proposed: Callable[[], Container[RequestId]],
     ) -> int | None:
-        """Start timers, and send the timed requests that are not ``proposed``; returns when there is more to do.
+        """Start timers, relay the timed requests that are not ``proposed``, and return when to call this again.
 
-        The backup asks for a reason for ``refusal`` before each send and at the deadline, because meanwhile a session
-        may have ended, or a later request may have given this request up.
+        ``refusal`` is consulted before each send and at the deadline, because in the meantime the session may have
+        ended, or a later request may have given up on this one.
         """
         now_ns = self._context.now_ns
         next_ns = self._start_timers(timeout_ns)
@@ -90,7 +91,7 @@ class RequestTimers:
         return min([*next_ns, *[timer.check_ns for timer in self.running.values()]], default=None)
 
     def _start_timers(self, timeout_ns: int) -> list[int]:
-        """Start each tenant's next timer, the longest ready first; returns when further timers may start."""
+        """Start each tenant's next timer, longest waiting first, and return the times at which more may start."""
         now_ns = self._context.now_ns
         pool = self._pool
         self._paced_until_ns = {
@@ -101,14 +102,16 @@ class RequestTimers:
         is_large_timed = not all(timer.estimate.is_small for timer in self.running.values())
         next_ns = []
         for pending in sorted(map(pool.head, pool.queues), key=self._ready_ns):
-            # As of a while ago, so that the primary expects no more, though the primary executed a little earlier.
+            # Use the estimate from a while ago.  The primary executes slightly earlier, and must not expect a higher
+            # cost than this backup does.
             estimate = self._expected.estimate(pending.request, now_ns - self._timeout_ns // 2)
             start_ns = max(self._ready_ns(pending), self._budget.allowed_from_ns(estimate))
             if is_large_timed and not estimate.is_small:
                 continue
             if start_ns <= now_ns:
                 start_ns = self._start(pending, estimate, timeout_ns)
-                is_large_timed |= not estimate.is_small
+                if not estimate.is_small:
+                    is_large_timed = True
             if pending.tenant in pool.queues:
                 next_ns.append(start_ns)
         return next_ns
@@ -117,11 +120,11 @@ class RequestTimers:
         return max(pending.arrived_ns, self._paced_until_ns.get(pending.tenant, 0))
 
     def _start(self, pending: PendingRequest, estimate: Estimate, timeout_ns: int) -> int:
-        """Start the request's timer; returns when the tenant's next timer may start.
+        """Start a request's timer, and return when the tenant's next timer may start.
 
-        A small request is sent at once, and gets one timeout.  A request that is long or expected to be expensive is
-        sent only after a while, in which a correct primary usually proposes the client's own copy.  Lengths count in
-        whole sixteenths of a timeout on the slowest link.
+        A small request is sent immediately and is given one timeout.  A request that is long or expected to be
+        expensive is sent after a delay, during which a correct primary usually proposes the client's own copy.  The
+        transfer time on the slowest link is rounded down to sixteenths of a timeout.
         """
         now_ns = self._context.now_ns
         transfer_ns = 16 * len(pending.request.payload) // _BYTES_A_TIMEOUT * self._timeout_ns // 16
@@ -143,7 +146,7 @@ class RequestTimers:
                 self._budget.refund(timer.estimate, self._context.now_ns)
 
     def on_expensive(self, tenant: Tenant) -> None:
-        """The tenant's requests ceased to be small: those that are timed as small go back to their queue."""
+        """Requeue a tenant's requests that are being timed as small, because they no longer count as small."""
         estimates = {request_id: timer.estimate for request_id, timer in self.running.items()}
         stopped = [key for key, estimate in estimates.items() if estimate.is_small and estimate.tenant == tenant]
         self._pool.put_back(stopped)
@@ -153,7 +156,7 @@ class RequestTimers:
 
     @property
     def due_ns(self) -> int | None:
-        """The earliest deadline."""
+        """The earliest deadline of any running timer, or None if none is running."""
         return min([timer.due_ns for timer in self.running.values()], default=None)
 
     def restart(self) -> None:
@@ -162,9 +165,9 @@ class RequestTimers:
             timer.due_ns = max(timer.due_ns, self._context.now_ns + timer.length_ns)
 
     def on_pause(self) -> None:
-        """The replica did not run for a while, and first has to read what came meanwhile.
+        """Extend the deadlines after the replica was paused, so that it can first read what arrived in the meantime.
 
-        Each request is granted that once.  Otherwise a primary that keeps the backup busy would never be suspected.
+        Each request gets only one extension.  Otherwise a primary that keeps the backup busy would never be suspected.
         """
         grace_ns = self._context.now_ns + self._timeout_ns // 4
         for timer in self.running.values():
@@ -173,6 +176,6 @@ class RequestTimers:
                 timer.was_paused = True
 
     def has_waited(self, *, part: int) -> bool:
-        """Whether a request has used up 1 / ``part`` of its time."""
+        """Return whether any request has used up 1 / ``part`` of its time."""
         now_ns = self._context.now_ns
         return any(part * (now_ns - timer.started_ns) >= timer.length_ns for timer in self.running.values())

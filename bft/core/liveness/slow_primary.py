@@ -1,41 +1,47 @@
-"""Finds a primary that delays requests, but not long enough for a timeout.
+"""Detects a primary that delays requests, but not long enough to cause a timeout.
 
-A backup measures two things.  The *turn-around* of a request runs from the moment when the backup relayed it to the
-primary until a proposal arrives.  The *commit time* of a batch runs from the PRE-PREPARE to the execution: two
-exchanges of votes among all, with a sync of the disk each, and nothing that needs the primary.  If the turn-arounds are
-again and again longer than four recent commit times and than a quarter of the request timeout, the primary delays
-requests.  Only small requests are measured.  A correct primary puts them into its next batch, so a request that a batch
-leaves out counts as still waiting.
+A backup measures two things.  The *turn-around* of a request is the time from when the backup relays it to the primary
+until a proposal arrives.  The *commit time* of a batch is the time from its PRE-PREPARE to its execution.  That covers
+two all-to-all exchanges of votes, each with a disk sync, and nothing that depends on the primary.  If turn-arounds
+repeatedly exceed both four times the recent commit time and a quarter of the request timeout, the primary is delaying
+requests.  Only small requests are measured.  A correct primary puts these into its next batch, so a request that a
+batch leaves out is considered to be still waiting.
 
-A turn-around can be measured only when a client sends to all replicas at once; each client does so with some requests
-(``bft.client.protocol.primary_probe``).
+A turn-around can be measured only when a client sends its request to all replicas simultaneously, which every client
+does for a sample of its requests (see ``bft.client.protocol.primary_probe``).
 
-A backup that finds the primary slow only complains (`complaints`).
+A backup that finds the primary slow only sends a complaint (see `complaints`).
 
-The following do not count against a correct primary:
+None of the following is held against a correct primary:
 
-- a slow network or slow disks: commits take longer too;
-- the backup's own slowness: a proposal counts from the read on the connection, however long it then waits here;
-- load: a relay waits for no queue at the primary, and nothing is judged while more relays wait than a batch holds;
-- a full link: the time begins anew after a message that took long to come in;
-- loss, which makes some turn-arounds long: a short turn-around outweighs two long ones, and each request counts once;
-- a client that sends late, or to some replicas only: no turn-around gets longer;
-- f faulty backups that vote at once: a commit needs a quorum, and so still waits for correct replicas;
-- a cluster in which no primary is fast enough: every view change for slowness doubles the tolerance, and only many
-  short turn-arounds halve it again.
+- A slow network or slow disks, because commits take longer too.
+- The backup's own slowness, because a proposal is timed when it is read from the connection, however long it then
+  waits here.
+- Load, because a relay bypasses the primary's queues, and nothing is judged while more relays are waiting than fit in a
+  batch.
+- A saturated link, because timing restarts after a message that took a long time to receive.
+- Message loss, which makes some turn-arounds long.  One short turn-around outweighs two long ones, and each request is
+  counted only once.
+- A client that sends late or to only some replicas, because this does not make any turn-around longer.
+- f faulty backups that vote immediately, because a commit needs a quorum and so still waits for correct replicas.
+- A cluster in which no primary is fast enough.  Every view change for slowness doubles the tolerance, and it is halved
+  again only after many short turn-arounds.
 
-The following do not save a slow primary:
+None of the following saves a slow primary:
 
-- batches sent late to the backup: the other backups have voted by then, so the commit seems quick and not slow;
-- batches out of order: a batch that waits for an earlier one is not timed, and the slowest quarter is set aside;
-- a flood of other messages before the proposal: a commit is timed from when the backup looked at the proposal;
-- clients that the primary serves at once: a batch that leaves out an overdue request does not count as prompt.
+- Sending batches late to this backup.  The other backups have voted by then, so the commit looks faster, not slower.
+- Sending batches out of order.  A batch that waits for an earlier one is not timed, and the slowest quarter of the
+  commit times is ignored.
+- Flooding the backup with other messages before the proposal.  A commit is timed from when the backup handles the
+  proposal.
+- Serving some clients immediately.  A batch that leaves out an overdue request is not counted as prompt.
 
-Not found: a primary that sends its bytes as slowly as a full link would, or that delays single requests among many
-prompt ones.  The detector can only end a view earlier than a timeout; the bound needs only the timers.
+The detector misses a primary that sends its bytes as slowly as a saturated link would, or that delays individual
+requests among many prompt ones.  It can only end a view earlier than a timeout would; the bound on delay relies on the
+timers alone.
 
-Deviation (§4.4): in the paper the timeout alone makes a backup suspect the primary.  Prime (Amir et al. 2011) measures
-the network with pings; here the votes that are sent anyway are the measure.
+Deviation (§4.4): in the paper, only the timeout makes a backup suspect the primary.  Prime (Amir et al. 2011) measures
+the network with pings, whereas this detector uses the votes that are sent anyway.
 """
 
 from __future__ import annotations
@@ -48,24 +54,24 @@ from bft.core.liveness.pending_requests import PendingRequests
 from bft.protocol.messages import Batch, Seq
 
 _TIMES_A_COMMIT = 4
-_TIMEOUT_FRACTION = 4  # a turn-around below such a fraction of the request timeout is never long
+_TIMEOUT_FRACTION = 4  # a turn-around below this fraction of the request timeout is never considered long
 _RELAXED_MAX = 6
 
 
 class SlowPrimaryDetector:
-    """A backup's measurements; all times monotonic, in nanoseconds."""
+    """A backup's measurements of the primary's speed.  All times are in nanoseconds on the monotonic clock."""
 
     def __init__(self, context: ReplicaContext, pending: PendingRequests) -> None:
         self._context = context
         self._pending = pending
         self._thresholds = context.parameters.thresholds
-        self._commits: deque[int] = deque(maxlen=self._thresholds.commits_measured)  # each from the PRE-PREPARE
-        self._accepted_ns: dict[Seq, int | None] = {}  # of batches in flight; None: an earlier batch was missing
+        self._commits: deque[int] = deque(maxlen=self._thresholds.commits_measured)  # the recent commit times
+        self._accepted_ns: dict[Seq, int | None] = {}  # for batches in flight; None if an earlier batch was missing
         self._executed: Seq = 0
         self._long = 0
         self._short = 0
         self._relaxed = 0
-        self._from_ns = 0  # turn-arounds count from here at the earliest
+        self._from_ns = 0  # turn-arounds are measured from this time at the earliest
         self._arrived_ns = 0  # when the current message was read from the connection
 
     @property
@@ -75,7 +81,7 @@ class SlowPrimaryDetector:
 
     @property
     def tolerated_ns(self) -> int | None:
-        """The longest turn-around that is not held against the primary; None while too little is known."""
+        """The longest turn-around that is not held against the primary, or None until enough commits are measured."""
         if len(self._commits) < self._thresholds.commits_measured // 2:
             return None
         upper_quartile = sorted(self._commits)[3 * len(self._commits) // 4]
@@ -83,33 +89,34 @@ class SlowPrimaryDetector:
 
     @property
     def is_slow(self) -> bool:
-        """Whether the primary was slow again and again, so that the backup complains."""
+        """Whether the primary has been slow so often that the backup should complain."""
         return self._long >= self._thresholds.late_proposals
 
     def restart(self) -> None:
-        """The primary is not to blame for any delay so far."""
+        """Restart the measurements so that the primary is not blamed for any delay up to now."""
         self._from_ns = self._context.now_ns
 
     def on_message(self, received: Received) -> None:
-        """The replica is about to handle a message of the primary."""
+        """Note the arrival time of a message from the primary.  Call this before handling the message."""
         self._arrived_ns = self._context.now_ns if received.arrived_ns is None else received.arrived_ns
         if 4 * received.receiving_ns > self._least_ns:
             self.restart()
 
     def on_proposal(self, seq: Seq, batch: Batch) -> None:
-        """A proposal was accepted."""
+        """Measure the turn-around of an accepted proposal, and start timing its commit."""
         if seq <= self._executed:
-            return  # the proposal came after catch-up had executed the batch, and measures nothing
+            return  # catch-up has already executed the batch, so there is nothing to measure
         in_turn = all(earlier in self._accepted_ns for earlier in range(self._executed + 1, seq))
         if self._pending.timers.running:
             self._judge(batch, in_turn=in_turn)
-        # A batch that waits for an earlier batch is not timed: the primary controls that wait.
+        # A batch that waits for an earlier batch is not timed, because the primary controls that wait.
         self._accepted_ns[seq] = self._context.now_ns if in_turn else None
 
     def _judge(self, batch: Batch, *, in_turn: bool) -> None:
-        """The primary is late if a request that was relayed long ago is proposed only now, or is still left out.
+        """Count the primary as late if a request that was relayed long ago is proposed only now, or still left out.
 
-        ``in_turn``: no earlier proposal is missing here, so a request that ``batch`` leaves out is in no proposal.
+        ``in_turn`` means that no earlier proposal is missing here, so a request that ``batch`` leaves out has not been
+        proposed at all.
         """
         here = {request.message.id for request in batch.requests}
         running = self._pending.timers.running
@@ -132,12 +139,12 @@ class SlowPrimaryDetector:
             self._count(late=False)
 
     def on_executed(self, seq: Seq) -> None:
-        """A batch was executed, in the current view or by catch-up."""
+        """Record the commit time of a batch that was executed, either in the current view or during catch-up."""
         accepted_ns = self._accepted_ns.get(seq)
         if accepted_ns is not None:
             self._commits.append(self._context.now_ns - accepted_ns)
         self._executed = seq
-        # Earlier entries go too, because state transfer passes over some batches.
+        # Earlier entries are dropped too, because a state transfer skips batches.
         self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
 
     def leave_view(self, *, as_slow: bool) -> None:

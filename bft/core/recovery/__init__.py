@@ -1,1 +1,1 @@
-"""How a replica comes back: after a restart, after lost messages, and when it has fallen behind."""
+"""The parts that let a replica recover after a restart, after losing messages, or after falling behind."""

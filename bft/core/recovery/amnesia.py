@@ -1,17 +1,17 @@
-"""The amnesia guard: a starting replica signs nothing until it knows its earlier statements.
+"""The amnesia guard, which keeps a starting replica from signing anything until it knows its earlier statements.
 
-1. Every start begins in the state *recovering*, even a start that looks like the first: the files that ``init`` made
-   may have been deployed twice. The replica follows as a learner and sends QUERY-STABLE to all peers.
-2. A peer answers with the replica's own statements, just as they were signed.  So a liar can hide statements but invent
-   none, and no lie makes an amnesiac of a replica that lost nothing.
-3. Once quorum - 1 peers have answered, and either all have or a short grace period is over, the replica may sign again,
-   unless an answer holds a statement that the WAL lacks.  A late answer is still read, and can put the replica back
-   into recovery.
-4. A replica is an *amnesiac* if its WAL is gone or lacks a statement.  A quorum of answers bounds what it may have
-   signed: sequence numbers up to H, views up to V.  It signs nothing until a checkpoint at or above H is stable, its
-   own state has reached H, and its view is above V.  ``rejoin_help`` tells how the peers bring that about.
+1. Every start begins in the *recovering* state, even one that looks like the first, because the files created by
+   ``init`` may have been deployed twice.  The replica follows as a learner and sends QUERY-STABLE to all peers.
+2. Each peer answers with the replica's own statements, exactly as they were signed.  A faulty peer can hide statements
+   but cannot invent any, so no lie can turn a replica that has lost nothing into an amnesiac.
+3. Once quorum - 1 peers have answered, and either all have answered or a short grace period has passed, the replica may
+   sign again, unless an answer contains a statement that is missing from the WAL.  Late answers are still read, and
+   can put the replica back into recovery.
+4. A replica is an *amnesiac* if its WAL is gone or is missing a statement.  A quorum of answers bounds what it may have
+   signed: sequence numbers up to H and views up to V.  It signs nothing until a checkpoint at or above H is stable, its
+   own state has reached H, and its view is above V.  ``rejoin_help`` describes how the peers bring this about.
 
-``docs/consensus.md``, "Restart", proves both bounds.
+Both bounds are proven under "Restart" in ``docs/consensus.md``.
 """
 
 from __future__ import annotations
@@ -41,21 +41,24 @@ from bft.protocol.messages import (
     ViewChange,
 )
 
-_GRACE_INTERVALS = 2  # status intervals for which even the last peers are waited for
+_GRACE_INTERVALS = 2  # the number of status intervals to wait for the remaining peers
 _VIEW_MAX = (1 << 64) - 1  # the largest view that fits into a message or record
 LOST: Final = "lost its disk"  # prefix of an amnesiac's `AmnesiaGuard.state`; `bft doctor` looks for the prefix
 
 
 @dataclass(slots=True)
 class PeerReport:
-    """The position that a peer reported first; the peer's position can only rise."""
+    """The position that a peer reported in its first answer.  Its real position can only be the same or higher."""
 
     view: View
     stable: Seq
 
 
 class AmnesiaGuard:
-    """The only writer of ``ReplicaContext.recovering``; reads the other parts."""
+    """Decides whether the replica may sign statements after a start.
+
+    This is the only class that sets ``ReplicaContext.recovering``.  It only reads the other parts of the replica.
+    """
 
     def __init__(
         self,
@@ -77,7 +80,7 @@ class AmnesiaGuard:
         self._began_ns = 0  # monotonic
         self._answers: dict[ReplicaId, PeerReport] = {}
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's query was last answered, monotonic
-        self._at_start: effects.Asked | None = None  # when the recovery began, maybe some starts ago
+        self._at_start: effects.Asked | None = None  # as of the start of this recovery, possibly several restarts ago
         self._signed_in: View | None = None  # the view in which the replica resumed signing
         self._left: effects.Asked | None = None  # the replica's known statements at the end of that view
         self._returned_view: View = 0  # the highest view of the statements that peers returned
@@ -88,7 +91,7 @@ class AmnesiaGuard:
     # --- starting
 
     def restore(self, record: effects.Asked | effects.Amnesia | effects.SigningResumed) -> None:
-        """Replay after a restart: a crash does not end the recovery."""
+        """Restore the guard from a WAL record after a restart, because a crash does not end the recovery."""
         match record:
             case effects.Asked():
                 self._at_start = record
@@ -103,10 +106,11 @@ class AmnesiaGuard:
                 self._at_start = None
 
     def begin(self, nonce: int | None, *, amnesiac: bool) -> None:
-        """Begin to recover and query the peers; without a nonce the replica has certainly never signed anything."""
+        """Begin the recovery, unless ``nonce`` is None because the replica has certainly never signed anything."""
         if nonce is None:
             return
-        self._nonce, self._began_ns = nonce, self._context.now_ns
+        self._nonce = nonce
+        self._began_ns = self._context.now_ns
         self._context.recovering = True
         if amnesiac and not self.amnesiac:
             self._become_amnesiac()
@@ -115,26 +119,25 @@ class AmnesiaGuard:
             self._context.persist(self._at_start)
 
     def ask(self) -> None:
-        """Query the peers that have not answered; an amnesiac also tells all peers the bounds H and V."""
+        """Query the peers that have not answered yet.  An amnesiac also sends the bounds H and V to all peers."""
         if self._nonce is None or (self._unanswered == 0 and not self.amnesiac):
             return
         for peer in range(self._context.quorums.n):
             if peer != self._context.id and (self.amnesiac or peer not in self._answers):
-                self._context.send(
-                    peer, QueryStable(0 if peer in self._answers else self._nonce, self.until, self.above)
-                )
+                nonce = 0 if peer in self._answers else self._nonce
+                self._context.send(peer, QueryStable(nonce, self.until, self.above))
 
     def on_connected(self, peer: ReplicaId) -> None:
-        """Query the peer at once, because messages sent before there was a connection are lost."""
+        """Query a newly connected peer immediately, because anything sent before the connection existed was lost."""
         if self._nonce is not None and peer not in self._answers:
             self._context.send(peer, QueryStable(self._nonce, self.until, self.above))
 
     # --- answering
 
     def answer(self, sender: ReplicaId, query: QueryStable) -> bool:
-        """Return the sender's own statements to the sender, at most twice in a status interval.
+        """Send a peer the statements that it has signed, at most twice per status interval.
 
-        False if the query is rejected, because this replica lost its disk and does not know the statements.
+        Returns False if the query is rejected because this replica has lost its disk and does not know the statements.
         """
         if self.amnesiac:
             self._context.reject(sender, query, Rejection.UNANSWERABLE)
@@ -156,11 +159,11 @@ class AmnesiaGuard:
     # --- reading the answers
 
     def expects(self, sender: ReplicaId) -> bool:
-        """Whether the peer was queried and has not answered."""
+        """Return whether the peer has been queried and has not answered yet."""
         return self._nonce is not None and sender not in self._answers
 
     def on_reply(self, sender: ReplicaId, reply: ReplyStable) -> bool:
-        """Handle a peer's answer; True for the peer's first answer."""
+        """Handle a peer's answer, and return True if it is the first valid one from that peer."""
         returned: list[Authenticated[Statement]] = [*reply.votes, *reply.view_changes]
         if self._nonce is None or reply.nonce != self._nonce:
             self._context.reject(sender, reply, Rejection.NOT_WANTED)
@@ -182,11 +185,10 @@ class AmnesiaGuard:
         return True
 
     def _lacks(self, signed: Statement) -> bool:
-        """Whether the WAL, which may end too early, lacks a statement that this replica signed.
+        """Return whether a statement that this replica signed is missing from the WAL, which may end too early.
 
-        A statement from before the start is looked up in the WAL as of the start.  Checkpoints and views that peers
-        have shown since then would hide the loss, because the WAL needs no votes from before those checkpoints and
-        views.
+        A statement from before the start is looked up in the WAL as it was at the start.  Checkpoints and views learned
+        from peers since then would hide the loss, because the WAL does not need any votes from before them.
         """
         memory = self._own_statements_at(signed)
         match signed:
@@ -204,9 +206,10 @@ class AmnesiaGuard:
                 return signed.seq > memory.low and signed.seq not in memory.committed
 
     def _is_beyond(self, signed: Statement) -> bool:
-        """Whether the replica signed the statement after rejoining: then the disk is an old copy, and H and V too low.
+        """Return whether the statement was signed after rejoining, which means that the disk is an old copy.
 
-        H and V cover all statements from before rejoining; all statements after rejoining are above both bounds.
+        H and V are then too low.  They cover all statements from before rejoining, and all later statements are above
+        both bounds.
         """
         if self.until == 0:
             return False
@@ -215,7 +218,7 @@ class AmnesiaGuard:
         )
 
     def _own_statements_at(self, signed: Statement) -> effects.Asked:
-        """The replica's own statements, as known at the last moment when the replica can have signed ``signed``."""
+        """Return the replica's own statements as known at the last moment when it could have signed ``signed``."""
         if self._at_start is not None:
             if self._signed_in is None:
                 return self._at_start
@@ -230,15 +233,15 @@ class AmnesiaGuard:
         return self._own_statements()
 
     def leave_view(self) -> None:
-        """Before leaving a view, note the replica's statements in the view, because the message log drops them."""
+        """Save the replica's statements in the current view before leaving it, because the message log drops them."""
         if self._left is None and self._current.active and self._signed_in == self._current.view:
             self._left = self._own_statements()
 
     def _own_statements(self) -> effects.Asked:
-        """All known statements of this replica that ``_lacks`` looks for.
+        """Return all known statements of this replica, in the form that ``_lacks`` searches.
 
-        A late vote that is in doubt counts as known, because the replica abstains there.  Otherwise one power loss
-        could make amnesiacs of all replicas.
+        A late vote that is in doubt is treated as known, because the replica abstains there.  Otherwise a single power
+        failure could turn all replicas into amnesiacs.
         """
         me = self._context.id
         low = self._ordering.log.low
@@ -254,7 +257,7 @@ class AmnesiaGuard:
         )
 
     def _become_amnesiac(self) -> None:
-        """The replica has signed statements that are now lost."""
+        """Record that the replica has signed statements that are now lost."""
         self.amnesiac = True
         self._context.recovering = True
         self.until = self.above = 0
@@ -262,7 +265,7 @@ class AmnesiaGuard:
         self._context.note(effects.AmnesiaDetected(0, 0))
 
     def _bound(self) -> None:
-        """H and V from a quorum of answers; more answers can only lower V."""
+        """Compute H and V once a quorum has answered.  Further answers can only lower V."""
         quorums = self._context.quorums
         if len(self._answers) < quorums.quorum:
             return
@@ -272,7 +275,7 @@ class AmnesiaGuard:
             highest = max(self._checkpoints.stable.seq, *(answer.stable for answer in self._answers.values()))
             until = highest + 2 * self._context.parameters.window
         claim = sorted(answer.view for answer in self._answers.values())[quorums.quorum - 1]
-        bound = min(max(claim + quorums.f + 2, self._returned_view), _VIEW_MAX)  # the claim may be a liar's
+        bound = min(max(claim + quorums.f + 2, self._returned_view), _VIEW_MAX)  # the claim may be a lie
         above = bound if self.until == 0 else min(above, bound)
         if self.until == 0:
             above = max(above, self._current.view)
@@ -283,31 +286,31 @@ class AmnesiaGuard:
             self._context.note(effects.AmnesiaDetected(until, above))
 
     def asked_before(self, seq: Seq) -> bool:
-        """Whether the batch at ``seq`` had certainly not committed when the replica began to query its peers.
+        """Return whether the batch at ``seq`` had certainly not committed when the replica began querying its peers.
 
-        Of the quorum that sent COMMITs for the batch, a correct replica is in every quorum of peers that answered, and
-        no correct replica votes further than a window beyond its stable checkpoint.
+        The quorum that sent COMMITs for the batch shares a correct replica with any quorum of peers that answered, and
+        a correct replica never votes more than a window beyond its stable checkpoint.
         """
         if len(self._answers) < self._context.quorums.quorum:
             return False
         return seq > max([answer.stable for answer in self._answers.values()]) + self._context.parameters.window
 
-    # --- resuming to sign
+    # --- resuming signing
 
     @property
     def state(self) -> str:
-        """Why the replica signs nothing, for operators; empty while the replica may sign."""
+        """An explanation for operators of why the replica is not signing, or an empty string if it may sign."""
         if not self._context.recovering:
             return ""
         if not self.amnesiac:
-            return f"asking what it signed before: {len(self._answers)} peers answered"
+            return f"asking its peers what it signed before this start: {len(self._answers)} answered so far"
         if self.until == 0:
             needed = self._context.quorums.quorum
-            return f"{LOST}: {len(self._answers)} of {needed} peers told what it may have signed"
-        return f"{LOST}: signs nothing until checkpoint {self.until} and a view above {self.above}"
+            return f"{LOST}: {len(self._answers)} of {needed} peers have reported what it may have signed"
+        return f"{LOST}: waiting for checkpoint {self.until} and a view above {self.above} before it signs again"
 
     def may_sign(self, *, view: View, active: bool) -> bool:
-        """Whether no statement in ``view`` can contradict an earlier statement of this replica."""
+        """Return whether it is certain that a statement in ``view`` cannot contradict an earlier one of ours."""
         if not self._context.recovering:
             return True
         if self.amnesiac and not (self._is_past_bound() and active and view > self.above):
@@ -318,10 +321,10 @@ class AmnesiaGuard:
         return self._unanswered == 0 or self._context.now_ns >= self._began_ns + grace_ns
 
     def resume_signing(self) -> None:
-        """End the recovery."""
+        """End the recovery and allow the replica to sign again."""
         self._context.persist(effects.SigningResumed())
         self._context.note(effects.Rejoined(self.amnesiac))
-        if self.amnesiac:  # H and V cover the lost statements, so no late answer has to show the loss
+        if self.amnesiac:  # H and V cover the lost statements, so late answers no longer need to reveal the loss
             self._at_start = self._signed_in = self._left = None
         else:
             self._signed_in = self._current.view
@@ -329,7 +332,7 @@ class AmnesiaGuard:
         self._context.recovering = False
 
     def _is_past_bound(self) -> bool:
-        """Whether a stable checkpoint covers every earlier vote of the replica, and the replica holds that state."""
+        """Return whether a stable checkpoint covers all of the replica's earlier votes, and it has that state."""
         stable = self._checkpoints.stable.seq
         return 0 < self.until <= stable and self._execution.last_executed >= self.until
 

@@ -1,30 +1,31 @@
-"""Healthy replicas help a peer that cannot rejoin alone.
+"""Lets healthy replicas help a peer that cannot rejoin on its own.
 
 **A straggler** is alone in a view change.  It left a view because a connection was down for one timeout, or because it
-was killed during a view change, and its VIEW-CHANGE promises to sign nothing more in that view.  The others need no
-view change, so the straggler waits for ever, and the cluster tolerates one fault less.  The straggler needs a NEW-VIEW
-and cannot return to the old view: a copy of its old VIEW-CHANGE may still begin a later view, and would not show the
-batches prepared after the return.
+was killed during a view change, and its VIEW-CHANGE is a promise to sign nothing more in that view.  The others do not
+need a view change, so the straggler would wait forever, and the cluster would tolerate one fault fewer.  The straggler
+needs a NEW-VIEW.  It cannot return to the old view, because a copy of its old VIEW-CHANGE might still begin a later
+view, and would not show the batches that it prepared after returning.
 
-**An amnesiac** lost its disk (see ``amnesia``), and must sign nothing until a checkpoint H is stable and the view is
-above V.  In an idle cluster neither happens without help.  The amnesiac needs batches up to H, empty batches if there
-are no requests, and then a later view.
+**An amnesiac** has lost its disk (see ``amnesia``) and must not sign anything until a checkpoint H is stable and the
+view is above V.  In an idle cluster, neither happens without help.  The amnesiac needs batches up to H, empty ones if
+there are no requests, and then a later view.
 
-The helpers have only the word of the peer that asks, and it may lie and ask for ever.  So the help is bounded:
+The helpers have to rely on the claims of the asking peer, which may lie and keep asking forever.  The help is therefore
+bounded:
 
-- Each peer has one request granted at a time, and none soon after the previous one.
-- The primary leaves the view first, and then all backups follow at once (``ViewChanges.primary_left``).  If each
-  replica decided by its own clock, a liar could ask only some replicas, which would then wait outside the view until a
-  timeout.
-- The replicas go to the next view, regardless of the view that the peer names.  A peer that names a view where no
-  correct replica can be gets nothing: correct replicas are at most f + 2 above a view that a quorum began.
-- A straggler that is proven faulty gets nothing.
+- Each peer is granted one request at a time, and none soon after the previous one.
+- The primary leaves the view first, and all backups then follow immediately (see ``ViewChanges.primary_left``).  If
+  each replica decided by its own clock, a faulty peer could ask only some of them, and those would then wait outside
+  the view until a timeout.
+- The replicas move to the next view, regardless of which view the peer asks for.  A peer gets no help if it asks for a
+  view that no correct replica can be in.  Correct replicas are at most f + 2 views above one that a quorum began.
+- A straggler that has been proven faulty gets no help.
 
-A faulty primary may refuse to help a straggler.  That costs no liveness, because f faults and the straggler together
-cause a timeout, and a timeout brings the straggler back.  Timeouts alone do not help an amnesiac.  So backups leave
-a primary that for ``straggler_wait_ns`` has ordered no batch towards H, or has kept the view after H.  They do so for
-2 (f - 1) views at most: besides the amnesiac, f - 1 replicas can be faulty, and each is primary at most twice on the
-way to V.
+A faulty primary may refuse to help a straggler.  This does not affect liveness, because f faults and the straggler
+together cause a timeout, which brings the straggler back.  Timeouts alone do not help an amnesiac, however.  Backups
+therefore leave a primary that, for ``straggler_wait_ns``, has not ordered a batch towards H or has stayed in its view
+after H.  They do this for at most 2 (f - 1) views: besides the amnesiac, f - 1 replicas can be faulty, and each of them
+is primary at most twice on the way to V.
 """
 
 from __future__ import annotations
@@ -39,30 +40,31 @@ from bft.protocol.messages import Authenticated, QueryStable, ReplicaId, Seq, St
 
 @dataclass(frozen=True, slots=True)
 class RequestedViewChange:
-    """A view change that a peer needs."""
+    """A view change that a peer needs in order to rejoin."""
 
     cause: ViewChangeCause
     after: View  # go to the next view above `after`
-    passed_on: Authenticated[ViewChange] | None = None  # the peer's own, which shows the backups the cause
+    passed_on: Authenticated[ViewChange] | None = None  # the peer's VIEW-CHANGE, relayed to show backups the cause
 
 
 @dataclass(slots=True)
 class Straggler:
-    """How long a peer has been alone in a view change, and the help granted so far; times monotonic."""
+    """How long a peer has been alone in a view change, and how much help it has received.  Times are monotonic."""
 
     heard_ns: int
-    since_ns: int | None = None  # the peer has asked since then, without pause
-    doublings: int = 0  # of the peer's waiting time
-    granted_in: View | None = None  # the last view that was left for the peer
-    together_ns: int = 0  # spent in normal operation since the last granted view change
+    since_ns: int | None = None  # the peer has been asking continuously since this time
+    doublings: int = 0  # how often the peer's waiting time has doubled
+    granted_in: View | None = None  # the last view that was left for the peer's sake
+    together_ns: int = 0  # the time spent in normal operation since the last granted view change
 
 
 class StragglerHelper:
     """Changes the view for a peer that is alone in a view change.
 
-    A straggler waits ``straggler_wait_ns``, and twice as long each time, up to ``straggler_doublings_max``.  The wait
-    is reset only after the straggler has spent the longest wait in normal operation.  Every replica keeps the account,
-    because the primary changes; to tell the backups, the primary relays the straggler's VIEW-CHANGE before leaving.
+    A straggler waits for ``straggler_wait_ns``, and the wait doubles each time, at most ``straggler_doublings_max``
+    times.  It is reset only after the straggler has been in normal operation for as long as the longest wait.  Every
+    replica keeps track of this, because the primary changes.  To inform the backups, the primary relays the straggler's
+    VIEW-CHANGE before it leaves the view.
     """
 
     def __init__(self, context: ReplicaContext, current: CurrentView, *, view_changes: ViewChanges) -> None:
@@ -72,7 +74,7 @@ class StragglerHelper:
         self._peers: dict[ReplicaId, Straggler] = {}
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
-        """Note whether the sender asks, or takes part."""
+        """Note whether the sender is waiting for a view change or is in normal operation."""
         now_ns = self._context.now_ns
         parameters = self._context.parameters
         peer = self._peers.setdefault(sender, Straggler(now_ns))
@@ -91,7 +93,7 @@ class StragglerHelper:
                 peer.doublings = peer.together_ns = 0
 
     def view_wanted(self) -> RequestedViewChange | None:
-        """As primary, the next view for a peer that waited long enough; the request counts as granted."""
+        """Grant and return a view change if this replica is the primary and a peer has waited long enough."""
         view = self._current.view
         if not self._current.active or self._context.quorums.primary(view) != self._context.id:
             return None
@@ -108,11 +110,11 @@ class StragglerHelper:
         return None
 
     def on_passed_on(self, sender: ReplicaId, vote: ViewChange) -> None:
-        """The primary relays the VIEW-CHANGE of another replica, and so changes the view for that replica.
+        """Charge a straggler for a view change when the primary relays its VIEW-CHANGE.
 
-        The local replica may have left the view already, because the primary's own VIEW-CHANGE can overtake the relayed
-        message.  But then every replica's VIEW-CHANGE is for the current view, so only a replica that had asked for
-        some time is charged.  Otherwise a deposed primary could charge any replica.
+        This replica may already have left the view, because the primary's own VIEW-CHANGE can overtake the relayed one.
+        In that case every replica's VIEW-CHANGE is for the current view, so only a replica that had been asking for
+        some time is charged.  Otherwise a deposed primary could have any replica charged.
         """
         now_ns = self._context.now_ns
         view = self._last_active_view
@@ -122,12 +124,12 @@ class StragglerHelper:
             peer = self._peers.setdefault(vote.replica, Straggler(now_ns))
             asked_ns = 0 if peer.since_ns is None else now_ns - peer.since_ns
             alone = self._current.active or asked_ns >= self._context.parameters.straggler_wait_ns // 2
-            if alone and peer.granted_in != view:  # otherwise a faulty primary could make the peer wait for ever
+            if alone and peer.granted_in != view:  # otherwise a faulty primary could make the peer wait forever
                 self._charge(peer, view)
 
     @property
     def _last_active_view(self) -> View:
-        """The last view of normal operation here, as far as the peers can have left that view for a straggler."""
+        """The last view of normal operation here, assuming that the peers left it for a straggler."""
         return self._current.view if self._current.active else self._current.view - 1
 
     def _charge(self, peer: Straggler, view: View) -> None:
@@ -137,7 +139,7 @@ class StragglerHelper:
         peer.doublings = min(peer.doublings + 1, self._context.parameters.straggler_doublings_max)
 
     def _asked(self, peer: ReplicaId, view: View) -> Authenticated[ViewChange] | None:
-        """The peer's valid VIEW-CHANGE for a view above ``view`` that a correct replica can have reached."""
+        """Return the peer's valid VIEW-CHANGE if it is for a view above ``view`` that a correct replica could be in."""
         vote = self._view_changes.vote_of(peer)
         highest = view + self._context.quorums.f + 2
         if vote is None or peer in self._context.guilty or not view < vote.message.view <= highest:
@@ -147,18 +149,18 @@ class StragglerHelper:
 
 @dataclass(slots=True)
 class Amnesiac:
-    """The help that a peer got after last reporting a lost disk; times monotonic."""
+    """The help that a peer has received since it last reported a lost disk.  Times are monotonic."""
 
     until: Seq  # H: empty batches are ordered up to here
     since_ns: int
-    above: View | None = None  # V, as named by the peer at the first view change for the peer
-    waits_at: tuple[View, Seq] | None = None  # the view and the last ordered batch up to H while the peer asks,
-    waits_since_ns: int = 0  # and since when
-    alone: int = 0  # views that the replica left for the peer though the primary did not
+    above: View | None = None  # V, as reported by the peer when the view was first changed for it
+    waits_at: tuple[View, Seq] | None = None  # while the peer asks: the view, and the last ordered batch up to H
+    waits_since_ns: int = 0  # when `waits_at` last changed
+    alone: int = 0  # the number of views that this replica left for the peer although the primary did not
 
 
 class AmnesiacHelper:
-    """Orders empty batches and changes views for a peer that lost its disk."""
+    """Orders empty batches and changes views for a peer that has lost its disk."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView) -> None:
         self._context = context
@@ -167,7 +169,7 @@ class AmnesiacHelper:
         self._unasked: dict[ReplicaId, list[int]] = {}  # by primary: since when, monotonic, and how many batches
 
     def on_query(self, sender: ReplicaId, query: QueryStable, *, stable: Seq) -> None:
-        """Grant an H that can be true: a correct peer's H is at most two windows above a stable checkpoint."""
+        """Accept a peer's H if it is plausible.  A correct H is at most two windows above a stable checkpoint."""
         parameters = self._context.parameters
         if not 0 < query.until <= stable + 2 * parameters.window:
             return
@@ -176,14 +178,14 @@ class AmnesiacHelper:
             self._peers[sender] = Amnesiac(query.until, self._context.now_ns)
 
     def wants_batch(self, seq: Seq) -> bool:
-        """Whether an empty batch is wanted at ``seq``."""
+        """Return whether an amnesiac needs a batch at ``seq``, even an empty one."""
         return any(seq <= peer.until for peer in self._peers.values())
 
     def tolerates_batch(self, primary: ReplicaId) -> bool:
-        """Whether to tolerate an empty batch of ``primary`` that no peer has requested here.
+        """Return whether to accept an empty batch from ``primary`` that no peer has asked this replica for.
 
-        A peer may ask the primary alone, so that the backups depose the primary.  So a backup assumes that every
-        replica asked the primary once in an interval.  A faulty primary can make a backup write no more than that.
+        A peer could ask only the primary, hoping that the backups will depose it.  A backup therefore assumes that
+        every replica has asked the primary once per interval.  A faulty primary cannot make it write more than that.
         """
         parameters = self._context.parameters
         since_ns, count = self._unasked.get(primary, (self._context.now_ns, 0))
@@ -191,7 +193,7 @@ class AmnesiacHelper:
         return self._context.now_ns >= since_ns + parameters.rejoin_interval_ns or count < most
 
     def note_unasked(self, primary: ReplicaId) -> None:
-        """Count an accepted empty batch that no peer has requested here."""
+        """Count an accepted empty batch that no peer has asked this replica for."""
         now_ns = self._context.now_ns
         unasked = self._unasked.setdefault(primary, [now_ns, 0])
         if now_ns >= unasked[0] + self._context.parameters.rejoin_interval_ns:
@@ -201,11 +203,12 @@ class AmnesiacHelper:
     def view_wanted(
         self, sender: ReplicaId, query: QueryStable, *, stable: Seq, last_executed: Seq, others_in: View = 0
     ) -> RequestedViewChange | None:
-        """The view change that the sender needs: after H, while the sender is primary, or if the primary does not help.
+        """Return the view change that an amnesiac needs now, if any.
 
-        Views change from normal operation only, step by step, so no correct replica gets further than by timeouts.  V
-        counts from the view of a correct replica, which may be alone in a view change: ``others_in`` is the highest
-        view for which another peer sent a VIEW-CHANGE, and makes a V that is f + 2 higher credible.
+        One is needed once H is reached, while the amnesiac is the primary, or if the primary does not help.  Views are
+        changed only from normal operation and step by step, so no correct replica gets further than it could through
+        timeouts.  V is derived from the view of a correct replica, which may be alone in a view change.  ``others_in``
+        is the highest view for which another peer has sent a VIEW-CHANGE, and makes a V that is f + 2 higher credible.
         """
         peer = self._peers.get(sender)
         view = self._current.view
@@ -213,9 +216,8 @@ class AmnesiacHelper:
         if peer is None or query.until != peer.until or not self._current.active:
             return None
         primary = quorums.primary(view)
-        ordered = max(
-            stable, last_executed
-        )  # a backup that fetches a state executes nothing, whatever the primary does
+        # A backup that is fetching a state executes nothing, no matter what the primary does.
+        ordered = max(stable, last_executed)
         if query.until <= stable or primary == sender:
             highest = max(view, min(others_in, view + quorums.f + 2))
             if not view <= query.above <= highest + quorums.f + 2 or (peer.above is not None and view > peer.above):
@@ -230,7 +232,7 @@ class AmnesiacHelper:
         return RequestedViewChange(ViewChangeCause.LOST_DISK, view + 1 if skips_sender else view)
 
     def _is_refused(self, peer: Amnesiac, ordered: Seq) -> bool:
-        """The primary had the time to help and so is faulty; the backup helps alone."""
+        """Return whether the primary has had enough time to help, so that it is faulty and the backup acts alone."""
         place = (self._current.view, min(ordered, peer.until))
         if peer.waits_at != place:
             peer.waits_at = place

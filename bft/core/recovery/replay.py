@@ -1,4 +1,4 @@
-"""Rebuilds a replica from the records that outlived a crash, so that it contradicts no earlier statement."""
+"""Rebuilds a replica from the WAL records that survived a crash, so that it never contradicts an earlier statement."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertifica
 
 
 class Replay:
-    """Applies the records to a snapshot one by one, in the order of the WAL, so that no more is in memory than before.
+    """Applies WAL records to a snapshot one at a time, in order, so that it needs no more memory than before.
 
-    Contiguous batches execute again; missing batches are fetched from peers like any gap.
+    Contiguous batches are executed again.  Missing batches are later fetched from peers, like any other gap.
     """
 
     def __init__(
@@ -44,15 +44,15 @@ class Replay:
         self._amnesia = amnesia
         self._stable = snapshot
         self._own_checkpoints: list[Authenticated[Checkpoint]] = []
-        self._bodies: dict[tuple[Seq, Digest], HeldBatch] = {}  # that are in memory; the others are read again
-        self._committed: dict[Seq, CommittedBatch] = {}  # behind a gap
-        self.passed: list[tuple[Seq, Digest]] = []  # checkpoints, with the root of the local state there
-        # The last batch with results that the replica may have revealed before the crash.  Replay may end earlier,
-        # because a state was being fetched or the WAL lacks the body of a batch.
+        self._bodies: dict[tuple[Seq, Digest], HeldBatch] = {}  # those in memory; the others are read again
+        self._committed: dict[Seq, CommittedBatch] = {}  # committed batches that are waiting behind a gap
+        self.passed: list[tuple[Seq, Digest]] = []  # the checkpoints passed, each with the local state's root
+        # The last batch whose results the replica may have revealed before the crash.  The replay may end earlier, if a
+        # state was being fetched or the body of a batch is missing from the WAL.
         self.executed_at_most = snapshot.seq
 
     def apply(self, record: Record) -> None:
-        """Take the next record."""
+        """Apply the next record, and execute any batches that it makes executable."""
         found = effects.batch_in(record)
         if found is not None:
             seq, batch = found
@@ -61,12 +61,12 @@ class Replay:
         self._execute()
 
     def end(self) -> None:
-        """After the last record."""
+        """Finish the replay after the last record has been applied."""
         self._forget()
         self._ordering.late_votes.end_replay()
         self._checkpoints.restore(self._stable, self._own_checkpoints)
 
-    def _restore(self, record: Record) -> None:  # noqa: C901, PLR0912 - one case a record type
+    def _restore(self, record: Record) -> None:  # noqa: C901, PLR0912 - one case per record type
         ordering = self._ordering
         match record:
             case effects.Accepted() | effects.AcceptedAgain():
@@ -75,14 +75,17 @@ class Replay:
                 if body is not None:
                     ordering.restore_accepted(record, body)
                 else:
-                    invariant(header.seq <= self._stable.seq, f"the WAL has a vote at {header.seq} without its batch")
+                    invariant(
+                        header.seq <= self._stable.seq,
+                        f"the WAL contains a vote at sequence number {header.seq}, but not the batch that it refers to",
+                    )
             case effects.Prepared():
                 ordering.restore_prepared(record)
             case effects.Committed() | effects.Fetched():
                 commits = record.commits if isinstance(record, effects.Committed) else record.certified.commits
                 vote = commits[0].message
                 self._note_executed(vote.seq)
-                body = self._body(vote.seq, vote.digest)  # None: the WAL was truncated between the two records
+                body = self._body(vote.seq, vote.digest)  # None if the WAL was truncated between the two records
                 if body is not None and vote.seq > self._execution.last_executed:
                     self._committed[vote.seq] = CommittedBatch(body, commits)
             case effects.CheckpointTaken(checkpoint):
@@ -111,7 +114,7 @@ class Replay:
         self.executed_at_most = max(self.executed_at_most, seq)
 
     def _advance(self, certificate: CheckpointCertificate) -> None:
-        """The batches up to a stable checkpoint that wait behind a gap were dropped before the crash, too."""
+        """Adopt a stable checkpoint, and drop the waiting batches that it covers, as happened before the crash."""
         if certificate.seq > self._stable.seq:
             self._stable = certificate
             self._note_executed(certificate.seq)
@@ -135,7 +138,7 @@ class Replay:
             execution.execute(following)
             seq = execution.last_executed
             if seq % self._context.parameters.checkpoint_interval == 0:
-                # Not compared with the own vote: if the roots differ, certificates tell which of the two is wrong.
+                # The root is not compared with our own vote.  If they differ, certificates will show which is wrong.
                 self.passed.append((seq, execution.executor.checkpoint()))
         if self._held.is_full:
             waiting = [committed.batch for committed in self._committed.values()]

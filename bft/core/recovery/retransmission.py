@@ -1,6 +1,7 @@
-"""STATUS, and the retransmission of messages that may have been lost (TOCS'02 §4.6).
+"""Sends STATUS messages and retransmits messages that may have been lost (TOCS'02 §4.6).
 
-Retransmission alone heals lost messages, lagging replicas in an idle cluster, and restarted replicas.
+Retransmission is the only mechanism needed for lost messages, lagging replicas in an idle cluster, and restarted
+replicas.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import SECOND
 
-_DOUBLINGS = 4  # of the time between two retransmissions, beginning with one status interval
-_NS_FOR_A_BYTE = 1_000  # of a large message that may still be in transit: 8 Mbit/s
+_DOUBLINGS = 4  # how often the time between retransmissions doubles, starting from one status interval
+_NS_FOR_A_BYTE = 1_000  # the assumed transit time per byte of a large message (8 Mbit/s)
 _LINKS_AN_UPLINK = 3  # a broadcast to more peers takes longer, because the links share a slow uplink of 24 Mbit/s
 _COPY_WAIT_MAX_NS = 30 * SECOND
 _COPIES_REMEMBERED = 256
@@ -44,18 +45,18 @@ _COPIES_REMEMBERED = 256
 
 @dataclass(slots=True)
 class Delivery:
-    """A VIEW-CHANGE or NEW-VIEW that a peer seems to lack; times monotonic."""
+    """The delivery of a VIEW-CHANGE or NEW-VIEW that a peer appears to be missing.  Times are monotonic."""
 
     digest: Digest
     since_ns: int  # when that was first noticed
-    interval_ns: int = 0  # between the last copy and the next; 0: no copy was sent yet
+    interval_ns: int = 0  # the time between the last copy and the next, or 0 if none has been sent yet
     next_ns: int = 0
     arrived_ns: int = 0  # until then the last copy may be in transit
 
 
 @dataclass(slots=True)
 class PeerPosition:
-    """The position that a peer reported last."""
+    """The view that a peer last reported, and when."""
 
     view: View
     active: bool
@@ -63,11 +64,11 @@ class PeerPosition:
 
 
 class ViewChangeBackoff:
-    """When to send a VIEW-CHANGE or NEW-VIEW to a peer that seems to lack it: exponential backoff.
+    """Applies exponential backoff to the retransmission of a VIEW-CHANGE or NEW-VIEW that a peer seems to be missing.
 
-    A peer that holds the message may have good reason to stay in its view.  For a peer that restarted, moved, or is
-    heard again after a silence, the backoff begins again, because the peer may have lost the message.  But on one
-    connection, no copy follows another that may still be in transit.
+    A peer that already has the message may have good reason to stay in its view.  The backoff is reset when a peer
+    restarts, changes its view, or is heard again after a silence, because it may have lost the message.  Even then, no
+    copy is sent while an earlier one may still be in transit on the same connection.
     """
 
     def __init__(self, context: ReplicaContext) -> None:
@@ -78,9 +79,9 @@ class ViewChangeBackoff:
         self._positions: dict[ReplicaId, PeerPosition] = {}
 
     def is_due(self, peer: ReplicaId, digest: Digest, *, wait_ns: int, transit_ns: int) -> bool:
-        """Whether to send the message now; if so, it counts as sent.
+        """Return whether to send the message now and, if so, record it as sent.
 
-        The first copy waits for ``wait_ns`` from the first call.  No copy follows another within ``transit_ns``.
+        The first copy is due ``wait_ns`` after the first call.  Copies are always at least ``transit_ns`` apart.
         """
         now_ns = self._context.now_ns
         last = self._last.get(peer)
@@ -95,7 +96,7 @@ class ViewChangeBackoff:
         return True
 
     def on_status(self, peer: ReplicaId, status: Status) -> None:
-        """Begin anew for a peer that moved, or was not heard for long."""
+        """Reset the backoff for a peer that has changed its view or has been silent for a long time."""
         now_ns = self._context.now_ns
         before = self._positions.get(peer)
         self._positions[peer] = PeerPosition(status.view, status.active, now_ns)
@@ -104,20 +105,20 @@ class ViewChangeBackoff:
             self.begin_again(peer)
 
     def begin_again(self, peer: ReplicaId) -> None:
-        """The peer may have lost the copies sent so far."""
+        """Reset the backoff, because the peer may have lost the copies sent so far."""
         if peer in self._last:
             self._last[peer].interval_ns = 0
 
     def on_connected(self, peer: ReplicaId) -> None:
-        """Nothing is in transit on a new connection."""
+        """Forget the earlier copies, because nothing is in transit on a new connection."""
         self._last.pop(peer, None)
 
 
 class LargeMessageBackoff:
-    """When a large batch may be repeated to a peer.
+    """Decides when a large batch may be retransmitted to a peer.
 
-    On a full connection a copy comes later than the original and delays all later messages, the votes included.  So a
-    copy waits for as long as a slow connection needs for the message, and the next copy twice as long.
+    On a saturated connection, a copy arrives after the original and delays all later messages, including votes.  The
+    first copy therefore waits for as long as a slow connection needs to carry the message, and the next twice as long.
     """
 
     def __init__(self, context: ReplicaContext) -> None:
@@ -125,7 +126,7 @@ class LargeMessageBackoff:
         self._waits: OrderedDict[tuple[ReplicaId, Digest], tuple[int, int]] = OrderedDict()  # (until, how long)
 
     def may_resend(self, peer: ReplicaId, digest: Digest, size: int) -> bool:
-        """Whether to repeat the message now; if so, the message counts as repeated. Small messages never wait."""
+        """Return whether to resend the message now and, if so, record it as resent.  Small messages never wait."""
         if size <= self._context.parameters.thresholds.large_batch_bytes:
             return True
         if (peer, digest) not in self._waits:  # the wait for a copy begins with the first call
@@ -140,13 +141,13 @@ class LargeMessageBackoff:
         return True
 
     def forget(self, peer: ReplicaId) -> None:
-        """The peer restarted, and lost the messages in transit."""
+        """Reset the waits for a peer that has restarted and lost the messages that were in transit."""
         for waiting in [waiting for waiting in self._waits if waiting[0] == peer]:
             del self._waits[waiting]
 
 
 class Retransmission:
-    """Reads the other parts, and sends."""
+    """Resends lost messages and serves batches to peers.  It only reads the other parts of the replica."""
 
     def __init__(
         self,
@@ -168,14 +169,14 @@ class Retransmission:
         self._backoff = ViewChangeBackoff(context)
         self._large_backoff = LargeMessageBackoff(context)
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's STATUS was last answered, monotonic
-        self._connected_ns: dict[ReplicaId, int] = {}  # when each peer last connected, likewise
-        self._announced_ns: int | None = None  # when this replica last began a view as primary, likewise
+        self._connected_ns: dict[ReplicaId, int] = {}  # when each peer last connected, monotonic
+        self._announced_ns: int | None = None  # when this replica last began a view as primary, monotonic
         self._held_back: dict[ReplicaId, int] = {}  # until when each peer's first copy of that NEW-VIEW waits
 
     # --- STATUS
 
     def status(self, *, clock_ns: int, disk: DiskRoom) -> Status:
-        """The replica's position."""
+        """Return a STATUS message that describes the replica's position."""
         return Status(
             self._current.view,
             self._current.active,
@@ -188,7 +189,10 @@ class Retransmission:
         )
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
-        """Send a peer evidently missing messages, at most twice in a status interval; the peer fetches the batches."""
+        """Send a peer the messages that its STATUS shows it is missing, at most twice per status interval.
+
+        Batches are not sent, because the peer fetches those itself.
+        """
         self._backoff.on_status(sender, status)
         now_ns = self._context.now_ns
         half_ns = self._context.parameters.status_interval_ns // 2
@@ -204,7 +208,7 @@ class Retransmission:
             self._repeat_view_change(sender, self._view_changes.own)
         if status.stable < self._checkpoints.stable.seq:
             self._context.send(sender, StableCheckpoint(self._checkpoints.stable))
-        # A single proof at a time: a proof may be large, and a liar may claim to lack all proofs.
+        # Send one proof at a time, because proofs can be large and a faulty peer could claim to have none of them.
         proof = self._context.guilty.first_besides(status.accused)
         if proof is not None:
             self._context.send(sender, proof)
@@ -214,14 +218,14 @@ class Retransmission:
         self._backoff.on_connected(peer)
 
     def on_restart(self, peer: ReplicaId) -> None:
-        """A restarted peer asks for its earlier statements."""
+        """Reset the backoffs for a peer that has restarted and is asking for its earlier statements."""
         self._backoff.begin_again(peer)
         self._large_backoff.forget(peer)
 
     # --- VIEW-CHANGE and NEW-VIEW
 
     def announce(self, new_view: Authenticated[NewView]) -> None:
-        """As the new primary, send the NEW-VIEW to all peers, the short copies first; a large copy may have to wait."""
+        """Send the new primary's NEW-VIEW to all peers, shortest copies first.  A large copy may be delayed."""
         self._announced_ns = self._context.now_ns
         self._held_back = {}
         if not self._view_changes.acks.acknowledging_peers:
@@ -232,13 +236,13 @@ class Retransmission:
             self._send_new_view(peer, new_view)
 
     def on_ack(self, sender: ReplicaId) -> None:
-        """The peer may have received the VIEW-CHANGEs for which its copy of the NEW-VIEW waits."""
+        """Reconsider a peer's delayed NEW-VIEW, since it may now have the VIEW-CHANGEs that it was missing."""
         if self._held_back.pop(sender, None) is not None:
             self._send_held_back(sender)
 
     @property
     def due_ns(self) -> int | None:
-        """When the next copy of the NEW-VIEW has waited long enough, monotonic."""
+        """The monotonic time at which the next delayed copy of the NEW-VIEW is due, or None if there is none."""
         return min(self._held_back.values(), default=None)
 
     def on_timeout(self) -> None:
@@ -248,7 +252,10 @@ class Retransmission:
             self._send_held_back(peer)
 
     def _send_held_back(self, peer: ReplicaId) -> None:
-        """A peer that has acknowledged nothing may be down, and gets its copy in answer to a STATUS."""
+        """Send a peer its delayed NEW-VIEW, unless it has acknowledged nothing.
+
+        Such a peer may be down, so it gets its copy in response to its next STATUS instead.
+        """
         entered = self._view_changes.entered
         if entered is not None and self._view_changes.acks.held_by(peer, entered.message.view):
             self._send_new_view(peer, entered)
@@ -256,8 +263,8 @@ class Retransmission:
     def _send_new_view(self, peer: ReplicaId, new_view: Authenticated[NewView]) -> None:
         """Send the NEW-VIEW without the VIEW-CHANGEs that the peer holds, if a copy is due.
 
-        If the rest is large, a new primary waits briefly, because those VIEW-CHANGEs are probably on their way from
-        their senders.  The backups take turns after the primary, so that not each sends a large copy.
+        If the remainder is large, a new primary waits briefly, because those VIEW-CHANGEs are probably on their way
+        from their senders.  The backups take turns after the primary, so that they do not all send a large copy.
         """
         message = new_view.message
         acks = self._view_changes.acks
@@ -284,7 +291,7 @@ class Retransmission:
         left_ns = self._view_changes.left_ns
         if transit_ns and left_ns is not None:
             has_reconnected = self._connected_ns.get(peer, left_ns) > left_ns  # and so has missed the broadcast
-            # A connection loses nothing, and a busy peer acknowledges late.
+            # An established connection does not lose messages, and a busy peer is slow to acknowledge them.
             wait_ns = max(transit_ns, self._context.parameters.view_change_timeout_ns // 2)
             if not has_reconnected and self._context.now_ns < left_ns + wait_ns:
                 return
@@ -292,23 +299,24 @@ class Retransmission:
             self._context.send(peer, own)
 
     def _transit_ns(self, size: int) -> int:
-        """How long so many bytes may be in transit on a slow link; 0 if they are few enough to send without waiting."""
+        """Return how long ``size`` bytes may be in transit on a slow link, or 0 if too small to be worth a wait."""
         return size * _NS_FOR_A_BYTE if size > self._thresholds.large_batch_bytes else 0
 
     # --- retransmitting
 
     def unfinished(self) -> list[Slot]:
-        """Slots of the current view that are not executed."""
+        """Return the slots of the current view that have not been executed."""
         return self._ordering.unfinished(last_executed=self._execution.last_executed)
 
     def has_unfinished(self) -> bool:
-        """A peer may be waiting for a lost message of the replica."""
+        """Return whether a peer may be waiting for a lost message from this replica."""
         return bool(self.unfinished() or self._checkpoints.own_unstable() or self._view_changes.own)
 
     def retransmit(self) -> None:
-        """Nothing moves: repeat the replica's messages for the oldest unfinished slots, and ask for missing bodies.
+        """Resend our messages for the oldest unfinished slots, and ask for missing bodies, after progress has stalled.
 
-        A batch may be large, and so goes only to peers that have not voted: a peer that voted has received it.
+        Batches can be large, so they are sent only to peers that have not voted.  A peer that has voted already has the
+        batch.
         """
         peers = [peer for peer in range(self._context.quorums.n) if peer != self._context.id]
         room_bytes = step_bytes_max(self._context.parameters)
@@ -326,7 +334,7 @@ class Retransmission:
         self.fetch_bodies()
 
     def _propose_again(self, slot: Slot, peers: list[ReplicaId]) -> int:
-        """Returns the footprint of the batch, or 0 if no copy is due."""
+        """Resend a proposal to the peers for which it is due, and return the batch's footprint, or 0 if not sent."""
         header = slot.header
         batch = slot.batch
         if header is None or batch is None:
@@ -347,12 +355,12 @@ class Retransmission:
             self._context.broadcast(FetchBodies(missing[: self._thresholds.fetched_bodies]))
 
     def on_fetch_batches(self, sender: ReplicaId, message: FetchBatches) -> None:
-        """Serve certified batches out of the archive."""
+        """Answer a peer's request for certified batches from the store of executed batches."""
         found = self._execution.archive.after(message.after, self._context.parameters.transfer_bytes_max)
         self._context.send(sender, Batches(found))
 
     def on_fetch_bodies(self, sender: ReplicaId, message: FetchBodies) -> None:
-        """Serve bodies from the message log or the archive."""
+        """Answer a peer's request for bodies from the message log or the store of executed batches."""
         found: list[Batch] = []
         size = 0
         held = {batch.digest: batch for batch in (*self._ordering.log.bodies, *self._execution.archive)}

@@ -1,8 +1,8 @@
-"""Catch-up of a replica that is behind: certified batches from a peer, otherwise the state behind a certified root.
+"""Lets a lagging replica catch up by fetching certified batches or, failing that, the state behind a certified root.
 
-Nothing that a peer claims is believed.  STATUS only selects the peers to ask, batches carry a quorum of COMMITs, and
-the nodes of the state's tree are bound by hashes up to a root that a quorum of CHECKPOINTs certifies.  Catch-up needs
-no new requests, because the status timer drives it.
+Nothing that a peer claims is trusted.  STATUS is used only to select the peers to ask, batches carry a quorum of
+COMMITs, and the nodes of the state's tree are linked by hashes to a root certified by a quorum of CHECKPOINTs.
+Catch-up is driven by the status timer, so it does not depend on new requests.
 """
 
 from __future__ import annotations
@@ -29,21 +29,24 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import Parameters
 
 _TOP = b""  # the name of the top node
-_BACKUP = -1  # stands for all administrators that read a backup, in the place of a replica's id
+_BACKUP = -1  # used instead of a replica id for all administrators who are reading a backup
 
-_TARGETS_GONE_MAX = 2  # after so many targets in a row that the peers no longer held, the target is a milestone
+_TARGETS_GONE_MAX = 2  # after the peers have released this many targets in a row, the transfer aims for a milestone
 
 
 @dataclass(slots=True)
 class Pace:
-    """How fast a source of a state answers, and so how much to ask for.  A liar sets only its own pace."""
+    """Tracks how fast a peer answers, to decide how much to ask it for.  A faulty peer affects only its own pace."""
 
     bytes_max: int = 0  # for the next query
-    slowest_ns: int = 0  # of the recent answers
-    _fastest_ns: int | None = None  # about the round trip
+    slowest_ns: int = 0  # the duration of the slowest recent answer
+    _fastest_ns: int | None = None  # roughly the round-trip time
 
     def on_answer(self, size: int, took_ns: int, *, is_whole: bool, aim_ns: int) -> None:
-        """The next answer should take ``aim_ns`` besides two round trips; after a part, ask for no more than came."""
+        """Size the next query so that its answer takes ``aim_ns`` plus two round trips.
+
+        After a partial answer, the next query asks for no more than was received.
+        """
         self._fastest_ns = took_ns if self._fastest_ns is None else min(self._fastest_ns, took_ns)
         self.slowest_ns = max(took_ns, self.slowest_ns * 15 // 16)
         fitting = size * (aim_ns + 2 * self._fastest_ns) // max(took_ns, 1)
@@ -52,14 +55,14 @@ class Pace:
 
 @dataclass(slots=True)
 class StateQuery:
-    """A FETCH-STATE that is not answered yet.  It is never repeated, because the answer may be on a slow link."""
+    """A FETCH-STATE that is waiting for its answer.  It is never repeated, because the link may just be slow."""
 
     names: tuple[bytes, ...]
-    size: int  # of the nodes, about
+    size: int  # the approximate total size of the nodes
     asked_ns: int  # monotonic
     probed_ns: int  # when the peer was last asked anything, monotonic
-    probes: int = 0  # questions for the top node since
-    is_released: bool = False  # other peers may be asked for the nodes; the answer is still taken
+    probes: int = 0  # how often the peer has been asked for the top node since
+    is_released: bool = False  # other peers may be asked for the nodes, but the answer is still accepted
 
 
 @dataclass(slots=True)
@@ -68,8 +71,8 @@ class TransferSource:
 
     status: Status | None = None  # the peer's last STATUS
     batches_requested: bool = False  # the peer was asked for batches and has not answered yet
-    batches_asked_ns: int | None = None  # when, monotonic; None once the answer has come or counts as lost
-    batches_took_ns: int = 0  # the last answer, or the wait for it, since the replica is behind
+    batches_asked_ns: int | None = None  # monotonic: when it was asked; None once answered or considered lost
+    batches_took_ns: int = 0  # how long the last answer took, or was awaited, since the replica fell behind
     was_useless: bool = False  # the last answer had no batch to execute
     compared: Seq = 0  # the last checkpoint at which the peer was asked why the states differ
     pace: Pace = field(default_factory=Pace)
@@ -78,26 +81,26 @@ class TransferSource:
 
 
 class CatchUp:
-    """The side that asks."""
+    """The requesting side of catch-up, which fetches batches or a state from peers."""
 
     def __init__(self, context: ReplicaContext, state: IncomingState) -> None:
         self._context = context
         self._state = state
         thresholds = context.parameters.thresholds
         self._cheap_bytes = thresholds.transfer_cheap_bytes
-        self._silence_max_ns = thresholds.transfer_lease_ns // 3  # then a peer is asked again, whatever its pace
+        self._silence_max_ns = thresholds.transfer_lease_ns // 3  # after this a peer is asked again, whatever its pace
         others = [peer for peer in range(context.quorums.n) if peer != context.id]
-        # The peer that was asked about the state longest ago comes first.
+        # The peers are ordered by when they were last asked for the state, least recently asked first.
         self._sources = {peer: TransferSource() for peer in others}
-        self._queries: dict[ReplicaId, StateQuery] = {}  # by peer: the last query, until the answer comes
-        self._unanswered = 0  # queries for batches in a row that brought nothing
-        self._awaited: ReplicaId | None = None  # the peer that was asked for batches last
-        self._reported: Seq = 0  # as executed by a correct peer, at the last status timeout; 0 once a fetch helps
+        self._queries: dict[ReplicaId, StateQuery] = {}  # by peer: the last query, until the answer arrives
+        self._unanswered = 0  # the number of consecutive queries for batches that returned nothing
+        self._awaited: ReplicaId | None = None  # the peer that was last asked for batches
+        self._reported: Seq = 0  # how far a correct peer had executed at the last status timeout; 0 once a fetch helps
         self._turn = 0  # rotates among the peers that hold batches
-        self._target: CheckpointCertificate | None = None  # of the state transfer that is under way
+        self._target: CheckpointCertificate | None = None  # the target of the state transfer in progress
         self._target_ns = 0  # when the target was set, monotonic
-        self._timeouts = 0  # targets of this transfer that were left after a timeout: each doubles that timeout
-        self._targets_gone = 0  # targets in a row that the peers no longer held
+        self._timeouts = 0  # how many targets of this transfer timed out; each one doubles the timeout
+        self._targets_gone = 0  # how many consecutive targets the peers no longer held
         self._milestone = CheckpointCertificate((), context.parameters.begins)  # the last stable milestone
         self._since_ns = 0  # when the transfer began, across all targets, monotonic
         self._nodes_received = 0  # since then
@@ -116,7 +119,10 @@ class CatchUp:
     # --- how far the peers are
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
-        """A peer answers in order: a STATUS that comes long after a query for batches shows that the query is lost."""
+        """Store a peer's STATUS, and detect a lost query for batches.
+
+        A peer answers in order, so a STATUS that arrives long after a query shows that the query was lost.
+        """
         source = self._sources[sender]
         source.status = status
         if source.batches_asked_ns is not None:
@@ -126,40 +132,41 @@ class CatchUp:
                 source.batches_took_ns = waited_ns
 
     def _claims(self) -> list[Seq]:
-        """How far the peers claim to have executed, the highest claim first."""
+        """Return how far each peer claims to have executed, highest claim first."""
         statuses = [source.status for source in self._sources.values()]
         return sorted((status.last_executed for status in statuses if status is not None), reverse=True)
 
     @property
     def executed_by_all(self) -> Seq:
-        """How far every peer claims to have executed; 0 while some peer was not heard."""
+        """The sequence number that every peer claims to have executed, or 0 until all peers have been heard."""
         claims = self._claims()
         return claims[-1] if claims and len(claims) == len(self._sources) else 0
 
     def behind(self, last_executed: Seq) -> bool:
-        """Whether a peer claims to be ahead."""
+        """Return whether any peer claims to have executed beyond ``last_executed``."""
         return any(claim > last_executed for claim in self._claims())
 
     def far_behind(self, last_executed: Seq, *, margin: int) -> bool:
-        """Whether a correct peer is more than so many batches ahead: then a delay here is not the primary's fault."""
+        """Return whether a correct peer is over ``margin`` batches ahead, so a delay is not the primary's fault."""
         return self.transferring or self._executed_by_correct_peer() > last_executed + margin
 
     def check_lag(self, last_executed: Seq) -> bool:
-        """Once in a status interval: whether the replica is below where a correct peer was an interval ago.
+        """Return whether the replica is still behind where a correct peer was one status interval ago.
 
-        Progress alone proves nothing.  A faulty primary can give the next primary one batch in each interval, while the
-        other backups execute a window of expensive batches, for which the next view then has to wait.
+        Call this once per interval.  Progress alone proves nothing: a faulty primary can feed the next primary one
+        batch per interval while the other backups execute a whole window of expensive batches, which the next view
+        would then have to wait for.
         """
         reported = self._reported
         self._reported = self._executed_by_correct_peer()
-        if last_executed >= self._reported:  # old times would let a liar hold up the next catch-up
+        if last_executed >= self._reported:  # stale timings would let a faulty peer delay the next catch-up
             for source in self._sources.values():
                 source.batches_took_ns = 0
                 source.was_useless = False
         return last_executed < reported
 
     def _executed_by_correct_peer(self) -> Seq:
-        """How far f + 1 peers claim to have executed."""
+        """Return the highest sequence number that f + 1 peers claim to have executed."""
         claims = self._claims()
         weak = self._context.quorums.weak
         return claims[weak - 1] if len(claims) >= weak else 0
@@ -167,22 +174,21 @@ class CatchUp:
     # --- certified batches
 
     def ask_batches(self, last_executed: Seq, *, state_at: Seq) -> bool:
-        """Ask a peer that claims to hold the next batch, unless an answer may still be on a slow link.
+        """Ask a peer that claims to have the next batch, unless an earlier answer may still be on a slow link.
 
-        The f + 1 best peers take turns, and each is given twice as long as answers take.  On fast links that is less
-        than a status interval.
+        The f + 1 best peers take turns, and each is given twice as long as answers usually take.  On fast links, that
+        is less than a status interval.
 
-        False if no peer claims so, or if every other replica was asked in vain.  ``state_at`` is the stable checkpoint.
-        If the checkpoint is ahead of the replica, the replica can transfer the state instead, so f + 1 peers must claim
-        to hold the batch.  Otherwise a liar could prevent the state transfer by sending a single batch at a time.
+        Returns False if no peer claims to have the batch, or if every other replica has been asked without success.
+        ``state_at`` is the stable checkpoint.  If it is ahead of the replica, a state transfer is possible instead, so
+        f + 1 peers must claim to have the batch.  Otherwise a faulty peer could prevent the state transfer by sending
+        one batch at a time.
         """
-        able = [
-            peer
-            for peer, source in sorted(self._sources.items(), key=lambda item: item[0])
-            if (status := source.status) is not None
-            and status.last_executed > last_executed
-            and status.oldest_batch <= last_executed + 1
-        ]
+        able = []
+        for peer in sorted(self._sources):
+            status = self._sources[peer].status
+            if status is not None and status.last_executed > last_executed and status.oldest_batch <= last_executed + 1:
+                able.append(peer)
         quorums = self._context.quorums
         sources = self._sources
         if len(able) < (quorums.weak if state_at > last_executed else 1):
@@ -202,7 +208,8 @@ class CatchUp:
             return False
         self._turn += 1
         self._unanswered += 1
-        self._awaited, sources[peer].batches_asked_ns = peer, self._context.now_ns
+        self._awaited = peer
+        sources[peer].batches_asked_ns = self._context.now_ns
         self._ask_batches(peer, after=last_executed)
         return True
 
@@ -211,19 +218,21 @@ class CatchUp:
         return asked_ns is not None and self._context.now_ns < asked_ns + within_ns
 
     def _usual_ns(self, peer: ReplicaId, time_ns: Callable[[TransferSource], int]) -> int:
-        """How long ``peer`` would take to answer in another peer's place: its own time, or the (f + 1)-th shortest.
+        """Estimate how long ``peer`` would take to answer instead of another peer.
 
-        So f slow liars cannot make a fast peer wait longer, and f fast liars are not asked for everything that the
-        correct peers are sending over slow links.
+        This is its own time or the (f + 1)-th shortest, whichever is longer.  As a result, f slow faulty peers cannot
+        make a fast peer wait longer, and f fast faulty peers are not asked for everything that the correct peers are
+        sending over slow links.
         """
         times_ns = sorted(map(time_ns, self._sources.values()))
         return max(time_ns(self._sources[peer]), times_ns[self._context.quorums.f])
 
     def compare_batches(self, peer: ReplicaId, checkpoint: Seq) -> None:
-        """Ask a peer with a different state at ``checkpoint`` for the COMMITs behind the state, once a checkpoint.
+        """Ask a peer whose state differs at ``checkpoint`` for the COMMITs behind that state, once per checkpoint.
 
-        If two correct replicas have different histories, more than f replicas are faulty and nothing is safe any more.
-        The COMMITs then convict the replicas that committed both histories (``EquivocationDetector`` reads the answer).
+        If two correct replicas have different histories, more than f replicas are faulty and safety is already lost.
+        The COMMITs then convict the replicas that committed both histories, when ``EquivocationDetector`` sees the
+        answer.
         """
         if checkpoint > self._sources[peer].compared:
             self._sources[peer].compared = checkpoint
@@ -234,7 +243,7 @@ class CatchUp:
         self._context.send(peer, FetchBatches(after))
 
     def on_batches(self, sender: ReplicaId, message: Batches, last_executed: Seq) -> list[CertifiedBatch]:
-        """The proven batches that continue the replica's history."""
+        """Handle a peer's answer, and return the proven batches that continue this replica's history."""
         source = self._sources[sender]
         if not source.batches_requested:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
@@ -261,12 +270,12 @@ class CatchUp:
     # --- state transfer: the target
 
     def begin(self, target: CheckpointCertificate) -> None:
-        """Collect the state behind a stable checkpoint; nodes that were collected for an earlier target are kept."""
+        """Start fetching the state of a stable checkpoint, keeping any nodes collected for an earlier target."""
         self._state.begin_sync(target.seq, target.root)
         self._set_target(target)
 
     def begin_repair(self, target: CheckpointCertificate) -> Digest:
-        """Collect the state that replaces the wrong local state; returns the true root of the local state."""
+        """Start fetching the state that replaces a wrong local state, and return the local state's actual root."""
         root = self._state.begin_repair(target.seq, target.root)
         self._set_target(target)
         return root
@@ -287,16 +296,16 @@ class CatchUp:
         self._ask_nodes()
 
     def note_stable(self, certificate: CheckpointCertificate) -> None:
-        """A checkpoint became stable."""
+        """Remember a newly stable checkpoint if it is a milestone."""
         if certificate.seq % milestones(self._context.parameters) == 0:
             self._milestone = certificate
 
     def follow_checkpoints(self, newest: CheckpointCertificate, *, until: Seq) -> None:
-        """Switch to each newer checkpoint until the target is at ``until``, which the replica has to reach anyway.
+        """Switch to each newer checkpoint until the target reaches ``until``, which the replica must reach anyway.
 
-        An amnesiac's peers order batches up to H immediately, and the changed blocks cost less than executing the
-        batches.  H is two windows ahead, so there are only a few such turns.  A replica that is too slow for the
-        newest checkpoints stops following them, because it has to stay with the milestone.
+        An amnesiac's peers order batches up to H immediately, and fetching the changed blocks is cheaper than executing
+        those batches.  H is two windows ahead, so the target changes only a few times.  A replica that is too slow for
+        the newest checkpoints stops following them, because it has to stay with the milestone.
         """
         if self._target is None or self._targets_gone >= _TARGETS_GONE_MAX:
             return
@@ -304,12 +313,13 @@ class CatchUp:
             self.begin(newest)
 
     def retarget(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
-        """Switch to a newer checkpoint once so few useful sources are left that all may be faulty.
+        """Switch to a newer checkpoint once so few useful sources are left that all of them may be faulty.
 
-        Correct peers that moved on answer without nodes, and then a liar that sends node after node could hold the
-        replica at the old target for ever.  But f liars that answer without nodes must not drive the replica from
-        target to target either.  So the replica first waits for the other peers' answers, though not longer than a
-        timeout.  That timeout doubles, because the peer that is left may be a correct peer on a slow link.
+        Correct peers that have moved on answer without nodes, and a faulty peer that sends one node at a time could
+        then hold the replica at the old target forever.  On the other hand, f faulty peers that answer without nodes
+        must not be able to drive the replica from target to target.  The replica therefore first waits for the other
+        peers' answers, for at most one timeout.  That timeout doubles each time, because the remaining peer may be a
+        correct one on a slow link.
         """
         if self._target is None or not self._left_may_be_faulty:
             return
@@ -329,7 +339,7 @@ class CatchUp:
 
     @property
     def _left_may_be_faulty(self) -> bool:
-        """All sources that may still help with the target may be faulty."""
+        """Whether all of the sources that can still help with the target may be faulty."""
         return sum(not source.is_excluded for source in self._sources.values()) <= self._context.quorums.f
 
     @property
@@ -339,7 +349,7 @@ class CatchUp:
         return self._target_ns + (parameters.transfer_timeout_ns << doublings)
 
     def finished(self) -> CheckpointCertificate | None:
-        """The certificate of the state that was adopted just now; returned once."""
+        """Adopt the fetched state if it is complete, and return its certificate.  Otherwise return None."""
         if self._target is None or not self._state.sync_complete():
             return None
         target = self._target
@@ -358,7 +368,7 @@ class CatchUp:
     # --- state transfer: the nodes
 
     def on_state_chunk(self, sender: ReplicaId, chunk: StateChunk) -> None:
-        """Nodes from a source.  The first name tells whether they answer the query, a probe, or an earlier query."""
+        """Handle nodes from a peer.  The first name shows whether they answer the query, a probe or an older query."""
         target = self._target
         query = self._queries.get(sender)
         if target is None or query is None or chunk.seq != target.seq:
@@ -379,7 +389,10 @@ class CatchUp:
             self._note_progress(target)
 
     def _end_query(self, sender: ReplicaId, chunk: StateChunk) -> None:
-        """A source that answers without a true first node is not asked again, so no liar holds one node back."""
+        """Finish a query, and exclude the source unless it sent a valid first node.
+
+        This prevents a faulty peer from holding back a single node.
+        """
         source = self._sources[sender]
         query = self._queries.pop(sender)
         self._release(query)
@@ -405,7 +418,7 @@ class CatchUp:
 
     @property
     def deadline_ns(self) -> int | None:
-        """When the next query will be overdue, or the target; monotonic."""
+        """The monotonic time at which the next query or the target becomes overdue, or None if nothing is pending."""
         if self._target is None:
             return None
         due = [self._probe_ns(peer) for peer in self._queries]
@@ -418,13 +431,15 @@ class CatchUp:
     def on_timeout(self) -> None:
         """Ask idle peers for overdue nodes, and probe the peers that do not answer.
 
-        A probe asks for the top node.  It is small, shows whether the query was lost, and renews the peer's lease.
+        A probe asks for the top node.  It is small, reveals whether the query was lost, and renews our lease at the
+        peer.
         """
         if self._target is None:
             return
         for peer, query in self._queries.items():
             if self._probe_ns(peer) <= self._context.now_ns:
-                query.probed_ns, query.probes = self._context.now_ns, query.probes + 1
+                query.probed_ns = self._context.now_ns
+                query.probes += 1
                 self._sources[peer].is_silent = True
                 self._context.send(peer, FetchState(self._target.seq, (_TOP,)))
         self._ask_nodes()
@@ -436,7 +451,7 @@ class CatchUp:
         return query.probed_ns + min(wait_ns << min(query.probes, 3), self._silence_max_ns)
 
     def _patience_ns(self, peer: ReplicaId) -> int:
-        """How long another peer may owe nodes before ``peer`` is asked for them; bounded, because of pauses."""
+        """Return how long to wait for another peer's nodes before asking ``peer``.  It is capped because of pauses."""
         took_ns = min(self._usual_ns(peer, lambda source: source.pace.slowest_ns), self._silence_max_ns)
         return max(self._context.parameters.transfer_timeout_ns, 2 * took_ns)
 
@@ -444,7 +459,7 @@ class CatchUp:
         return [peer for peer, source in self._sources.items() if not source.is_excluded and peer not in self._queries]
 
     def _owed(self) -> list[StateQuery]:
-        """The queries whose nodes no other peer is asked for, the oldest first."""
+        """Return the queries whose nodes have not been released to other peers, oldest first."""
         return [query for query in self._queries.values() if not query.is_released]
 
     def _release(self, query: StateQuery) -> None:
@@ -453,10 +468,11 @@ class CatchUp:
             self._state.requeue_nodes(query.names)
 
     def _ask_nodes(self) -> None:
-        """Keep one query outstanding with each useful peer, each for other nodes, and as large as the peer's pace says.
+        """Keep one query outstanding with each useful peer, for different nodes and sized to that peer's pace.
 
-        A node is asked of a second peer only if it is overdue, or if that costs little and the peer has nothing else to
-        send.  So a silent liar holds a transfer up for one timeout, and is then asked for little.
+        A node is requested from a second peer only if it is overdue, or if doing so is cheap and that peer has nothing
+        else to send.  A silent faulty peer therefore delays a transfer by one timeout, and is asked for little after
+        that.
         """
         target = self._target
         now_ns = self._context.now_ns
@@ -475,7 +491,7 @@ class CatchUp:
                 sizes = self._missing_for(peer)
             if sizes:
                 self._queries[peer] = query = StateQuery(tuple(sizes), sum(sizes.values()), now_ns, now_ns)
-                self._sources[peer] = self._sources.pop(peer)  # last in turn now
+                self._sources[peer] = self._sources.pop(peer)  # move the peer to the back of the line
                 self._context.send(peer, FetchState(target.seq, query.names))
 
     def _missing_for(self, peer: ReplicaId) -> dict[bytes, int]:
@@ -485,7 +501,7 @@ class CatchUp:
 
 
 class StateServer:
-    """The side that answers, out of checkpoints that the state still holds."""
+    """The serving side of state transfer, which answers from the checkpoints that the state still holds."""
 
     def __init__(self, context: ReplicaContext, checkpoints: CheckpointTrees) -> None:
         self._context = context
@@ -494,11 +510,11 @@ class StateServer:
         # By reader, with one entry for all backups: the checkpoint that is read, and the lease's end, monotonic.
         self._leases: dict[int, tuple[Seq, int]] = {}
         self._replaced_ns: dict[Seq, int] = {}  # since when each checkpoint is kept below the stable one, monotonic
-        self._stable: Seq = 0  # of the last `release`
+        self._stable: Seq = 0  # the argument of the last call to `release`
         self._behind_until_ns = 0  # a peer that claims to be behind counts as behind until then, monotonic
 
     def on_status(self, status: Status) -> None:
-        """A peer that has not executed as far as its stable checkpoint will have to fetch a state."""
+        """Note whether a peer is behind its own stable checkpoint, in which case it will have to fetch a state."""
         if status.last_executed < status.stable:
             self._behind_until_ns = self._context.now_ns + self._thresholds.transfer_lease_ns
 
@@ -506,7 +522,7 @@ class StateServer:
         self._context.send(sender, self._answer(sender, message))
 
     def on_backup(self, message: FetchState) -> StateChunk:
-        """The answer to an administrator; all administrators together keep one checkpoint from being released."""
+        """Answer an administrator who is taking a backup.  All administrators share the lease on one checkpoint."""
         return self._answer(_BACKUP, message)
 
     def _answer(self, reader: int, message: FetchState) -> StateChunk:
@@ -517,8 +533,9 @@ class StateServer:
         return StateChunk(message.seq, tuple(nodes or ()))
 
     def release(self, stable: Seq) -> None:
-        """Release checkpoints below the stable checkpoint, except each reader's and a milestone for lagging peers."""
-        self._stable, now_ns = stable, self._context.now_ns
+        """Release the checkpoints below ``stable``, except those being read and a milestone for lagging peers."""
+        self._stable = stable
+        now_ns = self._context.now_ns
         self._leases = {reader: lease for reader, lease in self._leases.items() if lease[1] > now_ns}
         keep = {seq for seq, _ in self._leases.values()}
         if now_ns < self._behind_until_ns:
@@ -529,42 +546,45 @@ class StateServer:
         self._checkpoints.release_below(stable, keep=frozenset(young))
 
     def release_expired(self) -> None:
-        """Release the kept checkpoints whose time is over, because an idle cluster takes no further checkpoint."""
+        """Release the kept checkpoints that have expired, since an idle cluster takes no new checkpoint to do so."""
         if self._replaced_ns:
             self.release(self._stable)
 
 
 def milestones(parameters: Parameters) -> int:
-    """How many sequence numbers milestones are apart.
+    """Return the distance between two milestones, in sequence numbers.
 
-    While a replica is behind, its peers also keep the last milestone.  Otherwise a replica that takes longer to fetch a
-    state than checkpoints are apart would find no state to fetch.
+    While a replica is behind, its peers also keep the last milestone.  Otherwise a replica that needs longer to fetch a
+    state than the time between two checkpoints would never find one to fetch.
     """
     return parameters.thresholds.milestone_intervals * parameters.checkpoint_interval
 
 
 class Repair:
-    """The repair of a wrong local state; the replica gives up if the state goes wrong again soon."""
+    """Tracks the replacement of a wrong local state.  The replica gives up if the state soon goes wrong again."""
 
     def __init__(self, parameters: Parameters) -> None:
         self._soon = parameters.thresholds.repair_intervals * parameters.checkpoint_interval
         self.under_way = False
         self.must_stop = False  # the replica has to stop
-        self.seq: Seq = 0  # the checkpoint at which the last repair began
-        self.last: Seq | None = None  # the checkpoint of the last repair that was done
+        self.seq: Seq = 0  # the checkpoint at which the last replacement began
+        self.last: Seq | None = None  # the checkpoint of the last completed replacement
 
     def begin(self, stable: Seq) -> bool:
-        """The local state is wrong; False if the replica has to stop, because no other state is there or would help."""
+        """Start replacing the state, or return False if the replica must stop because no other state would help."""
         self.under_way = True
         self.seq = stable
         self.must_stop = stable == 0 or (self.last is not None and stable - self.last <= self._soon)
         return not self.must_stop
 
     def await_checkpoint(self) -> None:
-        """The replica lacks the state that a restored cluster began with.  Its peers can serve only a later one."""
+        """Wait for a stable checkpoint, because the initial state of a restored cluster is missing here.
+
+        Peers can only serve a later state.
+        """
         self.under_way = True
 
     def done(self, seq: Seq) -> None:
-        """The replica has adopted the state of certified checkpoint ``seq``."""
+        """Note that the replica has adopted the state of certified checkpoint ``seq``."""
         self.under_way = False
         self.last = seq

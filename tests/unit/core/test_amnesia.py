@@ -296,9 +296,7 @@ class TestAmnesia:
         for peer in (0, 2, 3):
             stage.answer(peer, nonce=NONCE + 1)
         stage.wait(WAITED)
-        assert (
-            stage.replica.recovery_state == f"lost its disk: signs nothing until checkpoint {2 * L} and a view above 3"
-        )
+        assert f"lost its disk: waiting for checkpoint {2 * L} and a view above 3 " in stage.replica.recovery_state
 
     @pytest.mark.parametrize(
         ("name", "said_since"),
@@ -329,7 +327,7 @@ class TestAmnesia:
         assert stage.replica.stable.seq == 4
         stage.answer(0, view=4)
         stage.wait(WAITED)
-        assert "signs nothing" in stage.replica.recovery_state
+        assert "waiting for checkpoint" in stage.replica.recovery_state
         stage.answer(2, view=4)
         stage.wait(WAITED)
         assert stage.replica.recovery_state == ""

@@ -69,7 +69,7 @@ def test_of_four_an_answer_of_one_amnesiac_does_not_count_for_the_other() -> Non
     for replica, other in ((1, 2), (2, 1)):
         answers = cluster.stages[replica].receive(other, QueryStable(7, 0, 0))
         assert not [e for e in answers if isinstance(e, fx.Send)]
-        assert "2 of 3 peers told" in cluster.stages[replica].replica.recovery_state
+        assert "2 of 3 peers have reported" in cluster.stages[replica].replica.recovery_state
 
 
 def test_of_four_two_can_lose_their_disks_one_after_the_other() -> None:

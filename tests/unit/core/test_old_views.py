@@ -50,5 +50,5 @@ def test_a_new_view_that_contradicts_a_commit_of_an_earlier_view_stops_the_repli
     """That takes more than f faulty replicas."""
     stage = Stage(n=4, me=3)
     fetch(stage, committed_in=0)
-    with pytest.raises(InvariantViolated, match="re-proposes another batch"):
+    with pytest.raises(InvariantViolated, match="replaces the batch that committed"):
         begin_view_1_with_another_batch(stage)

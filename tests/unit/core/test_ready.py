@@ -67,8 +67,8 @@ def test_a_replica_whose_clock_makes_it_refuse_proposals_is_not_ready(stage):
     proposal = stage.proposal(seq=1, batch=stage.batch())
     stage.now = Instant(stage.now.monotonic_ns, stage.now.wall_ns + 60 * SECOND)
     stage.receive(0, proposal)
-    assert "clocks differ" in why_not(stage)
-    assert "clocks differ" not in why_not(stage, 11 * SECOND)
+    assert "clock differs" in why_not(stage)
+    assert "clock differs" not in why_not(stage, 11 * SECOND)
 
 
 def test_one_liar_cannot_make_a_replica_unready(stage):

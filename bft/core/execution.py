@@ -18,7 +18,7 @@ class Execution:
     def __init__(self, parameters: Parameters, executor: Executor) -> None:
         self._interval = parameters.checkpoint_interval
         self.executor = executor
-        self.archive = ExecutedBatches(parameters)
+        self.executed_batches = ExecutedBatches(parameters)
 
     @property
     def last_executed(self) -> Seq:
@@ -66,7 +66,7 @@ class Execution:
         invariant(seq == self.last_executed + 1, f"cannot execute batch {seq} directly after {self.last_executed}")
         invariant(not self.is_over, f"cannot execute batch {seq} after the end of the epoch")
         invariant(self.executor.may_execute, f"cannot execute batch {seq} with a release that is not approved")
-        self.archive.add(committed)
+        self.executed_batches.add(committed)
         batch = committed.batch.load()
         return batch, self.executor.execute(batch, with_disk_costs=with_disk_costs)
 
@@ -81,5 +81,5 @@ class Execution:
         The later batches are kept so that they can be executed again.  None are kept if the next batch has already been
         dropped, which happens once a later checkpoint is stable.
         """
-        self.archive.restart_at(seq + 1)
+        self.executed_batches.restart_at(seq + 1)
         self.executor.adopt(seq)

@@ -52,7 +52,7 @@ from bft.core.recovery.amnesia import AmnesiaGuard
 from bft.core.recovery.rejoin_help import AmnesiacHelper, RequestedViewChange, StragglerHelper
 from bft.core.recovery.replay import Replay
 from bft.core.recovery.retransmission import Retransmission
-from bft.core.recovery.state_transfer import CatchUp, Repair, StateServer
+from bft.core.recovery.state_transfer import CatchUp, StateReplacement, StateServer
 from bft.core.timers import Deadlines, TimerKind
 from bft.core.view_change import ViewChanges
 from bft.core.voters import Voters
@@ -125,8 +125,8 @@ class Replica:
         self._ahead = EarlyMessages(parameters)  # proposals with a clock reading that is not acceptable yet
         self._ahead_due_ns: int | None = None  # monotonic: when to check those proposals again
         self._execution = Execution(parameters, executor)
-        self._repair = Repair(parameters)
-        self._pending = PendingRequests(context, current, executor, self._repair)
+        self._replacement = StateReplacement(parameters)
+        self._pending = PendingRequests(context, current, executor, self._replacement)
         self._clock = AgreedClock(context, self._execution)
         self._ordering = Ordering(context, current, self._held)
         self._early_replies = EarlyReplies(context, current, self._ordering.log, self._execution)
@@ -208,7 +208,7 @@ class Replica:
     def step(self, event: Event, now: Instant) -> list[Effect]:
         """Handle one event and return its effects, in order."""
         out = self._begin(now)
-        if not self._repair.must_stop:
+        if not self._replacement.must_stop:
             self._consume(event)
             self._settle()
         return out
@@ -221,7 +221,7 @@ class Replica:
         and arms the timers.
         """
         out = self._begin(now)
-        if not self._repair.must_stop:
+        if not self._replacement.must_stop:
             self._consume(event)
             has_effect = len(out) > 1 or (out and out[0] is not effects.USEFUL)
             while has_effect and self._execute_next():  # without an effect, nothing committed
@@ -233,7 +233,7 @@ class Replica:
 
     def settle(self, now: Instant) -> list[Effect]:
         """Finish a round of absorbed events and return the remaining effects."""
-        if self._is_settled or self._repair.must_stop:
+        if self._is_settled or self._replacement.must_stop:
             return []
         out = self._begin(now)
         self._settle()
@@ -244,11 +244,11 @@ class Replica:
         self._step_room_bytes = self._step_bytes_max
         if self._held.is_full:
             self._held.evict(self._held_batches(), last_executed=self.last_executed, stable=self.stable.seq)
-            self._trim_archive()
+            self._trim_executed_batches()
         return self._context.begin(now)
 
     def _held_batches(self) -> list[HeldBatch]:
-        held = (*self._ordering.log.bodies, *self._execution.archive, *self._view_changes.fetched.values())
+        held = (*self._ordering.log.bodies, *self._execution.executed_batches, *self._view_changes.fetched.values())
         return list(dict.fromkeys(held))
 
     def _consume(self, event: Event) -> None:  # noqa: C901, PLR0912 (one case per event)
@@ -272,7 +272,7 @@ class Replica:
             case DiskMeasured(use):
                 self._on_disk_measured(use)
             case StateDamaged():
-                self._begin_repair(self.stable.root)
+                self._begin_replacement(self.stable.root)
             case TransferLeadership():
                 self._leadership_transfer.begin()
             case ReleaseCheckpoint(root):
@@ -293,7 +293,7 @@ class Replica:
         while self._execute_next() or self._propose_next() or self._ordering.release_votes(self._may_vote):
             pass
         self._follow_timeouts()
-        if not self._repair.under_way:
+        if not self._replacement.under_way:
             self._early_replies.send()
         # The last batch that these were waiting for may have just been executed.
         if self._leadership_transfer.is_due or self._requested_view_change is not None:
@@ -459,7 +459,7 @@ class Replica:
 
         A replica whose release is not approved can follow the others only by fetching their states.
         """
-        return self._repair.under_way or self.last_executed < self.stable.seq or not self._executor.may_execute
+        return self._replacement.under_way or self.last_executed < self.stable.seq or not self._executor.may_execute
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         if self._is_current_vote(sender, vote):
@@ -517,8 +517,8 @@ class Replica:
         A batch that was fetched, or was executed before the state was replaced, is found among the executed batches.
         """
         seq = self._execution.last_executed + 1
-        committed = self._execution.archive.get(seq) or self._ordering.certified(seq)
-        if committed is None or self._repair.under_way or not self._execution.can_continue:
+        committed = self._execution.executed_batches.get(seq) or self._ordering.certified(seq)
+        if committed is None or self._replacement.under_way or not self._execution.can_continue:
             return None
         return None if self._catch_up.transferring else committed  # execution must not pass the transfer's target
 
@@ -550,13 +550,13 @@ class Replica:
 
     def _take_checkpoint(self, seq: Seq) -> None:
         self._checkpoints.take(seq, self._executor.checkpoint())
-        self._repair_if_diverged()
-        self._trim_archive()
+        self._replace_state_if_diverged()
+        self._trim_executed_batches()
         self._state_server.release(min(seq, self.stable.seq))
         self._check_stable(seq)
 
-    def _trim_archive(self) -> None:
-        self._execution.archive.trim(self.stable.seq, settled=self._catch_up.executed_by_all)
+    def _trim_executed_batches(self) -> None:
+        self._execution.executed_batches.trim(self.stable.seq, settled=self._catch_up.executed_by_all)
 
     def _on_checkpoint(self, sender: ReplicaId, vote: Authenticated[Checkpoint]) -> None:
         if vote.message.replica != sender:
@@ -598,10 +598,10 @@ class Replica:
             return
         self._ordering.advance(certificate.seq)
         self._catch_up.note_stable(certificate)
-        self._trim_archive()
+        self._trim_executed_batches()
         self._state_server.release(certificate.seq)
         self._truncate_wal()
-        self._repair_if_diverged()
+        self._replace_state_if_diverged()
 
     def _on_saved(self, seq: Seq) -> None:
         self._checkpoints.saved(seq)
@@ -711,7 +711,7 @@ class Replica:
         self._equivocation.keep(message)
         self._ordering.leave_view()
         bodies = self._view_changes.take_bodies()
-        again = self._archived_batches_of(message)
+        again = self._committed_batches_of(message)
         if self._ordering.is_primary:
             self._clock.lead(again)
         self._pending.enter_view()
@@ -720,7 +720,7 @@ class Replica:
         self._retransmission.fetch_bodies()
         self._release_early()
 
-    def _archived_batches_of(self, new_view: NewView) -> list[HeldBatch]:
+    def _committed_batches_of(self, new_view: NewView) -> list[HeldBatch]:
         """Return the batches that the NEW-VIEW proposes again and that this replica knows to have committed.
 
         A view keeps every batch that committed in an earlier view.  However, a lagging replica may have fetched a batch
@@ -730,7 +730,7 @@ class Replica:
         """
         batches = []
         for header in (each.message for each in new_view.pre_prepares):
-            certified = self._execution.archive.get(header.seq)
+            certified = self._execution.executed_batches.get(header.seq)
             if certified is None:
                 continue
             if certified.batch.digest == header.digest:
@@ -751,7 +751,7 @@ class Replica:
                 self._pending.batcher.on_proposed(slot.batch.request_ids())
 
     def _has_body(self, seq: Seq, digest: Digest) -> bool:
-        executed = self._execution.archive.get(seq)
+        executed = self._execution.executed_batches.get(seq)
         return self._ordering.has_body(seq, digest) or (executed is not None and executed.batch.digest == digest)
 
     def _on_bodies(self, sender: ReplicaId, message: Bodies) -> None:
@@ -790,7 +790,7 @@ class Replica:
         if not (is_earlier or is_lost):
             self._execution.adopt(snapshot.seq)
         if is_lost and snapshot.seq == 0:
-            self._repair.await_checkpoint()
+            self._replacement.await_checkpoint()
         self._ordering.advance(snapshot.seq)
         replay = Replay(
             self._context,
@@ -823,7 +823,7 @@ class Replica:
             self._checkpoints.take(seq, root)
             self._state_server.release(min(seq, self.stable.seq))
             self._check_stable(seq)
-        self._repair_if_diverged()
+        self._replace_state_if_diverged()
         self._on_status_timeout()
 
     def _resume_signing(self) -> None:
@@ -866,11 +866,11 @@ class Replica:
 
     def _catch_up_now(self) -> None:
         """Ask for certified batches if a peer has them, and otherwise for the state at the stable checkpoint."""
-        can_execute = self._executor.may_execute and not self._repair.under_way
+        can_execute = self._executor.may_execute and not self._replacement.under_way
         asked = can_execute and self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
         if not asked and self.stable.seq > self.last_executed:
-            if self._repair.under_way:
-                self._catch_up.begin_repair(self.stable)
+            if self._replacement.under_way:
+                self._catch_up.begin_replacement(self.stable)
             else:
                 self._catch_up.begin(self.stable)
             self._finish_transfer()
@@ -883,13 +883,13 @@ class Replica:
         # checkpoints grow without limit.
         high = self._ordering.log.high
         proven = [each for each in self._catch_up.on_batches(sender, message, self.last_executed) if each.seq <= high]
-        if not proven or self._repair.under_way or not self._execution.can_continue:
+        if not proven or self._replacement.under_way or not self._execution.can_continue:
             return
         for certified in proven:
-            if self._execution.archive.get(certified.seq) is None:
+            if self._execution.executed_batches.get(certified.seq) is None:
                 self._context.persist(effects.Fetched(certified))
                 held = self._held.hold(certified.seq, certified.batch)
-                self._execution.archive.add(CommittedBatch(held, certified.commits))
+                self._execution.executed_batches.add(CommittedBatch(held, certified.commits))
         self._fetched_until = proven[-1].seq
         while self._execute_next():
             pass
@@ -910,8 +910,8 @@ class Replica:
             return
         if target.seq > self.last_executed:  # otherwise the WAL leads there
             self._checkpoints.fetched(target.seq)
-        if self._repair.under_way:
-            self._replace_state(target.seq)
+        if self._replacement.under_way:
+            self._finish_replacement(target.seq)
         else:
             self._execution.adopt(target.seq)
         self._clock.on_state()
@@ -921,38 +921,38 @@ class Replica:
         self._add_unfinished()
         self._context.guilty.note_recorded(self._executor.convictions)
 
-    def _repair_if_diverged(self) -> None:
+    def _replace_state_if_diverged(self) -> None:
         """Start replacing the local state if it differs from the quorum's at a certified checkpoint."""
         roots = self._checkpoints.diverged()
         if roots is not None:
-            self._begin_repair(roots[0])
+            self._begin_replacement(roots[0])
 
-    def _begin_repair(self, ours: Digest) -> None:
+    def _begin_replacement(self, ours: Digest) -> None:
         """Start replacing the local state with the stable checkpoint's, or stop for good if that recently failed.
 
         Until the state has arrived, the replica still votes on the order of batches, which does not require the state.
         It does not execute, answer or certify anything.
         """
-        if self._repair.under_way:
+        if self._replacement.under_way:
             return
         self._checkpoints.withdraw_votes()
-        if not self._repair.begin(self.stable.seq):
-            self._context.note(effects.CannotRepair(self.stable.seq, self._repair.last))
+        if not self._replacement.begin(self.stable.seq):
+            self._context.note(effects.CannotRepair(self.stable.seq, self._replacement.last))
             return
-        held = self._catch_up.begin_repair(self.stable)
+        held = self._catch_up.begin_replacement(self.stable)
         ours = held if ours == self.stable.root else ours
         self._context.note(effects.Diverged(self.stable.seq, ours, self.stable.root))
         self._finish_transfer()
 
-    def _replace_state(self, seq: Seq) -> None:
+    def _finish_replacement(self, seq: Seq) -> None:
         """Switch from the wrong local state to the fetched one.  The later batches are then executed again."""
         self._readable_from = max(self._readable_from, self.last_executed)
         self._execution.replace(seq)
         found = self._state.fetch.differences(_DIFFERENCES_REPORTED)
         # At another checkpoint, the writes of the batches in between would differ as well.
-        differences = tuple(effects.Difference(*each) for each in found) if seq == self._repair.seq else ()
+        differences = tuple(effects.Difference(*each) for each in found) if seq == self._replacement.seq else ()
         self._context.note(effects.Repaired(seq, differences))
-        self._repair.done(seq)
+        self._replacement.done(seq)
 
     # --- timers
 
@@ -1186,7 +1186,7 @@ class Replica:
     @property
     def repairing(self) -> bool:
         """Whether a wrong local state is being replaced from peers, during which no reads may be answered."""
-        return self._repair.under_way
+        return self._replacement.under_way
 
     @property
     def knows_admitted(self) -> bool:
@@ -1197,7 +1197,7 @@ class Replica:
         missed.
         """
         amnesia = self._amnesia
-        if self._repair.under_way or (amnesia.amnesiac and not amnesia.until):
+        if self._replacement.under_way or (amnesia.amnesiac and not amnesia.until):
             return False
         return self.last_executed >= max(self._context.parameters.begins.seq, amnesia.until)
 
@@ -1309,7 +1309,7 @@ class Replica:
         return {
             "slots": len(self._ordering.log),
             "bodies": len(self._ordering.log.bodies),
-            "archived": len(self._execution.archive),
+            "archived": len(self._execution.executed_batches),
             "batch_bytes": sum([batch.footprint for batch in self._held_batches() if batch.is_in_memory]),
             "held": len(self._early) + len(self._ahead),
             "held_bytes": self._early.proposal_bytes + self._ahead.proposal_bytes,
@@ -1328,7 +1328,7 @@ class Replica:
     @property
     def next_deadline_ns(self) -> int | None:
         """The time on the monotonic clock at which the shell must send the next ``Tick``."""
-        return None if self._repair.must_stop else self._deadlines.earliest_ns
+        return None if self._replacement.must_stop else self._deadlines.earliest_ns
 
     def read_state(self, query: FetchState, now: Instant) -> StateChunk | StableCheckpoint:
         """Read nodes of a checkpoint for a backup of the state.

@@ -1046,8 +1046,8 @@ MUTANTS = (
     Mutant(
         "a replica that executes late does not compare its state",
         _REPLICA,
-        "        self._repair_if_diverged()\n        self._trim_archive()",
-        "        self._trim_archive()",
+        "        self._replace_state_if_diverged()\n        self._trim_executed_batches()",
+        "        self._trim_executed_batches()",
     ),
     Mutant(
         "executed requests still use up their tenant's quota",
@@ -2014,7 +2014,7 @@ MUTANTS = (
     Mutant(
         "early replies: during a repair",
         _REPLICA,
-        "        if not self._repair.under_way:\n            self._early_replies.send()",
+        "        if not self._replacement.under_way:\n            self._early_replies.send()",
         "        self._early_replies.send()",
     ),
     Mutant(

@@ -15,7 +15,7 @@ from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import USEFUL, Proposed, Rejection
 from bft.core.liveness.request_timers import RequestTimers
 from bft.core.ports import BatchOutcomes, Disposition, Executor, Upgrade
-from bft.core.recovery.state_transfer import Repair
+from bft.core.recovery.state_transfer import StateReplacement
 from bft.core.replies import send_replies
 from bft.protocol.messages import SERVICE_KINDS, Authenticated, Batch, DiskRoom, ReplicaId, Request, RequestId, Seq
 from bft.scheduling.admission import make_capacity
@@ -34,11 +34,13 @@ _RESULT_BYTES: Final = 5  # the overhead in the journal for each result
 class PendingRequests:
     """The request pool and its two consumers: the batcher on the primary, and the request timers on a backup."""
 
-    def __init__(self, context: ReplicaContext, current: CurrentView, executor: Executor, repair: Repair) -> None:
+    def __init__(
+        self, context: ReplicaContext, current: CurrentView, executor: Executor, replacement: StateReplacement
+    ) -> None:
         self._context = context
         self._current = current
         self._executor = executor
-        self._repair = repair
+        self._replacement = replacement
         self._expected = ExpectedCosts(context.parameters.request_timeout_ns, executor.tenant_of)
         self.pool = RequestPool()
         self._throttled: set[Tenant] = set()
@@ -60,7 +62,7 @@ class PendingRequests:
         """Return the reason not to order a request, based on the replica's current state, or None if there is none."""
         if not self._executor.may_execute:  # the request would time out here, however good the primary
             return Rejection.NOT_WANTED
-        if self._repair.under_way:  # while the state is wrong, so are the sessions in the state
+        if self._replacement.under_way:  # while the state is wrong, so are the sessions in the state
             return None if declared(request) <= SESSIONLESS_MAX else Rejection.OVERLOADED
         message = request.message
         disposition = self._executor.judge(message)
@@ -101,7 +103,7 @@ class PendingRequests:
         """
         if not self.disk.is_low or self.pool.get(request.message.id) is not None:
             return self._add(request, tenant, account)
-        if self._repair.under_way:
+        if self._replacement.under_way:
             return Rejection.OVERLOADED
         foreseen = self._executor.foresee(request)
         if foreseen is None:

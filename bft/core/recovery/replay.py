@@ -142,11 +142,11 @@ class Replay:
                 self.passed.append((seq, execution.executor.checkpoint()))
         if self._held.is_full:
             waiting = [committed.batch for committed in self._committed.values()]
-            held = (*self._ordering.log.bodies, *execution.archive, *self._bodies.values(), *waiting)
+            held = (*self._ordering.log.bodies, *execution.executed_batches, *self._bodies.values(), *waiting)
             self._held.evict(held, last_executed=execution.last_executed, stable=self._stable.seq)
             self._forget()
 
     def _forget(self) -> None:
         stable = self._stable.seq
         self._bodies = {place: body for place, body in self._bodies.items() if body.is_in_memory and body.seq > stable}
-        self._execution.archive.trim(stable, settled=0)
+        self._execution.executed_batches.trim(stable, settled=0)

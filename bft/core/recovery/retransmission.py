@@ -182,7 +182,7 @@ class Retransmission:
             self._current.active,
             self._execution.last_executed,
             self._checkpoints.stable.seq,
-            self._execution.archive.oldest or self._execution.last_executed + 1,
+            self._execution.executed_batches.oldest or self._execution.last_executed + 1,
             self._context.guilty.accused,
             clock_ns,
             disk,
@@ -356,14 +356,14 @@ class Retransmission:
 
     def on_fetch_batches(self, sender: ReplicaId, message: FetchBatches) -> None:
         """Answer a peer's request for certified batches from the store of executed batches."""
-        found = self._execution.archive.after(message.after, self._context.parameters.transfer_bytes_max)
+        found = self._execution.executed_batches.after(message.after, self._context.parameters.transfer_bytes_max)
         self._context.send(sender, Batches(found))
 
     def on_fetch_bodies(self, sender: ReplicaId, message: FetchBodies) -> None:
         """Answer a peer's request for bodies from the message log or the store of executed batches."""
         found: list[Batch] = []
         size = 0
-        held = {batch.digest: batch for batch in (*self._ordering.log.bodies, *self._execution.archive)}
+        held = {batch.digest: batch for batch in (*self._ordering.log.bodies, *self._execution.executed_batches)}
         for digest in message.digests[: self._thresholds.fetched_bodies]:
             batch = held.get(digest)
             if batch is not None and (not found or size + batch.size <= self._context.parameters.transfer_bytes_max):

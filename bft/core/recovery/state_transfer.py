@@ -274,7 +274,7 @@ class CatchUp:
         self._state.begin_sync(target.seq, target.root)
         self._set_target(target)
 
-    def begin_repair(self, target: CheckpointCertificate) -> Digest:
+    def begin_replacement(self, target: CheckpointCertificate) -> Digest:
         """Start fetching the state that replaces a wrong local state, and return the local state's actual root."""
         root = self._state.begin_repair(target.seq, target.root)
         self._set_target(target)
@@ -560,7 +560,7 @@ def milestones(parameters: Parameters) -> int:
     return parameters.thresholds.milestone_intervals * parameters.checkpoint_interval
 
 
-class Repair:
+class StateReplacement:
     """Tracks the replacement of a wrong local state.  The replica gives up if the state soon goes wrong again."""
 
     def __init__(self, parameters: Parameters) -> None:

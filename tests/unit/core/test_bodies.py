@@ -138,7 +138,7 @@ def test_a_new_view_that_re_proposes_an_unfinished_batch_of_the_last_view_needs_
     assert [p.digest for p in sent(happened, Prepare)] == [batch.digest]
 
 
-def test_a_batch_that_was_ordered_twice_is_served_until_the_archive_evicts_the_second() -> None:
+def test_a_batch_that_was_ordered_twice_is_served_until_the_second_is_dropped() -> None:
     stage = Stage(n=4, me=1, archive_batches_max=2)
     twice = stage.batch(1)
     served = []

@@ -6,7 +6,7 @@ from bft.core.context import CurrentView
 from bft.core.events import Received
 from bft.core.liveness.pending_requests import PendingRequests
 from bft.core.liveness.slow_primary import SlowPrimaryDetector
-from bft.core.recovery.state_transfer import Repair
+from bft.core.recovery.state_transfer import StateReplacement
 from bft.protocol.messages import Authenticated, Batch, FetchBatches, Request
 from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import Stage
@@ -21,7 +21,7 @@ class Backup:
         self._context = context = new_context(1, request_timeout_ns=SECOND, batch_requests_max=batch_requests_max)
         stage = Stage(n=4, me=1)
         stage.commit_batch(1)  # opens the session
-        self.pending = PendingRequests(context, CurrentView(0), stage.executor, Repair(context.parameters))
+        self.pending = PendingRequests(context, CurrentView(0), stage.executor, StateReplacement(context.parameters))
         self.detector = SlowPrimaryDetector(context, self.pending)
         self._seq = 0
         self._number = 0

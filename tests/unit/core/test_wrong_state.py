@@ -170,8 +170,8 @@ def test_a_repaired_replica_never_votes_for_a_second_root_of_one_checkpoint():
     assert pair.wrong.replica.last_executed == 8
 
 
-def test_batches_that_the_archive_dropped_during_a_repair_are_not_executed_again():
-    """A later checkpoint became stable meanwhile, and the archive does not keep all batches up to that checkpoint."""
+def test_batches_that_were_dropped_during_a_state_replacement_are_not_executed_again():
+    """A later checkpoint became stable meanwhile, and the replica does not keep all batches up to that checkpoint."""
     pair = Pair(archive_batches_max=2)
     pair.order(2, 8, wrong_at=4)
     pair.honest.receive(0, pair.certificate(4))

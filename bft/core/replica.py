@@ -39,6 +39,7 @@ from bft.core.evidence import proves
 from bft.core.execution import Execution
 from bft.core.held_batches import CommittedBatch, HeldBatch, HeldBatches, Unwritten
 from bft.core.liveness.complaints import Complaints
+from bft.core.liveness.empty_batches import EmptyBatches
 from bft.core.liveness.leadership_transfer import LeadershipTransfer
 from bft.core.liveness.pending_requests import PendingRequests
 from bft.core.liveness.slow_primary import SlowPrimaryDetector
@@ -50,7 +51,7 @@ from bft.core.ports import Executor, Signer, TransferableState, Upgrade, Written
 from bft.core.quorum import Quorums
 from bft.core.recovery.amnesia import AmnesiaGuard
 from bft.core.recovery.rejoin_help import AmnesiacHelper, RequestedViewChange, StragglerHelper
-from bft.core.recovery.replay import Replay
+from bft.core.recovery.restart import Recovery
 from bft.core.recovery.retransmission import Retransmission
 from bft.core.recovery.state_transfer import CatchUp, StateReplacement, StateServer
 from bft.core.timers import Deadlines, TimerKind
@@ -69,7 +70,6 @@ from bft.protocol.messages import (
     Commit,
     Complaint,
     Digest,
-    DiskRoom,
     Evidence,
     FetchBatches,
     FetchBodies,
@@ -166,6 +166,29 @@ class Replica:
             checkpoints=self._checkpoints,
             view_changes=self._view_changes,
         )
+        self._empty_batches = EmptyBatches(
+            context,
+            current,
+            ordering=self._ordering,
+            execution=self._execution,
+            clock=self._clock,
+            disk=self._pending.disk,
+            amnesia=self._amnesia,
+            amnesiac_helper=self._amnesiac_helper,
+            leadership_transfer=self._leadership_transfer,
+        )
+        self._recovery = Recovery(
+            context,
+            current,
+            held=self._held,
+            ordering=self._ordering,
+            execution=self._execution,
+            checkpoints=self._checkpoints,
+            view_changes=self._view_changes,
+            equivocation=self._equivocation,
+            amnesia=self._amnesia,
+            replacement=self._replacement,
+        )
         self._voters = Voters(context, current)
         self._deadlines = Deadlines()
         self._is_settled = True  # whether everything that has become possible has been done
@@ -175,11 +198,7 @@ class Replica:
         self._step_room_bytes = 0  # once this is negative, the current step executes no further batch
         self._fetched_until: Seq = 0  # the last batch of the last answer to FETCH-BATCHES
         self._status_due_ns = 0  # monotonic
-        self._returning_until_ns = 0  # likewise, after a restart
         self._executed_at_last_status: Seq = -1
-        self._is_idle = False  # since the last request, a whole interval of STATUS has passed without a batch
-        self._passed_in_replay: list[tuple[Seq, Digest]] = []  # checkpoints, with the root of the local state there
-        self._readable_from = parameters.begins.seq  # before, reads were answered from states up to here
         self._handlers: dict[type, Callable[..., None]] = {
             Request: self._pending.on_relay,
             Proposal: self._on_proposal,
@@ -318,7 +337,8 @@ class Replica:
     def _propose_next(self) -> bool:
         """Propose the next batch if this replica is the primary and has enough to propose, and return whether it did.
 
-        A batch contains pending requests and any evidence that is not recorded yet.  It may also be empty.
+        A batch contains pending requests and any evidence that is not recorded yet.  It may also be empty (see
+        `EmptyBatches`).
         """
         can_propose = (
             self.active
@@ -331,7 +351,7 @@ class Replica:
                 self._pending.pool.queues
                 or self._pending.batcher
                 or self._context.guilty.replicas
-                or self._needs_empty_batch()
+                or self._empty_batches.primary_needs_one()
             )
             and self._ordering.has_capacity(last_executed=self.last_executed)
             and not (self._clock.is_learning or self._lacks_state)
@@ -340,10 +360,10 @@ class Replica:
         if not can_propose:
             return False
         proofs = self._ordering.unrecorded(last_executed=self.last_executed, convictions=self._executor.convictions)
-        if not (self._is_worth_a_batch() or proofs or self._needs_empty_batch()):
+        if not (self._is_worth_a_batch() or proofs or self._empty_batches.primary_needs_one()):
             return False
         batch = self._next_batch(proofs)
-        if not (batch.requests or batch.evidence or self._needs_empty_batch()):
+        if not (batch.requests or batch.evidence or self._empty_batches.primary_needs_one()):
             return False
         self._ordering.propose(batch)
         return True
@@ -368,30 +388,6 @@ class Replica:
         following = self._ordering.next_seq
         return 0 if following > self.last_executed + 1 or self._execution.frees_space(following) else TRANSIENT_BYTES
 
-    def _needs_empty_batch(self) -> bool:
-        """Whether an empty batch is due: something expires, or a checkpoint is needed.
-
-        An amnesiac needs a checkpoint, and so do a primary that is about to transfer leadership, a low disk and the
-        journal.  Few empty batches are in flight at a time, so that the pipeline always has capacity for requests.
-        """
-        following = self._ordering.next_seq
-        if self._execution.wants_batch(following):  # many at once, because all replicas wait for the end
-            return True
-        in_flight = following - 1 - self.last_executed
-        several = max(1, self._context.parameters.pipeline_depth // 2)
-        if in_flight < several and (self._leadership_transfer.wants_batch(following) or self._disk_wants(following)):
-            return True  # a single batch at a time would take a busy cluster too long
-        if in_flight:
-            return False
-        if self._is_idle and self._execution.completes_journal(following, self._clock.read_ns()):
-            return True
-        return self._amnesiac_helper.wants_batch(following) or self._clock.due_in_ns() == 0
-
-    def _disk_wants(self, seq: Seq) -> bool:
-        """Whether an empty batch helps a low disk.  A single replica's claim counts only while the cluster is idle."""
-        is_wanted = self.disk.is_tight or (self._is_idle and self.disk.least is not DiskRoom.AMPLE)
-        return is_wanted and self._execution.frees_space(seq)
-
     def _on_proposal(self, sender: ReplicaId, proposal: Proposal) -> None:
         """Handle the primary's PRE-PREPARE and batch."""
         header = proposal.header.message
@@ -415,15 +411,7 @@ class Replica:
         if Upgrade.UNKNOWN_VERSION in [self._executor.upgrade_in(each.message) for each in batch.requests]:
             self._ahead.keep(sender, proposal)
             return
-        wanted = (
-            bool(batch.requests)
-            or self._amnesiac_helper.wants_batch(header.seq)
-            or self._execution.wants_batch(header.seq)
-            or self._execution.frees_space(header.seq)
-            or self._execution.completes_journal(header.seq, batch.clock_ns)
-            or header.seq <= self._amnesia.until
-            or self._clock.is_due(batch, self._ordering.log)
-        )
+        wanted = bool(batch.requests) or self._empty_batches.backup_expects(header.seq, batch)
         is_null = batch.digest == NULL_DIGEST  # only a NEW-VIEW may propose the null batch
         may_be_empty = wanted or (not is_null and self._amnesiac_helper.tolerates_batch(sender))
         if not self._ordering.on_proposal(
@@ -529,7 +517,7 @@ class Replica:
         batch, executed = self._execution.execute(committed, with_disk_costs=self.disk.is_low)
         told = (*executed.outcomes, *filter(None, executed.answers.values()))
         self._step_room_bytes -= committed.batch.footprint + sum(map(footprint.of_outcome, told))
-        self._is_idle &= not executed.requests
+        self._empty_batches.on_executed(executed)
         self._pending.answer(executed, seq)
         self._early_replies.on_executed(batch, executed)
         age_ns = self._ordering.age_ns(seq)
@@ -668,7 +656,8 @@ class Replica:
     def _change_view(self) -> None:
         """Leave the view if there is a reason to and, as the next primary, begin the new view once that is possible."""
         if self._context.recovering and self._amnesia.may_sign(view=self.view, active=self.active):
-            self._resume_signing()
+            self._recovery.resume_signing()
+            self._restart_wait()  # the primary may have been waiting for the withheld votes
         self._complaints.complain_if_due(has_reason=self._slow_primary.is_slow or self._clock.is_held_back)
         self._leave_view_if_due()
         if self.active:
@@ -784,32 +773,7 @@ class Replica:
         transfer.  If ``is_lost`` is true, the state is empty, and ``Start`` must be followed by ``StateDamaged``.
         Raises InvariantViolated if the snapshot and the WAL cannot belong together.
         """
-        is_earlier = snapshot.seq < self.stable.seq
-        if snapshot.seq <= self.stable.seq:  # the epoch's beginning, in the form that comes back in a VIEW-CHANGE
-            snapshot = self.stable
-        if not (is_earlier or is_lost):
-            self._execution.adopt(snapshot.seq)
-        if is_lost and snapshot.seq == 0:
-            self._replacement.await_checkpoint()
-        self._ordering.advance(snapshot.seq)
-        replay = Replay(
-            self._context,
-            snapshot,
-            held=self._held,
-            ordering=self._ordering,
-            execution=self._execution,
-            checkpoints=self._checkpoints,
-            view_changes=self._view_changes,
-            amnesia=self._amnesia,
-            has_state=not is_lost,
-        )
-        for record in records:
-            self._equivocation.recall(record)
-            replay.apply(record)
-        replay.end()
-        self._readable_from = replay.executed_at_most
-        self._passed_in_replay = replay.passed
-        self._context.guilty.note_recorded(self._executor.convictions)
+        self._recovery.restore(records, snapshot, is_lost=is_lost)
 
     def last_record(self) -> Record:
         """Return the record to write last, after all others, at a clean shutdown.  No event may follow this call."""
@@ -819,21 +783,12 @@ class Replica:
         self._clock.on_state()
         self._suspicion.enter_view()
         self._add_unfinished()
-        for seq, root in self._passed_in_replay:  # the vote may have been lost with the WAL's torn tail
+        for seq, root in self._recovery.passed_in_replay:  # the vote may have been lost with the WAL's torn tail
             self._checkpoints.take(seq, root)
             self._state_server.release(min(seq, self.stable.seq))
             self._check_stable(seq)
         self._replace_state_if_diverged()
         self._on_status_timeout()
-
-    def _resume_signing(self) -> None:
-        """End the recovery: cast the withheld votes, and give a primary that may have waited for them more time."""
-        self._amnesia.resume_signing()
-        self._restart_wait()
-        self._returning_until_ns = self._context.now_ns + self._context.parameters.straggler_wait_ns
-        self._checkpoints.resume_signing()
-        if self.active and self.primary not in self._context.guilty:
-            self._ordering.resume_signing()
 
     def _on_query_stable(self, sender: ReplicaId, query: QueryStable) -> None:
         """Answer a restarted peer's query for its earlier statements.
@@ -946,7 +901,7 @@ class Replica:
 
     def _finish_replacement(self, seq: Seq) -> None:
         """Switch from the wrong local state to the fetched one.  The later batches are then executed again."""
-        self._readable_from = max(self._readable_from, self.last_executed)
+        self._recovery.before_rollback()
         self._execution.replace(seq)
         found = self._state.fetch.differences(_DIFFERENCES_REPORTED)
         # At another checkpoint, the writes of the batches in between would differ as well.
@@ -995,13 +950,6 @@ class Replica:
             proposed=lambda: self._ordering.proposed_requests(last_executed=self.last_executed),
         )
 
-    def _schedule_empty_batch(self) -> int | None:
-        """As primary with no batch in flight, when the service's work will be due; None if the work is due already."""
-        if not (self.active and self._ordering.is_primary) or self._ordering.next_seq != self.last_executed + 1:
-            return None
-        due_in_ns = self._clock.due_in_ns()
-        return self._context.now_ns + due_in_ns if due_in_ns else None
-
     def _arm_timers(self) -> None:
         schedule_ns = self._schedule_requests()
         is_waiting = self._pending.pool or self._ordering.unfinished(last_executed=self.last_executed)
@@ -1014,7 +962,7 @@ class Replica:
             status_ns=self._status_due_ns,
             transfer_ns=self._catch_up.deadline_ns,
             schedule_ns=schedule_ns,
-            empty_batch_ns=self._schedule_empty_batch(),
+            empty_batch_ns=self._empty_batches.next_due_ns(),
             ahead_ns=self._ahead_due_ns,
             execute_ns=self._context.now_ns if self._step_room_bytes < 0 and self._next_committed() else None,
             acks_ns=self._retransmission.due_ns if self.active else self._view_changes.acks.due_ns,
@@ -1026,8 +974,7 @@ class Replica:
             self._schedule_requests()  # drops the requests that no batch will execute
             # A replica that has restarted in a busy cluster may take a long time to get a few batches, and leaving the
             # view would isolate it for just as long.  Later on, a faulty primary may be the reason why it is behind.
-            is_returning = now_ns < self._returning_until_ns
-            margin = 0 if is_returning else self._context.parameters.checkpoint_interval
+            margin = 0 if self._recovery.is_returning else self._context.parameters.checkpoint_interval
             if self._catch_up.far_behind(self.last_executed, margin=margin):
                 self._restart_wait()
         self._suspicion.on_tick(backlog_ns)
@@ -1063,22 +1010,17 @@ class Replica:
         if is_stalled:
             self._retransmission.retransmit()
             self._pending.wait_for(() if self._ordering.is_primary else self._early_replies.owed())
-        self._suspicion.on_status_timeout(is_stuck=is_stalled and not behind and self._awaits_empty_batch())
+        is_stuck = is_stalled and not behind and self._empty_batches.primary_awaits_votes()
+        self._suspicion.on_status_timeout(is_stuck=is_stuck)
         if behind and (is_stalled or is_lagging) and not self._catch_up.transferring:
             self._catch_up_now()
         self._executed_at_last_status = executed
-        self._is_idle |= is_stalled
+        if is_stalled:
+            self._empty_batches.on_stalled()
         self._requested_view_change = self._requested_view_change or self._straggler_helper.view_wanted()
         busy = behind or self._pending.pool or self._early or self._ahead or self._retransmission.has_unfinished()
         interval_ns = parameters.status_interval_ns if busy else parameters.idle_status_interval_ns
         self._status_due_ns = now_ns + interval_ns
-
-    def _awaits_empty_batch(self) -> bool:
-        """Whether the replica leads and hears a quorum, and the next batch to execute has no request."""
-        slot = self._ordering.log.get(self.last_executed + 1)
-        if slot is None or slot.batch is None or slot.batch.requests or slot.certified is not None:
-            return False
-        return self._ordering.is_primary and not self._context.recovering and self._clock.hears_quorum()
 
     def _status(self) -> Status:
         return self._retransmission.status(clock_ns=self._clock.report_ns(), disk=self.disk.own)
@@ -1190,30 +1132,13 @@ class Replica:
 
     @property
     def knows_admitted(self) -> bool:
-        """Whether the state can be trusted to say which clients are admitted.
-
-        It cannot before the epoch's initial state is present, while a wrong state is being replaced, or after amnesia.
-        A replica that is merely behind does know, because its state contains no write that followed a revocation it has
-        missed.
-        """
-        amnesia = self._amnesia
-        if self._replacement.under_way or (amnesia.amnesiac and not amnesia.until):
-            return False
-        return self.last_executed >= max(self._context.parameters.begins.seq, amnesia.until)
+        """Whether the state can be trusted to say which clients are admitted (see `Recovery.knows_admitted`)."""
+        return self._recovery.knows_admitted
 
     @property
     def readable(self) -> bool:
-        """Whether reads may be answered from the current state.
-
-        The state must be correct, and at least as recent as any state that an earlier read was answered from.  An
-        answer has to reflect every batch that the replica ever voted to commit, even after a restart (see
-        docs/concepts/reads.md).  A recovering replica does not answer, because it may have lost its disk and does not
-        know its earlier position yet.  Nor does one that has executed the last batch of an epoch, because the next
-        epoch may have written since.
-        """
-        if not self._execution.can_continue:
-            return False
-        return self.knows_admitted and not self._context.recovering and self.last_executed >= self._readable_from
+        """Whether reads may be answered from the current state (see `Recovery.readable`)."""
+        return self._recovery.readable
 
     @property
     def recovery_state(self) -> str:

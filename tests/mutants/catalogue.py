@@ -27,6 +27,8 @@ _NEW_VIEW = "bft/core/new_view.py"
 _QUORUM = "bft/core/quorum.py"
 _CONTEXT = "bft/core/context.py"
 _REPLICA = "bft/core/replica.py"
+_EMPTY_BATCHES = "bft/core/liveness/empty_batches.py"
+_RECOVERY = "bft/core/recovery/restart.py"
 _CHECKPOINTS = "bft/core/checkpoints.py"
 _READ_COLLECTOR = "bft/client/protocol/read_collector.py"
 _SESSIONS = "bft/execution/sessions.py"
@@ -705,9 +707,9 @@ MUTANTS = (
     ),
     Mutant(
         "a replica answers reads after the end of its epoch",
-        _REPLICA,
-        "        if not self._execution.can_continue:\n            return False\n        return self.knows",
-        "        if not self._executor.may_execute:\n            return False\n        return self.knows",
+        _RECOVERY,
+        "if not self._execution.can_continue:",
+        "if not self._execution.executor.may_execute:",
     ),
     Mutant(
         "a new replica inherits its predecessor's conviction",
@@ -722,7 +724,10 @@ MUTANTS = (
         "self._at[earlier], record = before[earlier]",
     ),
     Mutant(
-        "an idle epoch never ends", _REPLICA, "if self._execution.wants_batch(following):  # many", "if False:  # many"
+        "an idle epoch never ends",
+        _EMPTY_BATCHES,
+        "if self._execution.wants_batch(seq):  # no limit",
+        "if False:  # no limit",
     ),
     Mutant(
         "members: one approval less than the threshold is enough",
@@ -1760,19 +1765,19 @@ MUTANTS = (
     ),
     Mutant(
         "a replica that missed an epoch serves clients",
-        _REPLICA,
+        _RECOVERY,
         "max(self._context.parameters.begins.seq, amnesia.until)",
         "amnesia.until",
     ),
     Mutant(
         "a replica that lost its disk serves clients before any peer has answered",
-        _REPLICA,
+        _RECOVERY,
         " or (amnesia.amnesiac and not amnesia.until):",
         ":",
     ),
     Mutant(
         "a replica that lost its disk serves clients while it catches up",
-        _REPLICA,
+        _RECOVERY,
         "max(self._context.parameters.begins.seq, amnesia.until)",
         "self._context.parameters.begins.seq",
     ),
@@ -2894,8 +2899,8 @@ MUTANTS = (
     ),
     Mutant(
         "disk: backups refuse the empty batches",
-        _REPLICA,
-        "            or self._execution.frees_space(header.seq)\n",
+        _EMPTY_BATCHES,
+        "            or self._execution.frees_space(seq)\n",
         "",
     ),
     Mutant(
@@ -2963,7 +2968,9 @@ MUTANTS = (
     ),
     Mutant("ready: a recovering peer counts as a voter", "bft/core/voters.py", " and status.clock_ns", ""),
     Mutant("ready: a silent peer counts as a voter", "bft/core/voters.py", "heard_ns > since_ns and ", ""),
-    Mutant("restart: the WAL is executed without the first state", _REPLICA, "has_state=not is_lost", "has_state=True"),
+    Mutant(
+        "restart: the WAL is executed without the first state", _RECOVERY, "has_state=not is_lost", "has_state=True"
+    ),
     Mutant("users: any client may name one", "bft/service/typed.py", "ctx.require(ACT_FOR_USERS)", "pass"),
     Mutant("index: an old entry stays", "bft/service/tables.py", "if new.get(index) != value:", "if False:"),
     Mutant("index: is read before it is complete", "bft/service/tables.py", "if not is_filled and", "if False and"),

@@ -378,14 +378,14 @@ class TestShortNewView:
         assert authenticator.verifications == 0
 
     def test_a_wrong_signature_is_refused(self):
-        with pytest.raises(InvalidMessage, match="NewView that replica"):
+        with pytest.raises(InvalidMessage, match="did not sign this NewView"):
             gate().open_short_new_view(self.body(forged(NEW_VIEW)), self.HELD)
 
     def test_a_forged_view_change_that_travels_along_is_refused(self):
         votes = (*VIEW_CHANGES[:2], forged(VIEW_CHANGES[2]))
         message = replace(NEW_VIEW.message, view_changes=votes)
         signed = KeySigner(KEYS[message.replica], DOMAIN).sign(message)
-        with pytest.raises(InvalidMessage, match="ViewChange that replica"):
+        with pytest.raises(InvalidMessage, match="did not sign this ViewChange"):
             gate().open_short_new_view(self.body(signed), self.HELD)
 
     def test_one_view_change_cannot_be_named_three_times(self):

@@ -20,6 +20,7 @@ from bft.codec import (
 )
 from bft.core.effects import Rejection
 from bft.core.events import ReleaseCheckpoint
+from bft.core.recovery.restart import Recovery
 from bft.core.replica import Replica
 from bft.governance.policy import Policy
 from bft.kv import encode_get, encode_put, stored_key
@@ -211,7 +212,7 @@ def test_an_examination_is_for_the_name_and_the_member_in_the_certificate(machin
 
 
 def test_a_replica_that_does_not_know_who_is_admitted_tells_an_administrator_only_its_status(machine, monkeypatch):
-    monkeypatch.setattr(Replica, "knows_admitted", False)
+    monkeypatch.setattr(Recovery, "knows_admitted", False)
     machine.run()
     (admin := machine.client("admin", role=Role.ADMIN)).say(Inspect(1), Query(2, (GET,)))
     machine.run()

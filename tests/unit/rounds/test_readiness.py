@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from bft.core.replica import Replica
+from bft.core.recovery.restart import Recovery
 from bft.governance.pending_commands import CommandKind
 from bft.governance.roll_call import ready_statement
 from bft.protocol.messages import Authenticated, Request, RequestKind
@@ -48,7 +48,7 @@ def test_a_replica_that_is_on_the_roll_says_no_more(backup):
 
 
 def test_a_replica_asks_no_newcomer_while_its_state_may_not_be_of_this_epoch(backup, monkeypatch):
-    monkeypatch.setattr(Replica, "knows_admitted", False)
+    monkeypatch.setattr(Recovery, "knows_admitted", False)
     backup.run(REPEAT_NS)
     assert len(backup.asked) == 1  # from before
 

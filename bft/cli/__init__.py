@@ -1,5 +1,5 @@
-"""The `bft` command: options and printing only. `bft.ops` and the SDK do the work.
+"""The `bft` command line.  This package only parses options and prints results; `bft.ops` and the SDK do the work.
 
-Each group of commands has a module, and `main` assembles the groups.  The modules share `calls`, `options`, `output`
-and `hints`.
+Each group of commands has its own module, and `main` assembles the groups.  Code that several groups need is in
+`calls`, `options`, `output` and `hints`.
 """

@@ -1,4 +1,4 @@
-"""`bft audit`: the changes to access rights, quotas and members, with proofs that can be saved."""
+"""`bft audit`: lists the changes to access rights, quotas and members, and saves them with proofs."""
 
 import base64
 from pathlib import Path
@@ -25,20 +25,27 @@ if TYPE_CHECKING:
     )
 )
 @admin_options
-@click.option("--since", metavar="DATE", type=click.DateTime(["%Y-%m-%d", "%Y-%m-%dT%H:%M:%S"]), help="In UTC.")
-@click.option("--save", metavar="DIR", type=PATH, help="Add the lines that DIR does not have yet, with a proof.")
-@click.option("--check", metavar="DIR", type=PATH, help="Verify the lines that were saved in DIR, offline.")
+@click.option(
+    "--since",
+    metavar="DATE",
+    type=click.DateTime(["%Y-%m-%d", "%Y-%m-%dT%H:%M:%S"]),
+    help="Show only changes made at or after this time (UTC).",
+)
+@click.option("--save", metavar="DIR", type=PATH, help="Save the lines that are not yet in DIR, with a proof.")
+@click.option(
+    "--check", metavar="DIR", type=PATH, help="Verify the lines saved in DIR, without contacting the cluster."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as_json: bool, **where: Any) -> None:
-    """List every change of the policy and the members, with time, author and approvals.
+    """List every change to the policy and the members, with its time, author and approvals.
 
-    Needs an admin certificate of a member. `--check` needs only
-    cluster.toml, and exits with 8 if a line was changed, invented or left out.
+    Requires a member's admin certificate. With --check, the command needs only cluster.toml, and exits with 8 if a line
+    was modified, forged or omitted.
     """
     from bft.ops.governance.audit_trail import fetch_trail, verify_trail
 
     if save is not None and check is not None:
-        raise click.UsageError("give one of --save and --check")
+        raise click.UsageError("--save and --check cannot be used together")
     if check is None:
         found, summary = fetch_trail(where["cluster"], save, identity=where["identity"], timeout_s=where["timeout"])
     else:

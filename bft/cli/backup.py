@@ -1,4 +1,4 @@
-"""`bft backup` and `bft restore`: the certified state in a file, and a new cluster that begins with that state."""
+"""`bft backup` and `bft restore`: save the certified state to a file, and create a new cluster from that state."""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -40,18 +40,22 @@ if TYPE_CHECKING:
 _files_argument = click.argument("files", metavar="FILE...", type=PATH, nargs=-1)
 _until_option = moment_option(
     "--until",
-    help="Execute no later batch, such as one that halts the service; with --archive also: none from this time on.",
+    help="Stop after this batch, for example to skip a later one that halts the service. With --archive, you can pass "
+    "a time instead, to stop before that time.",
 )
 _archive_option = click.option(
-    "--archive", metavar="DIR", type=PATH, help="Take the batches after the backups from this archive of the journal."
+    "--archive",
+    metavar="DIR",
+    type=PATH,
+    help="Read the batches that follow the backups from this archive of the journal.",
 )
 _trust_option = click.option(
-    "--trust-prepared", is_flag=True, help="Go on after a prepared batch that a later view may have replaced."
+    "--trust-prepared", is_flag=True, help="Continue past a prepared batch that a later view may have replaced."
 )
 
 
 class _TakeByDefault(Group):
-    """`bft backup DIR` is `bft backup take DIR`."""
+    """A group that treats `bft backup DIR` as `bft backup take DIR`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if args and args[0] not in (*self.commands, *ctx.help_option_names):
@@ -73,22 +77,23 @@ def backup() -> None:
 
 @backup.command(epilog=examples("bft backup take mycluster --out state.backup"))
 @cluster_directory
-@click.option("--out", type=PATH, required=True, help="The file to make; never overwritten.")
-@click.option("--fresh", is_flag=True, help="Wait for a new checkpoint first, so that no earlier write is missing.")
+@click.option("--out", type=PATH, required=True, help="The file to create. An existing file is never overwritten.")
+@click.option("--fresh", is_flag=True, help="Wait for a new checkpoint first, so that all earlier writes are included.")
 @as_administrator
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) -> None:
     """Copy the data of the cluster or of the replica in DIR to a file.
 
-    From a cluster: the state at the latest stable checkpoint, which requires the right to read all keys. A checkpoint
-    is taken every 128 batches (checkpoint_interval). With --fresh the cluster executes requests without effect until
+    A backup of a cluster contains the state at the latest stable checkpoint, and requires the right to read all keys. A
+    checkpoint is taken every 128 batches (checkpoint_interval). With --fresh, the cluster executes no-op requests until
     the next checkpoint is due.
 
-    From a replica's directory: the saved checkpoint, and the later batches that the replica has committed or prepared.
-    That needs neither rights nor a quorum, and works whether or not the replica is running. Without --fresh, a member
-    that lacks the right gets this backup of its own replica, if that is in DIR.
+    A backup of a replica's directory contains the saved checkpoint and the later batches that the replica has committed
+    or prepared. It requires neither rights nor a quorum, and works whether or not the replica is running. A member that
+    is not allowed to read all keys gets this kind of backup instead, provided that its replica is in DIR and --fresh
+    was not passed.
 
-    Everything in the file has a quorum's signatures, so no replica can forge a backup.
+    Everything in the file is signed by a quorum, so no replica can forge a backup.
     """
     from bft.config import short_id
     from bft.config.replica import FILE_NAME
@@ -100,19 +105,21 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
             directory, out, identity=identity, fresh=fresh, progress=show_transfer, report=partial(click.echo, err=True)
         )
     elif fresh:
-        raise click.UsageError("a replica's directory has the latest batches anyway: leave out --fresh")
+        raise click.UsageError(
+            "--fresh cannot be used with a replica's directory, which already contains the latest batches"
+        )
     else:
         made = back_up_replica(directory, out)
     found = {"file": str(out), "cluster": made.cluster, "seq": made.seq, "root": made.root.hex(), "bytes": made.size}
     if as_json:
         print_json(found | {"batches": made.batches, "seconds": round(time.monotonic() - began, 3)})
         return
-    root = f", root {made.root.hex()[:16]}" * bool(made.root)
-    later = f", and {made.batches} later batches"
-    click.echo(
-        f"{out}: state of {short_id(made.cluster)} at checkpoint {made.seq}{root}{later * bool(made.batches)}, "
-        f"{made.size} bytes"
-    )
+    line = f"{out}: state of {short_id(made.cluster)} at checkpoint {made.seq}"
+    if made.root:
+        line += f", root {made.root.hex()[:16]}"
+    if made.batches:
+        line += f", and {made.batches} later batches"
+    click.echo(f"{line}, {made.size} bytes")
 
 
 @backup.command(
@@ -136,11 +143,11 @@ def verify(
     trust_prepared: bool,
     as_json: bool,
 ) -> None:
-    """Check backups offline, with only the public keys in cluster.toml, and say what they would restore.
+    """Verify backups offline, using only the public keys in cluster.toml, and report what they would restore.
 
-    The batches after the latest checkpoint are executed on a copy of the state, so a service of your own has to be
-    installed for them. The copy is in TMPDIR, or beside the first FILE if no temporary directory is writable. Exits
-    with 8 when a FILE holds anything that no quorum signed.
+    The batches after the latest checkpoint are executed on a copy of the state, so if you run your own service, it must
+    be installed. The copy is kept in TMPDIR, or next to the first FILE if no temporary directory is writable. Exits
+    with 8 if a FILE contains anything that was not signed by a quorum.
     """
     with _opened(files, cluster, archive, until, trust_prepared=trust_prepared) as found:
         warn_of_retired(found.retired)
@@ -170,7 +177,9 @@ def _opened(
     from bft.proofs.epochs import load_epochs
 
     if not backups and archive is None:
-        raise click.UsageError("name a backup too, or --archive with an archive that reaches back to the beginning")
+        raise click.UsageError(
+            "no backup was specified: pass a backup file, or --archive with an archive that starts at the first batch"
+        )
     with ExitStack() as stack:
         with showing_progress() as progress:
             opening = open_backups(
@@ -187,7 +196,7 @@ def _opened(
 
 
 def _describe(found: "BackedUpState") -> list[str]:
-    """What the backups have, and what they cannot tell."""
+    """Describe what the backups contain and what they cannot prove."""
     from bft.config import short_id
     from bft.config.runtime import runtime_of
     from bft.core.quorum import Quorums
@@ -196,19 +205,24 @@ def _describe(found: "BackedUpState") -> list[str]:
 
     config = found.config
     later = found.seq - found.checkpoint
-    certified = f"checkpoint {found.checkpoint}, certified by replicas {', '.join(map(str, found.signers))}"
+    if found.signers:
+        origin = f"checkpoint {found.checkpoint}, certified by replicas {', '.join(map(str, found.signers))}"
+    else:
+        origin = "the beginning of the cluster"
     lines = [
         f"the state of {short_id(config.cluster)} after batch {found.seq}, of {moment(found.time_ns)}",
-        f"  from {certified if found.signers else 'the beginning of the cluster'}",
+        f"  from {origin}",
     ]
     if found.archived:
-        lines.append(f"  and {found.archived} batches from the archive, which gave the results that it records")
+        lines.append(f"  and {found.archived} batches from the archive, which produced the recorded results")
     if stored := later - found.archived:
         lines.append(f"  and {stored - found.prepared} committed and {found.prepared} prepared batches")
-    if later and (runtime := runtime_of(installed_release(config.service))):
-        lines.append(
-            f"  executed by the code {runtime.code} on {runtime.python}, which has to be what the replicas ran"
-        )
+    if later:
+        runtime = runtime_of(installed_release(config.service))
+        if runtime:
+            lines.append(
+                f"  executed by the code {runtime.code} on {runtime.python}, which must match what the replicas ran"
+            )
     if found.missed_release:
         lines.append(
             f"  THAT CODE IS NOT APPROVED, so results may differ: the release in force is {found.missed_release}"
@@ -218,12 +232,12 @@ def _describe(found: "BackedUpState") -> list[str]:
     elif found.left_out:
         lines.append(f"  without {found.left_out} later batches, because batch {found.seq + 1} is missing or left out")
     if found.epochs.current.epoch > config.epoch:
-        lines.append(f"  the cluster went on to epoch {found.epochs.current.epoch}, of which no batch is included")
+        lines.append(f"  the cluster later moved to epoch {found.epochs.current.epoch}, of which no batch is included")
     lines += on_trust(_taken_on_trust(found))
     quorums = Quorums.of(len(found.epochs.current.replicas))
     lines.append(
-        "no backup can show that nothing came later: acknowledged writes may be missing, unless the backups are from "
-        f"the directories of {quorums.n - quorums.quorum + 1} correct replicas, made after the cluster stopped"
+        "a backup cannot prove that it is the latest: acknowledged writes may be missing, unless the backups were "
+        f"taken from the directories of {quorums.n - quorums.quorum + 1} correct replicas after the cluster stopped"
     )
     return lines
 
@@ -240,7 +254,7 @@ def _taken_on_trust(found: "BackedUpState") -> list[str]:
             "checks it"
         )
     elif found.epochs.configs[0].genesis_root is not None:
-        trusted.append("the first state, which a restore made: `bft journal replay --earlier` checks it")
+        trusted.append("the initial state, which was created by a restore: `bft journal replay --earlier` checks it")
     if found.prepared:
         trusted.append(f"that no later view replaced the {found.prepared} prepared batches")
     return trusted
@@ -259,13 +273,15 @@ def _taken_on_trust(found: "BackedUpState") -> list[str]:
 @_until_option
 @_trust_option
 @click.option("--out", "directory", metavar="DIR", type=PATH, required=True, help="The new cluster's directory.")
-@click.option("--name", help="First part of the cluster's id. Default: DIR's name; with cards, consortium.")
-@click.option("--threshold", type=click.IntRange(1), help="With cards: as for `bft cluster found`.")
+@click.option("--name", help="First part of the cluster's id. Default: DIR's name, or consortium if you pass cards.")
+@click.option("--threshold", type=click.IntRange(1), help="With cards: how many members must approve a change.")
 @anyway_option
-@click.option("--replicas", "-n", type=REPLICAS, help="Number of replicas. Default: as in the old cluster.")
+@click.option("--replicas", "-n", type=REPLICAS, help="Number of replicas. Default: the same as in the old cluster.")
 @place_options
 @key_options
-@click.option("--override", is_flag=True, help="Execute the last batches with the installed release, approved or not.")
+@click.option(
+    "--override", is_flag=True, help="Execute the last batches with the installed release, even if it is not approved."
+)
 @click.pass_context
 def restore(
     context: click.Context,
@@ -283,20 +299,21 @@ def restore(
     override: bool,
     **plan: Any,
 ) -> None:
-    """Make a new cluster in DIR that begins with the latest state that the backups prove.
+    """Create a new cluster in DIR that starts from the latest state that the backups prove.
 
-    Each FILE is a backup, a member's card (*.card), or a member's list of revoked certificates (*.crl). A list that is
-    next to its card is used automatically.
+    Each FILE is a backup, a member's card (*.card) or a member's certificate revocation list (*.crl). A revocation list
+    that is stored next to its card is used automatically.
 
-    With --archive the batches after the backups come from an archive (`bft journal sync`), up to its end or to --until,
-    and have to give the results that it records. An archive that reaches back to the beginning needs no backup.
+    With --archive, the batches that follow the backups are read from an archive (see `bft journal sync`), up to its end
+    or to --until. They must produce the results that the archive has recorded. If the archive starts at the first
+    batch, no backup is required.
 
-    Without cards the new cluster has a single member, with a new CA and new keys, as after `bft cluster init`. Several
-    members restore together as they founded: each makes DIR and a card with `bft member init DIR --keep OLD`, runs this
-    command with the same files, and compares the fingerprint.
+    Without cards, the new cluster has a single member with a new CA and new keys, as after `bft cluster init`. Several
+    members restore a cluster in the same way as they founded it. Each member creates DIR and a card with
+    `bft member init DIR --keep OLD`, runs this command with the same files, and compares the fingerprint.
 
-    All keys and values, the policy and the agreed time are kept. Writes after the backup are lost, so revisions and
-    offsets jump ahead: a client that resumes from a lost one is told to read again.
+    All keys and values, the policy and the agreed time are preserved. Writes made after the backup are lost, so
+    revisions and offsets jump ahead, and a client that resumes from a lost revision or offset is told to read again.
     """
     from bft.config import short_id
     from bft.config.cards import SUFFIX, Card
@@ -307,28 +324,32 @@ def restore(
     from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan
     from bft_crypto.names import OWNER
 
-    cards, lists = [[path for path in files if path.suffix == suffix] for suffix in (SUFFIX, REVOCATIONS_SUFFIX)]
+    cards = [path for path in files if path.suffix == SUFFIX]
+    lists = [path for path in files if path.suffix == REVOCATIONS_SUFFIX]
     backups = [path for path in files if path not in (*cards, *lists)]
     if lists and not cards:
         raise click.UsageError(
-            f"without cards the cluster gets a new CA, and no old certificate counts: omit {lists[0]}"
+            "a revocation list requires cards: without them the cluster gets a new CA, and no old certificate is "
+            f"valid, so omit {lists[0]}"
         )
-    lists += [
-        beside for card in cards if (beside := card.with_suffix(REVOCATIONS_SUFFIX)).exists() and beside not in lists
-    ]
+    beside_cards = [card.with_suffix(REVOCATIONS_SUFFIX) for card in cards]
+    lists += [path for path in beside_cards if path.exists() and path not in lists]
     if cards and any(context.get_parameter_source(option) is not click.core.ParameterSource.DEFAULT for option in plan):
-        raise click.UsageError("the cards say where the replicas run: give such options to `bft member init`")
+        raise click.UsageError(
+            "options for replicas and keys cannot be used with cards, which already specify them: "
+            "pass these options to `bft member init` instead"
+        )
     with _opened(backups, cluster, archive, until, trust_prepared=trust_prepared, near=directory) as found:
         if found.ends_in_doubt:
             raise VerificationFailed(
-                f"nothing was restored: {_doubt(found)}: add another replica's backup; otherwise --until "
-                f"{found.seq} leaves out the {found.left_out} later batches, and --trust-prepared executes them"
+                f"nothing was restored: {_doubt(found)}; add another replica's backup, or pass --until {found.seq} "
+                f"to omit the {found.left_out} later batches, or --trust-prepared to execute them"
             )
         if found.missed_release and not override:
             raise ServiceError(
-                "nothing was restored: the batches after the backup's checkpoint have to be executed, and the "
-                f"installed code is not approved: put the release {found.missed_release} on PYTHONPATH, as from "
-                "`releases` in the old cluster's directory; to correct a service that has halted, give --override"
+                "nothing was restored: the batches after the backup's checkpoint must be executed, but the installed "
+                f"code is not approved; put the release {found.missed_release} on PYTHONPATH (see `releases` in the "
+                "old cluster's directory), or pass --override to correct a service that has halted"
             )
         warn_of_retired(found.retired)
         old = found.config
@@ -346,9 +367,14 @@ def restore(
     note_restore(directory, cluster if cluster.is_dir() else cluster.parent, old)
     click.echo(f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with")
     click.echo("\n".join(description))
-    click.echo(f"a new journal begins, whose first entry names the old one: {end.size} batches, root {end.root.hex()}")
-    click.echo("the policy is of that time too: a right that was withdrawn later counts again")
-    click.echo("keep the old cluster.toml and cluster.epochs: only they verify the old cluster's receipts")
+    click.echo(
+        f"a new journal begins, whose first entry refers to the old one: {end.size} batches, root {end.root.hex()}"
+    )
+    click.echo("the policy was restored too: any right that was withdrawn after that time is valid again")
+    click.echo("keep the old cluster.toml and cluster.epochs: they are required to verify the old cluster's receipts")
     if len(made.members) < len(old.members):
-        click.echo("the policy still names the clients of all old members: `bft policy show` prints it")
-    click.echo(("compare the fingerprint with all members; then " if cards else "") + next_step(directory))
+        click.echo("the policy still refers to the clients of all old members: `bft policy show` prints it")
+    if cards:
+        click.echo(f"compare the fingerprint with all members; then {next_step(directory)}")
+    else:
+        click.echo(next_step(directory))

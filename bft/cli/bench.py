@@ -1,4 +1,4 @@
-"""`bft bench`: throughput and latency, also while replicas misbehave, and a verdict on safety from the same run."""
+"""`bft bench`: measures throughput and latency, optionally under attack, and checks each run for safety."""
 
 import asyncio
 import json
@@ -27,7 +27,7 @@ _JSON: Final = click.option("--json", "as_json", is_flag=True, help="Print the r
 
 
 class _Bundle(click.IntRange):
-    """A number of operations, or `auto`, which is None."""
+    """A number of operations, or `auto`, which is converted to None."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         return None if value == "auto" else super().convert(value, param, ctx)
@@ -39,7 +39,7 @@ _OPTIONS: Final = (
         metavar="NAME",
         default="pbft",
         show_default=True,
-        help="The measured system: pbft (this project), etcd, or module:Class of your own.",
+        help="The system to measure: pbft (this project), etcd, or your own module:Class.",
     ),
     click.option(
         "--replicas",
@@ -50,20 +50,20 @@ _OPTIONS: Final = (
         help="Number of replicas, all on this machine.",
     ),
     click.option(
-        "--cluster", metavar="DIR", type=PATH, help="Measure a cluster that is already running, on any machines."
+        "--cluster", metavar="DIR", type=PATH, help="Measure a cluster that is already running, locally or elsewhere."
     ),
-    click.option("--clients", type=click.IntRange(1, 256), help="How many sessions.  [default: 4, or --identities]"),
+    click.option("--clients", type=click.IntRange(1, 256), help="Number of sessions.  [default: 4, or --identities]"),
     click.option(
         "--identities",
         type=click.IntRange(1, 256),
         default=1,
         show_default=True,
-        help="How many client certificates to use, each for a different tenant.",
+        help="Number of client certificates to use, each for a different tenant.",
     ),
     click.option(
         "--concurrency",
         type=click.IntRange(1),
-        help="Operations in flight, divided among the clients.  [default: 16 a client, times N of --bundle]",
+        help="Operations in flight, divided among the clients.  [default: 16 per client, times N of --bundle]",
     ),
     click.option(
         "--bundle",
@@ -71,24 +71,29 @@ _OPTIONS: Final = (
         metavar="auto|N",
         default="auto",
         show_default=True,
-        help="Operations under one signature.  auto: all that wait at the same time.",
+        help="Number of operations per signed request. With auto, all waiting operations are bundled.",
     ),
     click.option(
-        "--value-size", type=click.IntRange(16, 1_000_000), default=100, show_default=True, help="Bytes of a value."
+        "--value-size",
+        type=click.IntRange(16, 1_000_000),
+        default=100,
+        show_default=True,
+        help="Size of each value in bytes.",
     ),
     click.option(
-        "--reads", type=Real(0, 1), default=0.0, show_default=True, help="Share of reads among the operations."
+        "--reads", type=Real(0, 1), default=0.0, show_default=True, help="Fraction of the operations that are reads."
     ),
-    click.option("--ordered-reads", is_flag=True, help="Have every read ordered, as for a receipt."),
-    click.option("--keys", type=click.IntRange(1, 100_000), default=2000, show_default=True, help="How many keys."),
+    click.option("--ordered-reads", is_flag=True, help="Order every read, as is done for a receipt."),
+    click.option("--keys", type=click.IntRange(1, 100_000), default=2000, show_default=True, help="Number of keys."),
     click.option(
         "--full-history",
         "full_history_mib",
         metavar="MIB",
         type=click.IntRange(1, 1024),
-        help="Limit the history to this many MiB, and fill it before the warm-up: then each put also removes one.",
+        help="Limit the history to this many MiB and fill it before the warm-up, so that each put also evicts an old "
+        "version.",
     ),
-    click.option("--duration", type=Real(1, 600), default=10.0, show_default=True, help="Seconds measured."),
+    click.option("--duration", type=Real(1, 600), default=10.0, show_default=True, help="Seconds to measure for."),
     click.option(
         "--warmup", type=Real(0, 600), default=2.0, show_default=True, help="Seconds of load before the measurement."
     ),
@@ -97,28 +102,28 @@ _OPTIONS: Final = (
         type=click.Choice(["fsync", "os", "memory"]),
         default="fsync",
         show_default=True,
-        help="How safely a replica stores a vote before sending it.",
+        help="How durably a replica stores a vote before sending it.",
     ),
     click.option(
         "--behaviour",
         "behaviours",
         multiple=True,
         metavar="N=NAME[@Ts[..Ts]]",
-        help="Replica N misbehaves, from T seconds of the measurement to the end or to another T. "
-        "NAME is one of docs/reference/behaviours.md, or crash.",
+        help="Make replica N misbehave, starting T seconds into the measurement and lasting until its end or until the "
+        "second T. NAME is crash, or a behaviour from docs/reference/behaviours.md.",
     ),
     click.option(
         "--network",
         metavar="PROFILE",
-        help="Links of the servers and the clients: lan, wan, ms=20 or ms=20,mbit=50. "
-        "All connections of a server share its bandwidth for sending.",
+        help="Emulate a network for the servers and clients: lan, wan, ms=20 or ms=20,mbit=50. "
+        "All connections of a server share its outgoing bandwidth.",
     ),
-    click.option("--disk", metavar="ms=N", help="Each sync of a replica or member takes N ms longer."),
+    click.option("--disk", metavar="ms=N", help="Add N ms to each disk sync of a replica or etcd member."),
 )
 
 
 def _load_options(command: F) -> F:
-    """Give a command the options of a run, for `_options_of`."""
+    """Add the options that describe a run.  `_options_of` converts their values."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
@@ -137,7 +142,7 @@ def _options_of(
     concurrency: int | None,
     **same: Any,
 ) -> "BenchOptions":
-    """The run that the options say.  Raises ConfigurationError."""
+    """Convert command-line options into `BenchOptions`.  Raises ConfigurationError if they are invalid."""
     from bft_bench.emulation.disk import SlowDisk
     from bft_bench.emulation.network import Profile
     from bft_bench.faults import Fault
@@ -157,7 +162,7 @@ def _options_of(
         disk=None if disk is None else SlowDisk.parse(disk),
         **same,
     )
-    class_for(options)  # refuses a wrong --system before anything starts
+    class_for(options)  # reject an invalid --system before starting anything
     return options
 
 
@@ -174,7 +179,7 @@ def _options_of(
     ),
 )
 def bench() -> None:
-    """Measure throughput and latency, also while replicas misbehave."""
+    """Measure throughput and latency, optionally while replicas misbehave."""
 
 
 @bench.command(
@@ -192,8 +197,8 @@ def bench() -> None:
 def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
     """Put load on a cluster, measure throughput and latency, and check safety.
 
-    The load is a closed loop: each answer starts the next operation. A run that was not safe shows no figures and exits
-    with 8.
+    The load is a closed loop, in which each response triggers the next operation. If the run violated safety, the
+    command reports no measurements and exits with 8.
     """
     require_linux()
     from bft_bench import show
@@ -222,16 +227,18 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
     multiple=True,
     default=("pbft", "etcd"),
     metavar="NAME",
-    help="A measured system, as for `bft bench run`; may be repeated.  [default: pbft and etcd]",
+    help="A system to measure, as in `bft bench run`. May be repeated.  [default: pbft and etcd]",
 )
-@click.option("--turns", type=click.IntRange(1, 100), default=4, show_default=True, help="Turns of each system.")
-@click.option("--keys", type=click.IntRange(1000), default=100_000, show_default=True, help="Keys of the large store.")
+@click.option("--turns", type=click.IntRange(1, 100), default=4, show_default=True, help="Number of turns per system.")
+@click.option(
+    "--keys", type=click.IntRange(1000), default=100_000, show_default=True, help="Number of keys in the large store."
+)
 @_OUT
 def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) -> None:
-    """Measure the standard cases beside etcd, and print one table in Markdown.
+    """Measure the standard cases side by side with etcd, and print a Markdown table.
 
-    Low and high concurrency, slow disks and links, an equivocating primary, a large store. Exits with 8 and without a
-    table when any run was not safe.
+    The cases cover low and high concurrency, slow disks and networks, an equivocating primary and a large store. If any
+    run violated safety, the command prints no table and exits with 8.
     """
     require_linux()
     from bft_bench.suite import SuiteOptions, markdown, measure
@@ -240,7 +247,8 @@ def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) 
     with _results(out) as directory:
         document = asyncio.run(measure(options, _step))
         (directory / "suite.json").write_text(json.dumps(document, indent=2) + "\n")
-        (directory / "suite.md").write_text(table := markdown(document))
+        table = markdown(document)
+        (directory / "suite.md").write_text(table)
     _step(f"results in {directory}")
     click.echo(table, nl=False)
 
@@ -255,9 +263,15 @@ def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) 
 @click.argument("a", type=PATH)
 @click.argument("b", type=PATH)
 @click.option(
-    "--rounds", type=click.IntRange(6, 100), default=8, show_default=True, help="How often both clusters are started."
+    "--rounds",
+    type=click.IntRange(6, 100),
+    default=8,
+    show_default=True,
+    help="Number of times that both clusters are started.",
 )
-@click.option("--only-b", metavar="OPTIONS", default="", help="Further options of `bft bench run`, for B alone.")
+@click.option(
+    "--only-b", metavar="OPTIONS", default="", help="Additional `bft bench run` options that apply only to B."
+)
 @_OUT
 @_JSON
 @click.argument("load", nargs=-1, type=click.UNPROCESSED)
@@ -271,11 +285,13 @@ def compare(
     out: Path | None,
     as_json: bool,
 ) -> int:
-    """Say whether build B differs from build A.
+    """Report whether build B performs differently from build A (for maintainers).
 
-    A and B are checkouts of the project; a checkout with a .venv runs in that .venv. The other options are those of
-    `bft bench run`. In each round both clusters are up and work in turns of 0.4 s, --duration seconds each. For two
-    equal builds the result is "no difference" in 19 of 20 comparisons.
+    This is a tool for the maintainers of bft. Version 0.3 will remove it from the `bft` command.
+
+    A and B are checkouts of the project. If a checkout has a .venv, it runs in that environment. All other options are
+    those of `bft bench run`. Each time, both clusters are started and then take turns of 0.4 s, until each has run for
+    --duration seconds. For two identical builds, the result is "no difference" in 19 out of 20 comparisons.
     """
     require_linux()
     from bft_bench import compare as comparing
@@ -313,10 +329,12 @@ def compare(
 @bench.command(
     epilog=examples("bft bench scale", "bft bench scale --keys 250000 --value-size 4096 --system pbft --system etcd")
 )
-@click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="How many keys.")
-@click.option("--value-size", type=click.IntRange(1, 16_384), default=100, show_default=True, help="Bytes of a value.")
+@click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="Number of keys.")
 @click.option(
-    "--duration", type=Real(1, 3600), default=20.0, show_default=True, help="Seconds of random overwrites, at least."
+    "--value-size", type=click.IntRange(1, 16_384), default=100, show_default=True, help="Size of each value in bytes."
+)
+@click.option(
+    "--duration", type=Real(1, 3600), default=20.0, show_default=True, help="Minimum seconds of random overwrites."
 )
 @click.option(
     "--system",
@@ -324,17 +342,17 @@ def compare(
     multiple=True,
     default=("pbft",),
     type=click.Choice(["pbft", "etcd"]),
-    help="The measured system; may be repeated.  [default: pbft]",
+    help="A system to measure. May be repeated.  [default: pbft]",
 )
 @_OUT
 @_JSON
 def scale(
     *, keys: int, value_size: int, duration: float, systems: tuple[str, ...], out: Path | None, as_json: bool
 ) -> None:
-    """Measure what a large store costs: memory, pauses, a restart, a lost disk, a backup.
+    """Measure the costs of a large store: memory, pauses, a restart, recovery from a lost disk, and a backup.
 
-    Writes the keys and then random keys, in bundles of 64. The files of all members are in the temporary directory
-    (TMPDIR). Exits with 8 when a key does not hold what was written.
+    Writes all keys and then overwrites random ones, in bundles of 64. The files of all servers are kept in the
+    temporary directory (TMPDIR). Exits with 8 if a key does not contain the value that was written.
     """
     require_linux()
     from bft_bench.scale import ROWS, ScaleOptions, measure
@@ -360,15 +378,15 @@ def scale(
     multiple=True,
     default=(4, 7, 10, 13, 16),
     type=click.IntRange(4, 16),
-    help="The size of a cluster; may be repeated.  [default: 4, 7, 10, 13 and 16]",
+    help="A cluster size to measure. May be repeated.  [default: 4, 7, 10, 13 and 16]",
 )
 @_OUT
 @_JSON
 def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
     """Measure and plot how the cost of a put and of a view change grows with the number of replicas.
 
-    Starts one cluster after the other on this machine, and kills each one's primary when its log is full. Exits with 8
-    when an answer is wrong.
+    Starts the clusters one after another on this machine, and kills the primary of each when its log is full. Exits
+    with 8 if a response is incorrect.
     """
     require_linux()
     from bft_bench.growth import measure, rows
@@ -388,15 +406,22 @@ def growth(*, sizes: tuple[int, ...], out: Path | None, as_json: bool) -> None:
 
 
 @bench.command(epilog=examples("bft bench gateway", "bft bench gateway --keys 50000 --value-size 4096"))
-@click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="Keys of the range.")
-@click.option("--value-size", type=click.IntRange(16, 4096), default=100, show_default=True, help="Bytes of a value.")
-@click.option("--turns", type=click.IntRange(1, 100), default=10, show_default=True, help="Turns of each system.")
+@click.option(
+    "--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="Number of keys in the range."
+)
+@click.option(
+    "--value-size", type=click.IntRange(16, 4096), default=100, show_default=True, help="Size of each value in bytes."
+)
+@click.option("--turns", type=click.IntRange(1, 100), default=10, show_default=True, help="Number of turns per system.")
 @_OUT
 @_JSON
 def gateway(*, keys: int, value_size: int, turns: int, out: Path | None, as_json: bool) -> None:
-    """Measure `bft etcd` beside three members of etcd: gets, puts, pages of a large range, a start.
+    """Compare `bft etcd` with a three-member etcd cluster (for maintainers).
 
-    The same client code drives both systems, which work in turns. Exits with 8 when an answer is wrong.
+    This is a tool for the maintainers of bft. Version 0.3 will remove it from the `bft` command.
+
+    Measures gets, puts, paging through a large range, and start-up. The same client code drives both systems, which
+    take turns. Exits with 8 if a response is incorrect.
     """
     require_linux()
     try:
@@ -417,7 +442,7 @@ def gateway(*, keys: int, value_size: int, turns: int, out: Path | None, as_json
 
 
 def _run_and_save(options: "BenchOptions", directory: Path) -> dict[str, Any]:
-    """Run, and write result.json and, of a safe run, run.png."""
+    """Run the benchmark and write result.json.  If the run was safe, also write run.png."""
     from bft_bench import plots, show
     from bft_bench.run import run as measure
 
@@ -430,16 +455,16 @@ def _run_and_save(options: "BenchOptions", directory: Path) -> dict[str, Any]:
 
 @contextmanager
 def _results(out: Path | None) -> Iterator[Path]:
-    """A new or empty directory for results, which is removed if there are none.
+    """Yield a new or empty directory for the results, and remove it afterwards if it is still empty.
 
     Raises EnvironmentFailure or OSError before anything is measured.
     """
     if find_spec("matplotlib") is None:
-        raise EnvironmentFailure("the plots need matplotlib: run `pip install '.[bench]'` in the clone")
+        raise EnvironmentFailure("the plots require matplotlib: run `pip install '.[bench]'` in the clone")
     directory = out or Path("bench-results") / datetime.now(UTC).strftime("%Y-%m-%d-%H%M%S")
     directory.mkdir(parents=True, exist_ok=True)
     if any(directory.iterdir()):
-        raise EnvironmentFailure(f"{directory} holds other files: name a new directory with --out")
+        raise EnvironmentFailure(f"{directory} is not empty: specify a new directory with --out")
     try:
         yield directory
     finally:

@@ -1,4 +1,4 @@
-"""`bft ca`: the certificates of a cluster."""
+"""`bft ca`: manages the certificates of a cluster."""
 
 from pathlib import Path
 
@@ -19,12 +19,12 @@ def ca() -> None:
 @ca.command(epilog=examples("bft ca show mycluster", "bft ca show mycluster --json"))
 @cluster_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--metrics", is_flag=True, help="Print when each holder's certificate expires, for Prometheus.")
+@click.option("--metrics", is_flag=True, help="Print the expiry time of each holder's certificate, for Prometheus.")
 def show(directory: Path, *, as_json: bool, metrics: bool) -> None:
-    """List the members' CAs, the certificates in DIR, and any other that your CA issued.
+    """List the members' CAs, the certificates in DIR, and any other certificates that your CA has issued.
 
-    Certificates that are revoked or expire within 30 days are marked. --json adds files, serial numbers and
-    fingerprints.
+    Certificates that have been revoked or expire within 30 days are marked. With --json, the output also includes
+    files, serial numbers and fingerprints.
     """
     from bft.cli.output import print_json, print_table, short
     from bft.ops.certificates import listed
@@ -53,15 +53,18 @@ def show(directory: Path, *, as_json: bool, metrics: bool) -> None:
 )
 @cluster_directory
 @click.argument("name")
-@click.option("--admin", is_flag=True, help="The client may also see the status, and send proposals and approvals.")
-@click.option("--days", type=click.IntRange(1, 3650), default=825, show_default=True, help="Days of validity.")
-@click.option("--out", type=PATH, help="Directory to make. Default: DIR/clients/NAME.")
-@click.option("--public-key", metavar="PEM", type=PATH, help="Certify an existing key; writes only DIR/NAME.crt.")
+@click.option(
+    "--admin", is_flag=True, help="Also allow the client to read the status and send proposals and approvals."
+)
+@click.option("--days", type=click.IntRange(1, 3650), default=825, show_default=True, help="Validity period in days.")
+@click.option("--out", type=PATH, help="The directory to create. Default: DIR/clients/NAME.")
+@click.option("--public-key", metavar="PEM", type=PATH, help="Certify an existing key, and write only DIR/NAME.crt.")
 def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, public_key: Path | None) -> None:
-    """Make a key and a certificate for your client NAME, signed by the CA in DIR/ca.
+    """Create a key and a certificate for your client NAME, signed by the CA in DIR/ca.
 
-    The two files, with cluster.toml, let any holder use the cluster as NAME; the clients of a member north are called
-    north/NAME. No other member has to approve. Existing files are replaced only if the old certificate is revoked.
+    Anyone who has these two files and cluster.toml can use the cluster as NAME. If your member is called north, the
+    client's full name is north/NAME. No approval from other members is required. Existing files are replaced only if
+    the old certificate has been revoked.
     """
     from bft.ops.certificates import CertificateRegistry, add_identity
     from bft.ops.directory import CLIENTS
@@ -86,22 +89,22 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
 @cluster_directory
 @click.argument("name")
 @click.option(
-    "--host", "hosts", multiple=True, help="A gateway's address or host name. Omit for a client's certificate."
+    "--host", "hosts", multiple=True, help="The gateway's address or host name. Omit it for a client certificate."
 )
-@click.option("--days", type=click.IntRange(1, 825), default=90, show_default=True, help="Days of validity.")
+@click.option("--days", type=click.IntRange(1, 825), default=90, show_default=True, help="Validity period in days.")
 @click.option("--out", type=PATH, default=Path(), help="Directory for the files. Default: the current directory.")
-@click.option("--public-key", metavar="PEM", type=PATH, help="Certify a key that stays with its holder; makes no key.")
+@click.option("--public-key", metavar="PEM", type=PATH, help="Certify an existing key instead of generating one.")
 def gateway(
     directory: Path, name: str, *, hosts: tuple[str, ...], days: int, out: Path, public_key: Path | None
 ) -> None:
-    """Make a key and a certificate for a gateway that other machines reach, or for one of its clients.
+    """Create a key and a certificate for a gateway that is reachable from other machines, or for one of its clients.
 
-    With --host the command also writes NAME-ca.crt, which the clients have to trust. Any one such file verifies all
-    gateways of this CA, also after a renewal.
+    With --host, the command also writes NAME-ca.crt, which the gateway's clients must trust. Any one of these files can
+    verify all gateways of this CA, even after their certificates have been renewed.
 
-    The replicas do not accept such certificates. `bft etcd` and `bft http` let in only the clients that --admit names:
-    to revoke a client's certificate, restart the gateway without that file. A new certificate for the same name and
-    key needs no other --admit.
+    The replicas do not accept these certificates. `bft etcd` and `bft http` accept only the clients that are listed
+    with --admit, so to revoke a client's certificate, restart the gateway without that file. You do not need to change
+    --admit when a client gets a new certificate for the same name and key.
     """
     from bft.ops.certificates import CertificateRegistry, read_public_key
     from bft_crypto.files import replace
@@ -109,9 +112,9 @@ def gateway(
     from bft_crypto.names import is_name
 
     if not is_name(name):
-        raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
+        raise click.UsageError(f'invalid name "{name}": expected 1 to 64 characters from A-Z a-z 0-9 . _ -')
     public = None if public_key is None else read_public_key(public_key, read_gateway_key)
-    out.stat()  # before the CA notes a certificate that nobody gets
+    out.stat()  # fail before the CA registers a certificate that could not be written
     with CertificateRegistry.open(directory) as registry:
         try:
             if public is None:
@@ -124,26 +127,32 @@ def gateway(
         replace(out / f"{name}.crt", certificate, mode=0o644)
         if hosts:
             replace(out / f"{name}-ca.crt", registry.authority.gateway_pem, mode=0o644)
-    files = f"{out / name}.crt" + f", {out / name}.key" * (public is None)
-    click.echo(f"{name}: {files}" + (f"; clients trust {out / name}-ca.crt" if hosts else ""))
+    line = f"{name}: {out / name}.crt"
+    if public is None:
+        line += f", {out / name}.key"
+    if hosts:
+        line += f"; clients trust {out / name}-ca.crt"
+    click.echo(line)
 
 
 @ca.command(cls=AfterDirectory, epilog=examples("bft ca renew mycluster alice admin"))
 @cluster_directory
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@click.option("--days", type=click.IntRange(1, 3650), help="Days of validity. Default: as for a new certificate.")
+@click.option(
+    "--days", type=click.IntRange(1, 3650), help="Validity period in days. Default: the same as for a new certificate."
+)
 def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
-    """Renew the certificates of clients; the keys stay the same.
+    """Renew the certificates of clients without changing their keys.
 
-    An old certificate stays valid until it expires, so no client is interrupted. If the files were moved to another
-    machine, the new certificate is written to DIR/NAME.crt: copy it there, as client.crt.
+    The old certificate remains valid until it expires, so no client is interrupted. If the client's files were moved to
+    another machine, the new certificate is written to DIR/NAME.crt. Copy it to that machine as client.crt.
     """
     from bft.ops.certificates import CertificateRegistry
 
     with CertificateRegistry.open(directory) as registry:
         for name in names:
             path, until = registry.renew(registry.short_name(name), days=days)
-            click.echo(f"{name}: {path}, valid until {until}; a running process takes it within a second")
+            click.echo(f"{name}: {path}, valid until {until}; running processes pick it up within a second")
 
 
 @ca.command(
@@ -153,7 +162,11 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
 @cluster_directory
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option(
-    "--serial", "serials", metavar="HEX", multiple=True, help="Only this certificate, and no other of the same key."
+    "--serial",
+    "serials",
+    metavar="HEX",
+    multiple=True,
+    help="Revoke only this certificate, and not others for the same key.",
 )
 @as_administrator
 @click.option("--timeout", type=Real(0.01), default=30.0, show_default=True, help="Seconds to wait for the cluster.")
@@ -167,11 +180,11 @@ def revoke(
     timeout: float,
     as_json: bool,
 ) -> None:
-    """Revoke every certificate that was issued to the named clients of your member.
+    """Revoke every certificate that was issued to the specified clients of your member.
 
-    The CA signs a new revocation list, DIR/ca/revoked.crl, and sends it to the cluster. Without NAME the command sends
-    the latest list again. A replica's key is pinned and cannot be revoked: replace the replica with `bft cluster
-    reconfigure --replace`.
+    The CA signs a new revocation list, DIR/ca/revoked.crl, and sends it to the cluster. Without NAME, the command sends
+    the latest list again. A replica's key is pinned and cannot be revoked. Instead, replace the replica with
+    `bft cluster reconfigure --replace`.
     """
     from bft.cli.output import print_json
     from bft.ops.revocation import revoke_certificates

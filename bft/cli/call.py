@@ -1,4 +1,4 @@
-"""`bft call`, `bft query` and `bft subscribe`: the commands for any service."""
+"""`bft call`, `bft query` and `bft subscribe`: the commands that work with any service."""
 
 import base64
 import json
@@ -17,16 +17,18 @@ if TYPE_CHECKING:
     from bft.client import Client, KeyValueClient, Read, Result
     from bft.ops.interface import Signature
 
-_ONE_OPERATION: Final = "give one of OPERATION, --hex DIGITS and --file FILE"
+_ONE_OPERATION: Final = "specify exactly one of OPERATION, --hex DIGITS and --file FILE"
 
 
 def _bytes_options(command: F) -> F:
-    """Add the ways to give an operation and to print the result."""
+    """Add the options that specify an operation and the format of its result."""
     options = (
         click.argument("words", metavar="[OPERATION] [NAME=VALUE]...", nargs=-1),
         click.option("--hex", "hexadecimal", metavar="DIGITS", help="The operation's bytes in hexadecimal."),
-        click.option("--file", "path", metavar="FILE", help="A file that holds the operation; - for stdin."),
-        click.option("--user", metavar="NAME", help="Act for this person of your member; requires act-for-users."),
+        click.option("--file", "path", metavar="FILE", help="Read the operation from this file, or from stdin if -."),
+        click.option(
+            "--user", metavar="NAME", help="Act on behalf of this user of your member. Requires the role act-for-users."
+        ),
         click.option("--print-hex", is_flag=True, help="Print the result in hexadecimal."),
         operation_options,
     )
@@ -47,12 +49,15 @@ def _bytes_options(command: F) -> F:
 )
 @_bytes_options
 def call(**options: Any) -> None:
-    """Call an operation of the cluster's service, and print the result. Exits with 1 if the service refuses.
+    """Call an operation of the cluster's service and print the result. Exits with 1 if the service refuses the call.
 
-    A typed service takes an operation's name and its arguments; a list or a record is written as JSON, and so is the
-    result. Without OPERATION the command lists the operations. Any other service takes OPERATION as bytes, and its
-    result is printed unchanged, with a line feed if stdout is a terminal. With --json the output has the call's
-    sequence number, for `bft receipt get --seq`.
+    For a typed service, pass the operation's name and its arguments. Write lists and records as JSON; the result is
+    printed as JSON too. Without OPERATION, the command lists the available operations.
+
+    Any other service receives OPERATION as raw bytes. Its result is printed unchanged, followed by a newline if stdout
+    is a terminal.
+
+    With --json, the output includes the call's sequence number, which you can pass to `bft receipt get --seq`.
     """
     _execute(is_query=False, **options)
 
@@ -62,8 +67,8 @@ def call(**options: Any) -> None:
 def query(**options: Any) -> None:
     """Read from the cluster's service. Arguments and output are the same as for `bft call`.
 
-    The answer includes every call that has returned. A query cannot write. It is ordered if the replicas do not agree
-    in time, and for --receipt.
+    The answer reflects every call that has already returned. A query cannot modify the state. It is ordered like a call
+    only if the replicas do not agree in time, or if you pass --receipt.
     """
     _execute(is_query=True, **options)
 
@@ -79,9 +84,7 @@ def _execute(
     as_json: bool,
     **where: Any,
 ) -> None:
-    if bool(words) + (hexadecimal is not None) + (path is not None) > 1:
-        raise click.UsageError(_ONE_OPERATION)
-    operation = _given_bytes(hexadecimal, path)
+    operation = _given_bytes(words, hexadecimal, path)
     is_typed = False
 
     async def prepare(client: "Client") -> None:
@@ -89,7 +92,8 @@ def _execute(
         if operation is None:
             operation, signature = await _encoded(client, words)
             is_typed = signature is not None
-            is_query |= signature is not None and signature.query
+            if signature is not None and signature.query:
+                is_query = True
         if user is not None:
             from bft.service.users import for_user
 
@@ -98,7 +102,9 @@ def _execute(
             operation = for_user(operation, user)
 
     async def send(client: "KeyValueClient") -> "Read | Result":
-        return await (client.query if is_query else client.call)(operation or b"")
+        if is_query:
+            return await client.query(operation or b"")
+        return await client.call(operation or b"")
 
     with operation_result(where, send, is_read=is_query, prepare=prepare) as result:
         if as_json:
@@ -113,7 +119,7 @@ def _execute(
 
 
 async def _encoded(client: "Client", words: tuple[str, ...]) -> "tuple[bytes, Signature | None]":
-    """The operation that the words stand for, and its signature if the service is typed."""
+    """Encode the command-line arguments as an operation.  Also return its signature if the service is typed."""
     from bft.ops.interface import interface_of
     from bft.service.loader import KEY_VALUE
 
@@ -121,20 +127,22 @@ async def _encoded(client: "Client", words: tuple[str, ...]) -> "tuple[bytes, Si
     if interface is None:
         if len(words) != 1:
             raise click.UsageError(
-                f"the service is not typed and takes one word, if need be in quotes: {_ONE_OPERATION}"
+                "the service is not typed, so the operation must be a single argument (quote it if necessary): "
+                f"{_ONE_OPERATION}"
             )
         return as_bytes(words[0]), None
     if words:
         return interface.encode_words(words[0], list(words[1:])), interface.operations[words[0]]
     for name, signature in interface.operations.items():
-        click.echo(plain(f"bft {'query' if signature.query else 'call'} {interface.usage(name)}"))
+        command = "query" if signature.query else "call"
+        click.echo(plain(f"bft {command} {interface.usage(name)}"))
         if signature.description:
             click.echo(f"    {plain(signature.description.splitlines()[0])}")
     raise click.exceptions.Exit
 
 
 def _printable_json(value: bytes) -> str:
-    """The same JSON value, with escapes for the characters that could control a terminal."""
+    """Return the same JSON value with all characters escaped that could control a terminal."""
     return "".join([c if c.isprintable() else json.dumps(c)[1:-1] for c in value.decode(errors="replace")])
 
 
@@ -146,17 +154,19 @@ def _printable_json(value: bytes) -> str:
     "--offset",
     type=click.IntRange(1, (1 << 64) - 1),
     metavar="OFFSET",
-    help="Begin with the event at this offset. Default: with the next event.",
+    help="Start with the event at this offset. Default: the next event.",
 )
 @click.option("--count", type=click.IntRange(1), help="Stop after this many events.")
 @client_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per event.")
 def subscribe(prefix: str, *, offset: int | None, count: int | None, as_json: bool, **where: Any) -> None:
-    """Print every event whose topic begins with PREFIX, once at least one correct replica vouches for it.
+    """Print every event whose topic begins with PREFIX, as soon as at least one correct replica vouches for it.
 
-    Runs until Ctrl-C. Each event is a line of offset, topic and data, separated by tabs. To resume without loss or
-    repetition, give --offset the offset after the last one that you handled. Exits with 1 if the events from OFFSET on
-    are no longer kept, or if the service does not let you see the topics.
+    Runs until you press Ctrl-C. Each event is printed as one line with its offset, topic and data, separated by tabs.
+    To resume without missing or repeating an event, set --offset to the offset after the last one that you handled.
+
+    Exits with 1 if the events starting at OFFSET are no longer kept, or if the service does not allow you to see the
+    topics.
     """
     from itertools import islice
 
@@ -169,16 +179,20 @@ def subscribe(prefix: str, *, offset: int | None, count: int | None, as_json: bo
                     click.echo(json.dumps({"offset": at, **field("topic", topic), **field("data", data)}))
                 else:
                     click.echo(f"{at}\t{as_line(topic)}\t{as_line(data)}")
-        except ValueError as error:  # the SDK refuses the prefix
+        except ValueError as error:  # the SDK rejected the prefix
             raise click.UsageError(str(error)) from error
 
 
-def _given_bytes(hexadecimal: str | None, path: str | None) -> bytes | None:
+def _given_bytes(words: tuple[str, ...], hexadecimal: str | None, path: str | None) -> bytes | None:
+    """Return the operation that was passed with --hex or --file, or None if neither option was used."""
+    sources = [bool(words), hexadecimal is not None, path is not None]
+    if sources.count(True) > 1:
+        raise click.UsageError(_ONE_OPERATION)
     if hexadecimal is not None:
         try:
             return bytes.fromhex(hexadecimal)
         except ValueError as error:
-            raise click.UsageError(f"--hex: {error}") from error
+            raise click.UsageError(f"invalid value for --hex: {error}") from error
     if path == "-":
         return sys.stdin.buffer.read()
     from bft.config import read_file

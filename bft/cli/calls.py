@@ -1,4 +1,4 @@
-"""Shared by the commands that call a cluster: common options, the connection, and the printing of bytes."""
+"""Helpers for the commands that call a cluster: common options, connecting, and printing bytes."""
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
-_REASON_BYTES_MAX: Final = 500  # as in `bft.governance.pending_commands`, which is slow to import
-_OUTCOMES: Final = {"no": "not executed", "maybe": "outcome unknown", "yes": "executed"}  # at the end of an error
+_REASON_BYTES_MAX: Final = 500  # duplicated from `bft.governance.pending_commands`, which is slow to import
+_OUTCOMES: Final = {"no": "not executed", "maybe": "outcome unknown", "yes": "executed"}  # appended to an error message
 _DAY_NS: Final = 86_400 * 10**9
 
 
 def _identity_option(default: str | None) -> Callable[[F], F]:
-    """The only option that names the identity. Commands differ only in the default identity."""
+    """Return the --as option.  It is the same in every command, except for the default identity."""
     return click.option(
         "--as",
         "identity",
@@ -32,7 +32,7 @@ def _identity_option(default: str | None) -> Callable[[F], F]:
         default=default,
         show_default=True,
         envvar="BFT_AS",
-        help="The identity to act as: a name in the cluster's clients/, or a directory.  [env: BFT_AS]",
+        help="The identity to act as: a name in the cluster's clients/ directory, or a directory.  [env: BFT_AS]",
     )
 
 
@@ -48,12 +48,12 @@ _CLUSTER = click.option(
     envvar=CLUSTER_VARIABLE,
     required=True,
     callback=_note_cluster,
-    help="The cluster's directory, or cluster.toml.  [env: BFT_CLUSTER]",
+    help="The cluster's directory, or its cluster.toml.  [env: BFT_CLUSTER]",
 )
 
 
 def cluster_option(command: F) -> F:
-    """Add `--cluster` to a command that has a `--timeout` of its own."""
+    """Add `--cluster` to a command that defines its own `--timeout`."""
     return _CLUSTER(command)
 
 
@@ -68,7 +68,7 @@ def as_administrator(command: F) -> F:
 
 
 def as_observer(command: F) -> F:
-    """Add `--as` to a command that asks for the replicas' status; by default as any administrator that is here."""
+    """Add `--as` to a command that reads the replicas' status.  The default is any local administrator identity."""
     return _identity_option(None)(command)
 
 
@@ -94,7 +94,7 @@ _OPTIONS = (
 
 
 def operation_options(command: F) -> F:
-    """Add the options of a command that has the cluster execute a single operation."""
+    """Add the options of a command that executes a single operation on the cluster."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
@@ -106,17 +106,17 @@ def client_options(command: F) -> F:
 
 
 def timeout_option(command: F) -> F:
-    """Add --timeout alone."""
+    """Add only the --timeout option."""
     return _TIMEOUT(command)
 
 
 def admin_options(command: F) -> F:
-    """As `client_options`, for a command for administrators."""
+    """Add --cluster, --as and --timeout to a command for administrators."""
     return _CLUSTER(as_administrator(_TIMEOUT(command)))
 
 
 def proposal_options(command: F) -> F:
-    """As `admin_options`, with --reason and --days, which the command gets as `valid_ns`."""
+    """Add --reason and --days to the `admin_options`.  The command receives --days in nanoseconds, as `valid_ns`."""
     days = click.option(
         "--days",
         "valid_ns",
@@ -124,18 +124,20 @@ def proposal_options(command: F) -> F:
         default=7,
         show_default=True,
         callback=lambda _context, _parameter, days: days * _DAY_NS,
-        help="Days that the other members have to approve.",
+        help="Number of days that the other members have to approve the proposal.",
     )
     return days(reason_option(admin_options(command)))
 
 
 def _reason(_context: click.Context, _parameter: click.Parameter, text: str) -> str:
     if not text.isprintable() or len(text.encode()) > _REASON_BYTES_MAX:
-        raise click.BadParameter(f"write one line of at most {_REASON_BYTES_MAX} bytes")
+        raise click.BadParameter(f"the reason must be a single line of at most {_REASON_BYTES_MAX} bytes")
     return text
 
 
-reason_option = click.option("--reason", default="", callback=_reason, help="Why, for the members that approve.")
+reason_option = click.option(
+    "--reason", default="", callback=_reason, help="An explanation for the members who are asked to approve."
+)
 
 
 @contextmanager
@@ -208,40 +210,43 @@ def _run_operation(
 
 
 def _save_refusal(refusal: "ProvenRefusal", path: Path | None) -> None:
-    """The refusal stays the command's error, also if the file cannot be written."""
+    """Save the receipt of a refusal.  If that fails, only warn, so that the refusal is still reported."""
     try:
         if path is not None:
             refusal.receipt.save(path)
     except OSError as error:
-        click.echo(plain(f"warning: the receipt of the refusal is not saved: {error}"), err=True)
+        click.echo(plain(f"warning: could not save the receipt of the refusal: {error}"), err=True)
 
 
 def as_bytes(text: str) -> bytes:
-    """The bytes that the shell gave."""
+    """Convert a command-line argument back to the bytes that the shell passed."""
     return text.encode("utf-8", "surrogateescape")
 
 
 def as_text(value: bytes) -> str:
-    """Bytes as text; bytes that are not UTF-8 are escaped."""
+    """Decode bytes as UTF-8, escaping any invalid bytes."""
     return value.decode("utf-8", "backslashreplace")
 
 
 def as_line(value: bytes) -> str:
-    """Bytes as part of a line, escaped so that no byte can control a terminal."""
+    """Decode bytes for use within a line of output, escaping anything that could control a terminal."""
     return plain(as_text(value))
 
 
 def entry_document(key: bytes, entry: "Entry") -> dict[str, Any]:
-    """A key and the key's entry in JSON."""
-    return {
+    """Return the JSON representation of a key and its entry."""
+    document = {
         **field("key", key),
         **field("value", entry.value),
         "mod_revision": entry.mod_revision,
         "create_revision": entry.create_revision,
         "version": entry.version,
-        **({} if entry.expires_ns is None else {"expires_ns": entry.expires_ns}),
-        **({"lease": entry.lease} if entry.lease else {}),
     }
+    if entry.expires_ns is not None:
+        document["expires_ns"] = entry.expires_ns
+    if entry.lease:
+        document["lease"] = entry.lease
+    return document
 
 
 # --- governance

@@ -1,4 +1,4 @@
-"""`bft cluster`: create, start, watch and stop the replicas of a cluster."""
+"""`bft cluster`: creates, starts, monitors and stops the replicas of a cluster."""
 
 import json
 import sys
@@ -54,7 +54,7 @@ _PORTS_APART: Final = 100  # the dashboard is as far above the admin ports as th
     ),
 )
 def cluster() -> None:
-    """Create, start, watch and stop a cluster."""
+    """Create, start, monitor and stop a cluster."""
 
 
 @cluster.command(
@@ -71,7 +71,7 @@ def cluster() -> None:
     type=REPLICAS,
     default=4,
     show_default=True,
-    help="Number of replicas: 4 tolerate one faulty replica, 7 two, 3f+1 tolerate f.",
+    help="Number of replicas. 4 replicas tolerate one faulty replica, 7 tolerate two, and 3f+1 tolerate f.",
 )
 @click.option("--name", help="First part of the cluster's id. Default: the directory's name.")
 @place_options
@@ -82,7 +82,7 @@ def cluster() -> None:
     type=click.IntRange(1, 1 << 20),
     default=STORE_BYTES_MAX >> 20,
     show_default=True,
-    help="Size limit of the service's data, in MiB; `bft policy apply` changes it later.",
+    help="Size limit for the service's data, in MiB. You can change it later with `bft policy apply`.",
 )
 @key_options
 def init(
@@ -97,18 +97,23 @@ def init(
     token: str | None,
     **plan: Any,
 ) -> None:
-    """Create the cluster of a single organisation in DIR: CA, keys, certificates, configuration.
+    """Create a cluster for a single organisation in DIR, including its CA, keys, certificates and configuration.
 
-    DIR must be new or empty. Each DIR/replica-N has everything that replica N needs: move it to that replica's machine.
-    DIR/ca and DIR/administrator.key stay on this machine. Several organisations use `bft member init` and `bft cluster
-    found` instead, so that none holds another's key.
+    DIR must be new or empty. Each DIR/replica-N contains everything that replica N needs, so move it to that replica's
+    machine. Keep DIR/ca and DIR/administrator.key on this machine.
+
+    If several organisations share the cluster, use `bft member init` and `bft cluster found` instead, so that no
+    organisation holds another's keys.
     """
     from bft.config import short_id
-    from bft.governance.policy import Policy
+    from bft.governance.policy import Policy, Rule
     from bft.ops.founding import Terms, create_cluster, next_step
     from bft.ops.provisioning import MemberPlan
 
-    policy = Policy([] if store_mib << 20 == STORE_BYTES_MAX else [("store-limit", store_mib << 20)])
+    rules: list[Rule] = []
+    if store_mib << 20 != STORE_BYTES_MAX:
+        rules.append(("store-limit", store_mib << 20))
+    policy = Policy(rules)
     owner = MemberPlan(protection=key_protection(passphrase, token), **plan)
     terms = Terms(name=name, service=service, policy=policy, protocol=protocol, service_options=service_options)
     config = create_cluster(directory, owner, terms)
@@ -130,7 +135,8 @@ def init(
     "--policy",
     metavar="FILE",
     type=PATH,
-    help="The first policy (`bft policy --help`). Default: each member gets the keys below its name, with a quota.",
+    help="The initial policy (see `bft policy --help`). "
+    "Default: each member gets the keys under its name, with a quota.",
 )
 @_SERVICE
 @settings_options
@@ -139,14 +145,16 @@ def init(
     metavar="BFT.SERVICE",
     default=f"{NEWEST}.1",
     show_default=True,
-    help=f"Initial versions of execution: {NEWEST}.2 for a service with `version = 2`, 1.1 if a member runs bft 0.1.",
+    help=f"The initial execution versions. Use {NEWEST}.2 for a service with `version = 2`, or 1.1 if a member runs "
+    "bft 0.1.",
 )
 @anyway_option
 def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, execution: str, **terms: Any) -> None:
-    """Make DIR/cluster.toml from the cards of all members, yours included.
+    """Create DIR/cluster.toml from the cards of all members, including your own.
 
-    DIR is your directory from `bft member init`, or a new directory if you are not a member. Every member gives the
-    same cards and options, and gets the same file. Compare the fingerprint with all members before you start a replica.
+    DIR is the directory that you created with `bft member init`, or a new directory if you are not a member. Every
+    member passes the same cards and options and gets an identical file. Compare the fingerprint with all other members
+    before you start a replica.
     """
     from bft.config.cards import Card
     from bft.config.policy import load_policy
@@ -157,32 +165,34 @@ def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, exec
         versions = Versions.parse(execution)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--execution") from None
-    agreed = founding.Terms(policy=None if policy is None else load_policy(policy), versions=versions, **terms)
+    initial_policy = None if policy is None else load_policy(policy)
+    agreed = founding.Terms(policy=initial_policy, versions=versions, **terms)
     show_members(founding.found(directory, [Card.load(path) for path in cards], agreed))
-    if not versions.includes(newest := founding.newest_versions(agreed.service)):
+    newest = founding.newest_versions(agreed.service)
+    if not versions.includes(newest):
         click.echo(
-            f"the cluster begins with version {versions} of execution, and this machine knows {newest}: to begin with "
-            f"that, all members give the command again with --execution {newest}"
+            f"the cluster starts with execution version {versions}, but this machine supports {newest}: to start with "
+            f"that version, all members must run the command again with --execution {newest}"
         )
     click.echo(f"compare the fingerprint with all members; then {founding.next_step(directory)}")
 
 
 @cluster.command(epilog=examples("bft cluster up mycluster", "bft cluster up mycluster --replica 2"))
 @cluster_directory
-@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
+@click.option("--replica", type=click.IntRange(0), help="Start only this replica.")
 @click.option("--timeout", type=Real(0.1), default=30.0, show_default=True, help="Seconds to wait for the cluster.")
 @click.option(
     "--behaviour",
     "behaviours",
     multiple=True,
     metavar="N=NAME",
-    help="For tests: replica N misbehaves, as in 0=equivocate_split@signal; `bft sim --list-behaviours`.",
+    help="For testing: make replica N misbehave, as in 0=equivocate_split@signal. See `bft sim --list-behaviours`.",
 )
 def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[str, ...]) -> None:
     """Start the replicas whose files are in DIR, and wait until the cluster can execute requests.
 
-    If some replicas are on other machines, wait only until the replicas in DIR answer. Replicas that already run are
-    left alone. Each replica is a process that logs to DIR/replica-N/replica.log.
+    If some replicas are on other machines, the command only waits until the replicas in DIR respond. Replicas that are
+    already running are left alone. Each replica is a separate process that logs to DIR/replica-N/replica.log.
     """
     require_linux()
     from bft.config import short_id
@@ -214,14 +224,14 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
 @as_administrator
 @click.option("--timeout", type=Real(0.1), default=300.0, show_default=True, help="Seconds to wait for the replicas.")
 def begin(directory: Path, *, identity: str, timeout: float) -> None:
-    """Order the first start of your new replicas that run without their directories, as on Kubernetes.
+    """Authorise the first start of new replicas that run without their directories, for example on Kubernetes.
 
-    A replica on an empty volume assumes that it has lost its data, and does not vote. This command spends the marker in
-    DIR/replica-N on that volume, signs the order with the administrator's key, and sends a restored cluster's state.
-    Then it waits until your replicas are ready.
+    A replica that starts on an empty volume assumes that it has lost its data, and does not vote. This command uses up
+    the first-start marker in DIR/replica-N for that volume, and signs the order to start with the administrator's key.
+    For a restored cluster, it also sends the initial state. It then waits until your replicas are ready.
 
-    Each replica gets one first start, so the command is safe to repeat, also after a volume was lost. Do not run it in
-    an old copy of DIR, which still has the markers.
+    Each replica gets only one first start, so it is safe to repeat the command, even after a volume has been lost. Do
+    not run it in an old copy of DIR, which still contains the unused markers.
     """
     require_linux()
     import asyncio
@@ -239,36 +249,42 @@ def begin(directory: Path, *, identity: str, timeout: float) -> None:
     )
 )
 @cluster_directory
-@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
+@click.option("--replica", type=click.IntRange(0), help="Restart only this replica.")
 @click.option(
     "--rolling/--together",
     default=True,
     show_default=True,
-    help="One replica at a time, without downtime; or all at once, while clients wait.",
+    help="Restart one replica at a time without downtime, or all replicas together while clients wait.",
 )
-@click.option("--grace", type=Real(0), default=20.0, show_default=True, help="Seconds until a replica is killed.")
+@click.option(
+    "--grace",
+    type=Real(0),
+    default=20.0,
+    show_default=True,
+    help="Seconds to wait for a replica to stop before killing it.",
+)
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for each replica.")
 @click.option(
     "--override",
     is_flag=True,
-    help="With --together, after a crash or a hang: execute with the installed release although it is not approved.",
+    help="With --together, after a crash or a hang: run the installed release even though it is not approved.",
 )
 def restart(
     directory: Path, replica: int | None, *, rolling: bool, grace: float, timeout: float, override: bool
 ) -> None:
-    """Restart the replicas in DIR, one at a time and the primary last.
+    """Restart the replicas in DIR one at a time, with the primary last.
 
-    Each restart waits until the previous replica votes again. The command stops when a replica does not come back or
-    gives results that differ from the others', or when the cluster could not do without the next replica; the remaining
-    replicas keep running. After an interrupt, `bft cluster up` starts any replica that is down.
+    Each restart waits until the previous replica is voting again. The command aborts if a replica does not come back,
+    if its results differ from those of the others, or if the cluster could not continue without the next replica. The
+    remaining replicas keep running. If the command is interrupted, run `bft cluster up` to start any stopped replica.
 
-    If the installed release of your service is not approved, nothing is restarted: see `bft cluster upgrade`.
+    Nothing is restarted if the installed release of your service has not been approved. See `bft cluster upgrade`.
 
-    The command restarts the processes that `up` started. After `bft cluster kubernetes` it uses kubectl to evict the
-    pods instead, which rolls out the image that was last applied.
+    The command restarts the processes that were started by `up`. If you have used `bft cluster kubernetes`, it evicts
+    the pods with kubectl instead, which rolls out the most recently applied image.
     """
     if override and rolling:
-        raise click.UsageError("--override requires --together, because all replicas have to change their code at once")
+        raise click.UsageError("--override requires --together, because all replicas must switch code at the same time")
     require_linux()
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped
@@ -311,12 +327,14 @@ def _restart_pods(directory: Path, replica: int | None, *, rolling: bool, timeou
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the cluster.")
 def resume(directory: Path, *, identity: str, accept_results: bool, timeout: float) -> None:
-    """Resume a cluster that halted because its replicas diverged, once the service is corrected.
+    """Resume a cluster that halted because its replicas diverged, after you have corrected the service.
 
-    Waits until a quorum of replicas has the same state, and then has your member's replicas vote for that state. Every
-    member runs the command. If the correction does not help, nothing is lost: correct the service again, and repeat.
-    For replicas that `up` did not start, use `bft replica accept-results` and `bft replica override`, restart them, and
-    leave the option out.
+    The command waits until a quorum of replicas has the same state, and then tells your member's replicas to vote for
+    that state. Every member must run it. If the correction does not help, nothing is lost: correct the service again
+    and repeat the command.
+
+    For replicas that were not started by `up`, omit --accept-results. Instead, run `bft replica accept-results` and
+    `bft replica override` for each replica, and restart it.
     """
     if accept_results:
         require_linux()
@@ -336,12 +354,18 @@ def resume(directory: Path, *, identity: str, accept_results: bool, timeout: flo
 
 @cluster.command(epilog=examples("bft cluster down mycluster"))
 @cluster_directory
-@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
-@click.option("--grace", type=Real(0), default=10.0, show_default=True, help="Seconds until a replica is killed.")
+@click.option("--replica", type=click.IntRange(0), help="Stop only this replica.")
+@click.option(
+    "--grace",
+    type=Real(0),
+    default=10.0,
+    show_default=True,
+    help="Seconds to wait for a replica to stop before killing it.",
+)
 def down(directory: Path, replica: int | None, grace: float) -> int:
-    """Stop the replicas that `up` started in DIR; harmless when none runs.
+    """Stop the replicas in DIR that were started by `up`. Does nothing if none are running.
 
-    Exits with 1 if a replica that was started in another way still answers on this machine.
+    Exits with 1 if a replica that was started in some other way is still responding on this machine.
     """
     require_linux()
     from bft.ops.directory import ClusterDirectory
@@ -349,13 +373,14 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 
     stopped, left, outsiders = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace)
     for name in outsiders:
-        click.echo(f"{name} stopped, which is no part of the cluster")
+        click.echo(f"{name} stopped; it is not part of the cluster")
     for number, killed in stopped.items():
-        click.echo(f"replica {number} {'had to be killed' if killed else 'stopped'}")
+        outcome = "had to be killed" if killed else "stopped"
+        click.echo(f"replica {number} {outcome}")
     for text in left:
         click.echo(text)
     if not (stopped or left or outsiders):
-        click.echo("nothing runs")
+        click.echo("no replicas are running")
     return ExitCode.FAILED if left else ExitCode.OK
 
 
@@ -364,11 +389,11 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 @as_observer
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status(directory: Path, identity: str | None, as_json: bool) -> int:
-    """Show each replica, whether the cluster makes progress, and how many more faults it tolerates.
+    """Show the state of each replica, whether the cluster is making progress, and how many more faults it tolerates.
 
-    Each row of the table is a replica's own, unverified report; "journal" is the age of the oldest batch it keeps. Also
-    names the tenants whose requests have waited longer than the request timeout. Exits with 7 when the cluster makes no
-    progress.
+    Each row of the table is a replica's own report, which is not verified. The column "journal" shows the age of the
+    oldest batch that the replica keeps. The command also lists the tenants whose requests have waited longer than the
+    request timeout. Exits with 7 if the cluster is not making progress.
     """
     from bft.cli.output import print_json, print_table
     from bft.ops.status.health import cluster_status
@@ -403,7 +428,7 @@ def _show_log(error: "ReplicaStopped | NotReady") -> None:
 
 
 def _cells(row: dict[str, Any], primary: int | None, convicted: set[int]) -> list[str]:
-    """A row of the table, narrow enough for a terminal of 100 columns."""
+    """Return a replica's row of the status table, which has to fit a terminal of 100 columns."""
     from bft.cli.output import shown
 
     numbers = [shown(row[key]) for key in ("view", "last_executed", "stable_checkpoint")]
@@ -423,33 +448,34 @@ def _cells(row: dict[str, Any], primary: int | None, convicted: set[int]) -> lis
 
 
 def _reach(journal: dict[str, Any] | None) -> str:
-    """The age of the oldest batch in a replica's journal."""
+    """Format the age of the oldest batch in a replica's journal."""
     if journal is None:
         return "-"
     if not journal["first"]:
         return "empty" if journal["bytes_max"] else "off"
     age_s = max(0, int(time.time() - journal["since"]))
     unit, length_s = next((each for each in _AGES if age_s >= 2 * each[1]), ("s", 1))
-    return f"{age_s // length_s} {unit}" + ", gaps" * bool(journal["missing"])
+    age = f"{age_s // length_s} {unit}"
+    return f"{age}, gaps" if journal["missing"] else age
 
 
 @cluster.command(epilog=examples("bft cluster logs mycluster --replica 0", "bft cluster logs mycluster --follow"))
 @cluster_directory
-@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
+@click.option("--replica", type=click.IntRange(0), help="Print only this replica's log.")
 @click.option(
     "--lines",
     "-n",
     type=click.IntRange(0),
     default=20,
     show_default=True,
-    help="How many of each replica's latest lines to print first.",
+    help="Number of recent lines to print from each replica's log.",
 )
-@click.option("--follow", "-f", is_flag=True, help="Print new lines as they come, until Ctrl-C.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON on a terminal too.")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON even on a terminal.")
 def logs(directory: Path, replica: int | None, lines: int, follow: bool, as_json: bool) -> None:
     """Print the logs of the replicas in DIR.
 
-    A terminal gets text, with times in UTC. A pipe or file gets one JSON object per line.
+    On a terminal, the output is text with times in UTC. Otherwise, it is one JSON object per line.
     """
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import read_logs
@@ -460,7 +486,7 @@ def logs(directory: Path, replica: int | None, lines: int, follow: bool, as_json
 
 
 def _log_record(line: str) -> dict[str, Any]:
-    """The fields of a line.  A line that is no JSON object, such as the message of a crash, becomes the event."""
+    """Parse a log line.  A line that is not a JSON object, such as a crash message, is returned as the event."""
     try:
         record = json.loads(line)
     except (ValueError, RecursionError):
@@ -469,7 +495,7 @@ def _log_record(line: str) -> dict[str, Any]:
 
 
 def _log_text(record: dict[str, Any]) -> str:
-    """Replica, time, level, event and the other fields in one line, with any traceback below it."""
+    """Format a log record as one line with replica, time, level, event and other fields, followed by any traceback."""
     fields = {key: value if isinstance(value, str) else json.dumps(value) for key, value in record.items()}
     replica, moment, level, event, traceback = (
         fields.pop(key, "") for key in ("replica", "timestamp", "level", "event", "exception")
@@ -486,15 +512,18 @@ def _log_text(record: dict[str, Any]) -> str:
 @cluster_directory
 @click.option("--listen", metavar="ADDRESS", default="127.0.0.1", show_default=True, help="Address to listen on.")
 @click.option(
-    "--port", "-p", type=click.IntRange(0, 65_535), help="Port to listen on. Default: 100 above replica 0's /status."
+    "--port",
+    "-p",
+    type=click.IntRange(0, 65_535),
+    help="Port to listen on. Default: replica 0's admin port plus 100.",
 )
 @as_observer
 def dashboard(directory: Path, listen: str, port: int | None, identity: str | None) -> None:
-    """Show the cluster in DIR in the browser, live and with the last ten minutes, until Ctrl-C.
+    """Serve a web page that shows the cluster in DIR live, with ten minutes of history. Runs until you press Ctrl-C.
 
-    While a page is open, the dashboard polls the replicas as `bft cluster status` does, and changes nothing. There is
-    no login: every visitor sees the health of the cluster, the names of waiting tenants and who has proposed or
-    approved what kind of change, but none of the stored data.
+    While the page is open, the dashboard polls the replicas in the same way as `bft cluster status`. It never changes
+    anything. There is no login, so every visitor can see the health of the cluster, the names of waiting tenants, and
+    who has proposed or approved which kind of change. The stored data is not shown.
     """
     import asyncio
 
@@ -506,7 +535,7 @@ def dashboard(directory: Path, listen: str, port: int | None, identity: str | No
     if port is None:
         port = (cluster.admin_address(0).port + _PORTS_APART) % 65_536
     asyncio.run(
-        serve(cluster, Address(listen, port), ready=lambda at: click.echo(f"open http://{at}/ (Ctrl-C ends it)"))
+        serve(cluster, Address(listen, port), ready=lambda at: click.echo(f"open http://{at}/ (press Ctrl-C to stop)"))
     )
 
 
@@ -521,22 +550,24 @@ def dashboard(directory: Path, listen: str, port: int | None, identity: str | No
     )
 )
 @cluster_directory
-@click.option("--replicas", "-n", type=REPLICAS, help="Add or remove replicas until the cluster has this number.")
+@click.option("--replicas", "-n", type=REPLICAS, help="Add or remove replicas until the cluster has this many.")
 @click.option(
     "--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Replace this replica with a new one."
 )
-@click.option("--move", "moved", metavar="ID", type=click.IntRange(0), help="Give this replica another address.")
+@click.option("--move", "moved", metavar="ID", type=click.IntRange(0), help="Move this replica to a different address.")
 @click.option(
     "--remove",
     "removed",
     metavar="ID",
     type=click.IntRange(0),
-    help="Remove this replica; the last replica gets its id.",
+    help="Remove this replica. The last replica takes over its id.",
 )
-@click.option("--cancel", is_flag=True, help="Give up the new replica that an interrupted command waited for.")
-@click.option("--host", "hosts", multiple=True, help="Host of each new replica. Default: your first replica's.")
+@click.option("--cancel", is_flag=True, help="Abandon the new replica that an interrupted command was waiting for.")
+@click.option("--host", "hosts", multiple=True, help="Host of each new replica. Default: that of your first replica.")
 @click.option("--base-port", "-p", type=click.IntRange(1, 65_000), help="First port of the new replicas.")
-@click.option("--listen", metavar="ADDRESS", help="As for `bft cluster init`.")
+@click.option(
+    "--listen", metavar="ADDRESS", help="Address for the new replicas to listen on, as in `bft cluster init`."
+)
 @anyway_option
 @reason_option
 @as_administrator
@@ -557,18 +588,20 @@ def reconfigure(
 ) -> None:
     """Add, replace, move or remove your replicas in the running cluster, one at a time and without downtime.
 
-    Clients notice nothing, and find the current replicas automatically. A new replica gets the state first, and then
-    the cluster adds it. For a replica on another machine, the command says how to start it there, and waits. Where
-    several members decide, the command waits for the approval of each change. After an interrupt, run the command
-    again.
+    Clients are not interrupted, and find the current replicas automatically. A new replica first fetches the state, and
+    is then added to the cluster. If it is on another machine, the command explains how to start it there and waits for
+    it. If several members have to agree, the command waits until each change is approved. If the command is
+    interrupted, run it again.
 
-    Before a replica leaves, the command waits until enough others have fetched its journal, unless you give --anyway.
+    Before a replica leaves, the command waits until enough other replicas have fetched its journal, unless you pass
+    --anyway.
     """
     require_linux()
-    if sum(each is not None for each in (replicas, replaced, moved, removed)) + cancel != 1:
-        raise click.UsageError("give one of --replicas, --replace, --move, --remove and --cancel")
+    actions = [replicas is not None, replaced is not None, moved is not None, removed is not None, cancel]
+    if actions.count(True) != 1:
+        raise click.UsageError("specify exactly one of --replicas, --replace, --move, --remove and --cancel")
     if moved is not None and not (hosts or base_port):
-        raise click.UsageError("--move goes with --host or --base-port")
+        raise click.UsageError("--move requires --host or --base-port")
     from bft.ops.governance.reconfiguration import OwnReplicas, Site
 
     sites = [Site(host, base_port, listen) for host in hosts or (None,)]
@@ -583,8 +616,10 @@ def reconfigure(
             await own.move(moved, sites[0])
         elif removed is not None:
             await own.remove(removed)
+        elif await own.cancel():
+            click.echo("the new replica was abandoned")
         else:
-            click.echo("the new replica is given up" if await own.cancel() else "no replica is being added")
+            click.echo("no replica is being added")
 
     as_member({"cluster": directory, "identity": identity, "reason": reason}, change)
 
@@ -598,27 +633,28 @@ def reconfigure(
     metavar="N",
     type=click.IntRange(0),
     multiple=True,
-    help="Do not wait for replica N, which may be faulty. It stops until it gets the new version.",
+    help="Do not wait for replica N, which may be faulty. It will stop until it has the new version.",
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the replicas.")
 @click.option(
     "--together",
     is_flag=True,
-    help="While you develop: restart all replicas at once, at a checkpoint, so that changed results need no `version`.",
+    help="For development: restart all replicas together at a checkpoint, so that results can change without a new "
+    "`version`.",
 )
 def upgrade(
     directory: Path, *, identity: str, without: tuple[int, ...], timeout: float, together: bool, reason: str
 ) -> None:
     """Switch all replicas in DIR to a newer version of bft's rules or of your service, at the same batch.
 
-    The cluster keeps serving meanwhile. There is no way back to the old version.
+    The cluster keeps serving requests during the upgrade. An upgrade cannot be undone.
 
-    For a new release of your service, run the command before restarting any replica, with that release on PYTHONPATH.
-    The command checks the release's declarations, and proposes it to the members. If `up` started all replicas in DIR,
-    it then restarts them. The release takes effect once a quorum runs it.
+    For a new release of your service, put that release on PYTHONPATH and run this command before restarting any
+    replica. The command checks the release's declarations and proposes it to the members. If all replicas in DIR were
+    started by `up`, it then restarts them. The release takes effect once a quorum is running it.
 
-    For a new bft, and for any service under version 1 of execution, install the new code and restart the replicas
-    first: until this command, they execute as the old code did.
+    For a new version of bft, and for any service under execution version 1, first install the new code and restart the
+    replicas. They continue to execute requests exactly like the old code until you run this command.
     """
     from bft.core.quorum import Quorums
     from bft.ops.governance.upgrade import claimed_code, claimed_versions, upgrade_cluster
@@ -632,16 +668,17 @@ def upgrade(
     of_release.start_in_force(needs_all=together)
     seen = observe(cluster)
     check_certificate(cluster, seen)
-    print_table(
-        ("replica#", "executes by", "knows", "code"),
-        [
-            (str(o.id), *(map(str, claimed_versions(o)) if o.reachable else ("", "no answer")), claimed_code(o)[:12])
-            for o in seen
-        ],
-    )
+    rows = []
+    for observation in seen:
+        if observation.reachable:
+            versions = [str(version) for version in claimed_versions(observation)]
+        else:
+            versions = ["", "no answer"]
+        rows.append((str(observation.id), *versions, claimed_code(observation)[:12]))
+    print_table(("replica#", "executes by", "knows", "code"), rows)
     approved = approved_releases(seen, Quorums.of(len(seen)))
     if approved is None and together:
-        raise click.UsageError("--together is for a release of your own service, from version 2 of execution on")
+        raise click.UsageError("--together requires a release of your own service, and execution version 2 or later")
     if approved is None:
         upgrade_cluster(
             cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo, reason=reason
@@ -658,13 +695,14 @@ def upgrade(
 @cluster.command(epilog=examples("bft cluster defragment mycluster", "bft cluster defragment mycluster --replica 2"))
 @cluster_directory
 @as_administrator
-@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
+@click.option("--replica", type=click.IntRange(0), help="Defragment only this replica.")
 @click.option("--timeout", type=Real(0.1), default=3600.0, show_default=True, help="Seconds to wait for each replica.")
 def defragment(directory: Path, *, identity: str, replica: int | None, timeout: float) -> None:
-    """Give the space of deleted data back to the file system, at each replica of your member in turn.
+    """Return the space of deleted data to the file system, on each of your member's replicas in turn.
 
-    A replica uses that space again by itself, but its file does not shrink. Each replica copies its state to a new file
-    and keeps voting meanwhile, so its disk needs space for the copy. An interrupt or a crash does no harm.
+    A replica reuses that space automatically, but its file never shrinks. This command makes each replica copy its
+    state to a new file, so its disk must have room for the copy. The replica keeps voting in the meantime. An
+    interruption or a crash does no harm.
     """
     from bft.ops.defragmentation import defragment as defragment_replicas
     from bft.ops.status.observation import open_present

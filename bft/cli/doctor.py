@@ -1,4 +1,4 @@
-"""`bft doctor`: a cluster's problems, each with a remedy."""
+"""`bft doctor`: lists a cluster's problems and suggests a remedy for each."""
 
 from dataclasses import asdict
 from pathlib import Path
@@ -17,10 +17,10 @@ from bft.errors import ExitCode
 @as_observer
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
-    """Diagnose the cluster in DIR, and suggest a remedy for each problem.
+    """Diagnose the cluster in DIR and suggest a remedy for each problem.
 
-    Asks every replica twice, a second apart. Also says how far back the journal reaches. Exits with 7 when the cluster
-    makes no progress, and otherwise with 9 when the replicas' states differ.
+    Polls every replica twice, one second apart, and also reports how far back the journal reaches. Exits with 7 if the
+    cluster is not making progress. Otherwise, exits with 9 if the replicas' states differ.
     """
     from bft.config import short_id
     from bft.ops.doctor.diagnosis import diagnose
@@ -29,7 +29,8 @@ def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
 
     cluster = open_present(directory, identity)
     verdict, notes = diagnose(cluster)
-    findings, notes = ([current_hints().complete(line) for line in lines] for lines in (verdict.findings, notes))
+    findings = [current_hints().complete(line) for line in verdict.findings]
+    notes = [current_hints().complete(line) for line in notes]
     members = [entry.member for entry in cluster.config.replicas]
     if as_json:
         print_json(

@@ -1,4 +1,4 @@
-"""`bft etcd`: lets etcd's clients use the cluster.  `bft etcd import` takes over their data."""
+"""`bft etcd`, a gateway for etcd clients, and `bft etcd import`, which copies the data of an existing etcd cluster."""
 
 import re
 import signal
@@ -17,21 +17,21 @@ from bft.config import Address
 if TYPE_CHECKING:
     from bft.gateways.etcd.importer import Imported
 
-_PROGRESS_S: Final = 2.0  # between two lines
+_PROGRESS_S: Final = 2.0  # between two progress messages
 _IMPORT_EXIT_CODES: Final = """\b
 Exit codes:
-  0  done, with a warning if etcd has changed meanwhile
-  1  the store refuses, a key or value is too long, or etcd has compacted
-  3  a certificate or a setting is wrong
-  4  etcd does not answer, or refuses
-  7  too few replicas answer
+  0  success, with a warning if etcd was modified during the import
+  1  the store refused, a key or value is too long, or etcd was compacted
+  3  a certificate or a setting is invalid
+  4  etcd did not respond, or refused the request
+  7  too few replicas responded
   130  interrupted
 
 """
 
 
 class _Url(click.ParamType[str]):
-    """http://host:port, or https://host:port."""
+    """A URL of the form http://host:port or https://host:port."""
 
     name = "URL"
 
@@ -42,11 +42,15 @@ class _Url(click.ParamType[str]):
                 raise ValueError(scheme)
             return f"{scheme}://{Address.parse(address)}"
         except ValueError:
-            self.fail(f'"{value}" is no URL: write https://host:port, or http://host:port', param, ctx)
+            self.fail(f'expected a URL of the form https://host:port or http://host:port, got "{value}"', param, ctx)
 
 
 class _GatewayCommand(click.Command):
-    """`bft etcd` takes a directory, so it is no group.  A directory with the name `import` is `./import`."""
+    """A command that dispatches `bft etcd import` itself.
+
+    `bft etcd` cannot be a click group, because its first argument is a directory.  A directory that is called `import`
+    has to be written as `./import`.
+    """
 
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
@@ -66,13 +70,15 @@ class _GatewayCommand(click.Command):
 )
 @cluster_directory
 @listener_options("127.0.0.1:2379")
-@click.option("--advertise", type=_Url(), help="Where clients reach this gateway. Default: the address of --listen.")
+@click.option(
+    "--advertise", type=_Url(), help="The URL at which clients reach this gateway. Default: the address of --listen."
+)
 @click.option(
     "--member",
     "members",
     type=_Url(),
     multiple=True,
-    help="Another gateway, for clients that take their endpoints from the member list. Repeat for each gateway.",
+    help="The URL of another gateway, for clients that get their endpoints from the member list. May be repeated.",
 )
 @as_client
 def etcd(
@@ -87,15 +93,16 @@ def etcd(
     members: tuple[str, ...],
     identity: str,
 ) -> None:
-    """Serve etcd's v3 API, for programs that were written for etcd.
+    """Serve etcd's v3 API to programs that were written for etcd.
 
-    An etcd client trusts any server that answers, so run a gateway beside each client. The gateway checks that enough
-    replicas agree. Any number of gateways may work side by side. docs/coding/etcd.md lists the differences from etcd.
+    An etcd client trusts any server that responds, so run a gateway next to each client. The gateway checks that enough
+    replicas agree. You can run any number of gateways. See docs/coding/etcd.md for the differences from etcd.
 
-    Any program that can reach the gateway acts with its identity. If other machines can reach it, the gateway therefore
-    needs a certificate, and so does each client, which you name with --admit. `bft ca gateway` makes both kinds.
+    Any program that can reach the gateway acts with the gateway's identity. If other machines can reach it, both the
+    gateway and its clients therefore need certificates, and you must list each client with --admit. Use
+    `bft ca gateway` to create both kinds of certificate.
 
-    To take over the keys and leases of a running etcd, see `bft etcd import --help`.
+    To copy the keys and leases of a running etcd cluster, see `bft etcd import --help`.
     """
     credentials = credentials_for(directory, listen, certificate, key, admitted, http2=True)
     with needing_extra("etcd"):
@@ -105,7 +112,12 @@ def etcd(
     from bft.gateways.listener import activated_address
 
     listen = activated_address() or listen
-    scheme = "" if listen.startswith(UNIX) else "http://" if credentials is None else "https://"
+    if listen.startswith(UNIX):
+        scheme = ""
+    elif credentials is None:
+        scheme = "http://"
+    else:
+        scheme = "https://"
     uvloop.run(
         run(
             directory,
@@ -131,15 +143,17 @@ def etcd(
 @cluster_directory
 @click.option("--endpoint", type=_Url(), required=True, help="The client URL of one member of etcd.")
 @click.option("--cacert", metavar="FILE", type=PATH, help="The certificate of etcd's CA. Default: the system's CAs.")
-@click.option("--cert", metavar="FILE", type=PATH, help="A certificate that etcd admits.")
-@click.option("--key", metavar="FILE", type=PATH, help="The certificate's key.")
-@click.option("--user", metavar="NAME[:PASSWORD]", help="A user of etcd. Without a password, the command asks.")
+@click.option("--cert", metavar="FILE", type=PATH, help="A client certificate that etcd accepts.")
+@click.option("--key", metavar="FILE", type=PATH, help="The certificate's private key.")
+@click.option(
+    "--user", metavar="NAME[:PASSWORD]", help="An etcd user. If you omit the password, you are prompted for it."
+)
 @click.option(
     "--holder",
     metavar="NAME",
     default="default",
     show_default=True,
-    help="The name that holds the imported leases: the name in the certificate of the gateway's identity.",
+    help="The holder of the imported leases. Use the name in the certificate of the gateway's identity.",
 )
 @click.option(
     "--timeout", type=Real(0.01), default=30.0, show_default=True, help="Seconds to wait for etcd or the cluster."
@@ -157,17 +171,18 @@ def import_(
     timeout: float,
     identity: str,
 ) -> None:
-    """Copy a running etcd's keys, revisions, versions and leases into a store that was never written.
+    """Copy the keys, revisions, versions and leases of a running etcd cluster into a store that has never been written.
 
-    Stop the programs that write to etcd first. Locks keep their holders, and a watch goes on or is told to read anew.
-    The store refuses all clients until an import has ended. After a failure, run the command again to begin anew.
+    First stop all programs that write to etcd. Locks keep their holders, and each watch either continues or is told to
+    read again. The store refuses all clients until the import has finished. If the import fails, run the command again
+    to start over.
     """
     if (cert is None) != (key is None):
-        raise click.UsageError("--cert and --key belong together")
+        raise click.UsageError("--cert and --key must be used together")
     if (cacert or cert) and not endpoint.startswith("https:"):
-        raise click.UsageError("--cacert and --cert need an --endpoint that begins with https://")
+        raise click.UsageError("--cacert and --cert require an --endpoint that begins with https://")
     if not re.fullmatch(r"(?=.{1,64}\Z)([a-z][a-z0-9-]*/)?[A-Za-z0-9._-]+", holder):
-        raise click.UsageError(f'"{holder}" is no name: give --holder the name in the certificate of the gateway')
+        raise click.UsageError(f'invalid --holder "{holder}": expected the name in the certificate of the gateway')
     with needing_extra("etcd"):
         from bft.gateways.etcd import importer
     import asyncio
@@ -192,7 +207,7 @@ def import_(
 
 
 class _Progress:
-    """Tells every few seconds how far an import is."""
+    """Prints the progress of an import every few seconds."""
 
     def __init__(self) -> None:
         self._shown_at = time.monotonic()
@@ -212,8 +227,8 @@ def _report(imported: "Imported") -> None:
     click.echo(f"imported revision {imported.revision}: keys {imported.keys}, leases {imported.leases}")
     if imported.later_revisions:
         click.echo(
-            f"warning: etcd went on to revision {imported.revision + imported.later_revisions}, and the store lacks "
-            "those writes or ends of leases: stop etcd's writers and import into a new cluster, or do without the "
-            "changes and restart etcd's clients",
+            f"warning: etcd advanced to revision {imported.revision + imported.later_revisions} during the import, and "
+            "those writes or lease expiries are missing from the store: either stop etcd's writers and import into a "
+            "new cluster, or accept the loss of these changes and restart etcd's clients",
             err=True,
         )

@@ -1,4 +1,4 @@
-"""`bft evidence`: proofs that a replica signed conflicting statements, verifiable with the public keys alone."""
+"""`bft evidence`: handles proofs that a replica signed conflicting statements, which anyone can verify offline."""
 
 from functools import partial
 from pathlib import Path
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     ),
 )
 def evidence() -> None:
-    """List, save, audit and verify proofs of misbehaviour."""
+    """List, save, find and verify proofs of misbehaviour."""
 
 
 @evidence.command("list", epilog=examples("bft evidence list mycluster", "bft evidence list mycluster --save proofs"))
@@ -31,9 +31,9 @@ def evidence() -> None:
 @click.option("--save", metavar="TO", type=PATH, help="Write each proof to a file in this directory.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_evidence(directory: Path, identity: str | None, save: Path | None, as_json: bool) -> None:
-    """List the proofs of misbehaviour that the replicas of the cluster in DIR hold.
+    """List the proofs of misbehaviour that are held by the replicas of the cluster in DIR.
 
-    Only proofs that verify on this machine are shown.
+    Each proof is verified on this machine, and only valid proofs are shown.
     """
     from bft.ops.evidence import collect
     from bft.ops.status.observation import open_present
@@ -49,13 +49,14 @@ def list_evidence(directory: Path, identity: str | None, save: Path | None, as_j
     )
 )
 @click.argument("directories", metavar="DIR...", nargs=-1, required=True, type=PATH)
-@click.option("--save", metavar="TO", type=PATH, help="Write each proof to a file there.")
+@click.option("--save", metavar="TO", type=PATH, help="Write each proof to a file in this directory.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def audit(directories: tuple[Path, ...], save: Path | None, as_json: bool) -> None:
-    """Compare the write-ahead logs of several replicas, and prove which replicas signed conflicting statements.
+    """Compare the write-ahead logs of several replicas to prove which replicas signed conflicting statements.
 
-    Each DIR is a replica's directory, or a copy. The audit changes no file, and no replica has to run. If two replicas
-    executed different batches, the audit finds at least f + 1 culprits (2 of 4). A correct replica is never accused.
+    Each DIR is a replica's directory or a copy of one. The command does not modify any file, and the replicas do not
+    need to be running. If two replicas executed different batches, it identifies at least f + 1 faulty replicas
+    (2 of 4). A correct replica is never accused.
     """
     from bft.ops.evidence import audit_logs
 
@@ -66,9 +67,9 @@ def audit(directories: tuple[Path, ...], save: Path | None, as_json: bool) -> No
 @evidence.command(epilog=examples("bft evidence verify proofs/replica-0.evidence --cluster mycluster"))
 @offline
 def verify(file: Path, cluster: Path, as_json: bool) -> None:
-    """Check a proof without asking any replica; needs only the public keys in cluster.toml.
+    """Verify a proof without contacting any replica, using only the public keys in cluster.toml.
 
-    Exits with 8 when FILE proves nothing.
+    Exits with 8 if FILE is not a valid proof.
     """
     from bft.config import short_id
     from bft.ops.evidence import describe, verify_file
@@ -98,15 +99,18 @@ def _what(proof: "Evidence") -> str:
 
 
 def _print(found: "list[VerifiedEvidence]", save: Path | None, *, where: str, none: str, as_json: bool) -> None:
-    """Save each proof and print a row for each, or print `none`; `where` heads the column of the holders."""
+    """Print a row for each proof, and save it if requested.
+
+    `where` is the heading of the column of holders, and `none` is the message to print if there are no proofs.
+    """
     from bft.ops.evidence import describe
 
-    rows = [
-        describe(proof.evidence)
-        | {"held_by": proof.held_by, "recorded_at": proof.recorded_at}
-        | ({} if save is None else {"file": str(proof.save(save))})
-        for proof in found
-    ]
+    rows = []
+    for proof in found:
+        row = describe(proof.evidence) | {"held_by": proof.held_by, "recorded_at": proof.recorded_at}
+        if save is not None:
+            row["file"] = str(proof.save(save))
+        rows.append(row)
     if as_json:
         print_json(rows)
     elif rows:

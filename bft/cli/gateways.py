@@ -1,4 +1,4 @@
-"""Shared by `bft etcd` and `bft http`: the options that say where a gateway listens, and which clients it admits."""
+"""Options shared by `bft etcd` and `bft http`, which specify where a gateway listens and which clients it admits."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -20,7 +20,7 @@ UNIX: Final = "unix:"
 
 
 class _Listen(click.ParamType[str]):
-    """host:port, or unix:PATH."""
+    """An address of the form host:port or unix:PATH."""
 
     name = "ADDRESS"
 
@@ -35,7 +35,7 @@ class _Listen(click.ParamType[str]):
 
 
 class _HostAndPort(click.ParamType[Address]):
-    """host:port."""
+    """An address of the form host:port."""
 
     name = "ADDRESS"
 
@@ -47,7 +47,7 @@ class _HostAndPort(click.ParamType[Address]):
 
 
 def listener_options(default: str) -> Callable[[F], F]:
-    """Add --listen with this default, --listen-admin, --certificate, --key and --admit."""
+    """Return a decorator that adds --listen (with `default`), --listen-admin, --certificate, --key and --admit."""
     options = (
         click.option(
             "--listen",
@@ -61,8 +61,13 @@ def listener_options(default: str) -> Callable[[F], F]:
             type=_HostAndPort(),
             help="Also serve /livez and /readyz at this host:port, without TLS, for probes such as the kubelet's.",
         ),
-        click.option("--certificate", metavar="FILE", type=PATH, help="Serve with TLS: a file of `bft ca gateway`."),
-        click.option("--key", metavar="FILE", type=PATH, help="The certificate's key."),
+        click.option(
+            "--certificate",
+            metavar="FILE",
+            type=PATH,
+            help="Serve with TLS, using a certificate from `bft ca gateway`.",
+        ),
+        click.option("--key", metavar="FILE", type=PATH, help="The certificate's private key."),
         click.option(
             "--admit",
             "admitted",
@@ -84,17 +89,22 @@ def listener_options(default: str) -> Callable[[F], F]:
 def credentials_for(
     directory: Path, listen: str, certificate: Path | None, key: Path | None, admitted: tuple[Path, ...], *, http2: bool
 ) -> "GatewayCredentials | None":
-    """The credentials that the options name. Raises UsageError if strangers could connect, or if no client could."""
+    """Load the gateway's TLS credentials, or return None if it serves without TLS.
+
+    Raises UsageError if the options would let unauthenticated clients connect from other machines, or would not let any
+    client connect.
+    """
     if (certificate is None) != (key is None):
-        raise click.UsageError("--certificate and --key belong together")
+        raise click.UsageError("--certificate and --key must be used together")
     if certificate is None and not _is_local(listen):
         raise click.UsageError(
-            f"other machines may reach {listen}: give --certificate and --key, which `bft ca gateway` makes"
+            f"other machines may be able to reach {listen}, so TLS is required: "
+            "pass --certificate and --key, which you can create with `bft ca gateway`"
         )
     if certificate is not None and not admitted:
-        raise click.UsageError("no client could connect: give --admit with the certificate of each client")
+        raise click.UsageError("no client would be able to connect: pass --admit with the certificate of each client")
     if certificate is None and admitted:
-        raise click.UsageError("--admit needs TLS: give --certificate and --key")
+        raise click.UsageError("--admit requires TLS: pass --certificate and --key")
     if certificate is None or key is None:
         return None
     from bft.gateways.credentials import GatewayCredentials
@@ -105,7 +115,7 @@ def credentials_for(
 
 @contextmanager
 def needing_extra(extra: str) -> Iterator[None]:
-    """Turn a failed import into the advice to install the extra."""
+    """Convert a failed import into an EnvironmentFailure that explains how to install the extra."""
     try:
         yield
     except ModuleNotFoundError as error:

@@ -1,7 +1,7 @@
-"""Puts the directory that the user named into the commands that a message suggests, ready for pasting.
+"""Inserts the user's directory into the commands that a message suggests, so that they can be pasted into a shell.
 
-The code that raises an error seldom knows that directory.  So a message suggests a command in backticks without the
-directory, as in `bft ca show`, or with `DIR` where operands follow, as in `bft ca issue DIR alice`.
+The code that raises an error seldom knows that directory.  A message therefore suggests a command in backticks without
+it, as in `bft ca show`, or with the placeholder `DIR` if more arguments follow, as in `bft ca issue DIR alice`.
 """
 
 import re
@@ -18,14 +18,14 @@ _HINT: Final = re.compile(r"`bft ([^`]+)`")
 
 @dataclass(slots=True)
 class Hints:
-    """The directories that a command line named; the `obj` of the click context."""
+    """The directories that were specified on the command line.  This is the `obj` of the click context."""
 
     root: click.Command  # `bft`
     cluster: Path | None = None
     replica: Path | None = None
 
     def complete(self, text: str) -> str:
-        """The text, with the directory in each suggested command that takes a directory."""
+        """Return `text` with the directory inserted into each suggested command that accepts one."""
         return _HINT.sub(lambda hint: f"`bft {' '.join(self._completed(hint[1].split(' ')))}`", text)
 
     def _completed(self, words: list[str]) -> list[str]:
@@ -43,12 +43,15 @@ class Hints:
         return [*name, named, *rest] if not rest or rest[0].startswith("--") else words
 
     def _command(self, words: list[str]) -> tuple[click.Command, list[str]]:
-        """The command that the first words name, and the words of that name."""
+        """Return the command that `words` begin with, and the words that make up its name."""
         command = self.root
         context = click.Context(self.root)
         name: list[str] = []
         for word in words:
-            if not isinstance(command, click.Group) or (below := command.get_command(context, word)) is None:
+            if not isinstance(command, click.Group):
+                break
+            below = command.get_command(context, word)
+            if below is None:
                 break
             command = below
             name.append(word)
@@ -56,6 +59,6 @@ class Hints:
 
 
 def current_hints() -> Hints:
-    """The hints of the command that runs."""
+    """Return the hints of the running command."""
     hints: Hints = click.get_current_context().obj
     return hints

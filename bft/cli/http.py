@@ -1,4 +1,4 @@
-"""`bft http`: offers the cluster's service over HTTP."""
+"""`bft http`: exposes the cluster's service over HTTP."""
 
 import re
 from pathlib import Path
@@ -26,17 +26,24 @@ _ORIGIN: Final = re.compile(r"https?://(?:[a-z0-9.-]+|\[[0-9a-f:]+\])(?::[0-9]+)
 @cluster_directory
 @listener_options("127.0.0.1:8080")
 @click.option("--timeout", type=Real(0.01), default=30.0, show_default=True, help="Seconds to wait for the cluster.")
-@click.option("--oidc-issuer", metavar="URL", help="Call for the users who log in at this OpenID Connect provider.")
 @click.option(
-    "--oidc-audience", metavar="ID", help="The audience of their tokens: the application's id at the provider."
+    "--oidc-issuer", metavar="URL", help="Make calls on behalf of users who log in with this OpenID Connect provider."
 )
-@click.option("--oidc-claim", metavar="NAME", default="sub", show_default=True, help="The claim with the user's name.")
+@click.option(
+    "--oidc-audience",
+    metavar="ID",
+    help="The required audience of the users' tokens, which is the application's id at the provider.",
+)
+@click.option(
+    "--oidc-claim", metavar="NAME", default="sub", show_default=True, help="The claim that contains the user's name."
+)
 @click.option(
     "--allow-origin",
     "origins",
     metavar="ORIGIN",
     multiple=True,
-    help="With --oidc-issuer: serve the pages of this origin, such as https://app.example.com. Repeat for each origin.",
+    help="With --oidc-issuer: accept requests from web pages of this origin, such as https://app.example.com. "
+    "May be repeated.",
 )
 @as_client
 def http(
@@ -54,20 +61,21 @@ def http(
     origins: tuple[str, ...],
     identity: str,
 ) -> None:
-    """Offer the cluster's service over HTTP, for curl and for programs in any language.
+    """Expose the cluster's service over HTTP, for curl and for programs in any language.
 
-    POST an operation to /call or /query, and the body of the response is the result. With ?receipt=file the body is
-    the receipt. GET /subscribe sends the service's events. docs/coding/http.md has the details.
+    POST an operation to /call or /query to get its result as the response body, or add ?receipt=file to get its receipt
+    instead. GET /subscribe streams the service's events. See docs/coding/http.md for details.
 
-    A program trusts the gateway, and the gateway checks that enough replicas agree, so run one beside each program. Any
-    program that can reach the gateway acts with its identity. If other machines can reach it, the gateway therefore
-    needs a certificate, and so does each client, which you name with --admit. `bft ca gateway` makes both kinds.
+    The gateway checks that enough replicas agree, but a program has to trust the gateway, so run one next to each
+    program. Any program that can reach the gateway acts with the gateway's identity. If other machines can reach it,
+    both the gateway and its clients therefore need certificates, and you must list each client with --admit. Use
+    `bft ca gateway` to create both kinds of certificate.
 
-    With --oidc-issuer each caller of a typed service needs a token, and the gateway calls in that user's name. Its
-    identity then needs the role act-for-users.
+    With --oidc-issuer, each caller of a typed service must present a token, and the gateway makes the call on behalf of
+    that user. The gateway's identity then requires the role act-for-users.
     """
     if (oidc_issuer, oidc_audience) != (None, None) and not (oidc_issuer and oidc_audience):
-        raise click.UsageError("--oidc-issuer and --oidc-audience belong together")
+        raise click.UsageError("--oidc-issuer and --oidc-audience must be used together")
     if origins and oidc_issuer is None:
         raise click.UsageError(
             "--allow-origin requires --oidc-issuer: otherwise every visitor would act as the gateway"
@@ -86,6 +94,7 @@ def http(
     from bft.gateways.listener import activated_address
 
     listen = activated_address() or listen
+    provider = Provider(oidc_issuer, oidc_audience, oidc_claim) if oidc_issuer and oidc_audience else None
     uvloop.run(
         run(
             directory,
@@ -94,7 +103,7 @@ def http(
             timeout=timeout,
             credentials=credentials,
             admin_address=listen_admin,
-            provider=Provider(oidc_issuer, oidc_audience, oidc_claim) if oidc_issuer and oidc_audience else None,
+            provider=provider,
             origins=origins,
             ready=lambda: click.echo(f"serving HTTP at {listen}"),
         )

@@ -1,4 +1,4 @@
-"""`bft journal`: keeps and verifies an archive of all that the cluster has executed."""
+"""`bft journal`: maintains and verifies an archive of everything that the cluster has executed."""
 
 import time
 from collections.abc import Callable
@@ -39,7 +39,7 @@ def _cluster(text: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
     epilog=examples("bft journal sync archive --cluster mycluster", "bft journal verify archive --cluster mycluster"),
 )
 def journal() -> None:
-    """Keep, verify and read an archive of all that happened."""
+    """Archive, verify and read the journal of everything that the cluster has executed."""
 
 
 for _command in (show, export, releases, replay):
@@ -55,20 +55,26 @@ for _command in (show, export, releases, replay):
     )
 )
 @_archive
-@_cluster("The cluster's directory, or cluster.toml.")
+@_cluster("The cluster's directory, or its cluster.toml.")
 @as_administrator
-@click.option("--from", "replica", metavar="REPLICA", type=PATH, help="Read a replica's directory, not the cluster.")
-@click.option("--follow", is_flag=True, help="Keep running until SIGTERM or Ctrl-C, also through outages.")
-@click.option("--fresh", is_flag=True, help="First drive the cluster to its next checkpoint.")
-@click.option("--repair", is_flag=True, help="Check the whole archive; fetch what is damaged again, or make it a gap.")
-@click.option("--without", metavar="N", type=click.IntRange(0), multiple=True, help="Do not ask replica N.")
+@click.option(
+    "--from", "replica", metavar="REPLICA", type=PATH, help="Read from a replica's directory instead of the cluster."
+)
+@click.option("--follow", is_flag=True, help="Keep syncing until SIGTERM or Ctrl-C, even through outages.")
+@click.option("--fresh", is_flag=True, help="Advance the cluster to its next checkpoint first.")
+@click.option(
+    "--repair",
+    is_flag=True,
+    help="Check the entire archive and fetch damaged segments again. A segment that cannot be fetched becomes a gap.",
+)
+@click.option("--without", metavar="N", type=click.IntRange(0), multiple=True, help="Do not contact replica N.")
 @click.option(
     "--witness",
     "witnesses",
     metavar="KEY URL",
     nargs=2,
     multiple=True,
-    help="Have this witness cosign each checkpoint.",
+    help="Ask this witness to cosign each checkpoint.",
 )
 @click.option("--metrics", metavar="FILE", type=PATH, help="Write metrics for Prometheus after each successful sync.")
 @timeout_option
@@ -88,24 +94,26 @@ def sync(
 ) -> int:
     """Bring the archive in DIR up to date with the journal.
 
-    Every batch is proven by a checkpoint that f + 1 replicas signed. The
-    policy must name the identity in `read_journal`; while access control is
-    off, an admin certificate will do. `--from` needs no certificate.
+    Every batch is proven by a checkpoint that f + 1 replicas have signed. The identity must be listed in the policy's
+    `read_journal`, but while access control is off, an admin certificate is sufficient. With --from, no certificate is
+    required.
 
-    The first sync pins the cluster's keys. After that a source supplies only
-    bytes and proofs. With --repair alone, no source is asked.
+    The first sync pins the cluster's keys. After that, a source only supplies data and proofs, and does not have to be
+    trusted. If you pass --repair without a source, only the archive itself is read.
 
-    Exits with 13 if the archive has a gap, with 8 if it is damaged or the
-    replicas signed two histories, and with 7 if a witness did not cosign.
+    Exits with 13 if the archive has a gap, with 8 if it is damaged or the replicas signed two different histories, and
+    with 7 if a witness did not cosign.
     """
     from bft.ops.journal.origin import Origin
     from bft.ops.journal.sync import drive_to_checkpoint, sync_archive
 
     is_offline = replica is not None or cluster is None
     if replica is None and cluster is None and (follow or not repair):
-        raise click.UsageError(f"give --cluster or --from, or set {CLUSTER_VARIABLE}")
+        raise click.UsageError(f"no source was specified: pass --cluster or --from, or set {CLUSTER_VARIABLE}")
     if is_offline and (fresh or without):
-        raise click.UsageError("only files are read with --from, or without --cluster: leave out --fresh and --without")
+        raise click.UsageError(
+            "--fresh and --without require --cluster and cannot be used with --from, which only reads files"
+        )
     cosigners = [_witness(key, url) for key, url in witnesses]
     if metrics is not None:
         check_output_path(metrics)
@@ -136,7 +144,7 @@ def sync(
     if synced.coverage is None:
         raise BftError(_why_empty(archive, cluster, replica))
     if repair:
-        click.echo(f"damaged segments that were replaced: {synced.healed}; the public files are written again")
+        click.echo(f"damaged segments that were replaced: {synced.healed}; the public files were rewritten")
     click.echo(f"added {synced.added} batches; {archive} has {_extent(synced.coverage)}")
     if replica is not None or cluster is not None:
         _note_age(synced.coverage, synced.signed)
@@ -178,12 +186,12 @@ def _write_metrics(path: Path | None, synced: "Synced") -> None:
 
 def _why_empty(archive: Path, cluster: Path | None, replica: Path | None) -> str:
     if replica is not None:
-        return f"{replica} has no signed journal yet, or keeps none: sync later, or from the cluster"
+        return f"{replica} has no signed journal yet, or does not keep one: try again later, or sync from the cluster"
     if cluster is None:
         return f"{archive} has no signed checkpoint that proves a segment: repair it with --cluster or --from"
     return (
-        "the replicas have signed no checkpoint of the journal yet: they do within a minute of the first write, "
-        "and at once with --fresh"
+        "the replicas have not signed a checkpoint of the journal yet: they do so within a minute of the first write, "
+        "or immediately if you pass --fresh"
     )
 
 
@@ -191,24 +199,26 @@ def _note_age(coverage: "ArchiveExtent", signed: int) -> None:
     if signed < coverage.checkpoint.size:
         _warn(f"note: the archive is ahead of this source, whose signed journal has {signed} batches")
     elif time.time_ns() - coverage.until_ns > _STALE_NS:
-        _warn("note: that is the latest signed checkpoint; a sync from the cluster with --fresh gets any later batches")
+        _warn(
+            "note: that is the latest signed checkpoint; to get any later batches, sync from the cluster with --fresh"
+        )
 
 
 def _problems(synced: "Synced") -> list[BftError]:
-    """What went wrong without stopping the sync; the gravest comes last."""
+    """Return the problems that did not stop the sync, with the most serious one last."""
     problems = sorted(synced.not_cosigned, key=lambda error: error.exit_code)
     if synced.trouble:
-        problems.append(VerificationFailed(f"{synced.trouble}: `bft journal sync DIR --repair` heals it"))
+        problems.append(VerificationFailed(f"{synced.trouble}: run `bft journal sync DIR --repair` to fix it"))
     return problems
 
 
 class _Follower:
-    """Prints a line for each change, and each gap and each problem once."""
+    """Prints the progress of `sync --follow`: one line for each change, and each gap or problem only once."""
 
     def __init__(self, archive: Path, metrics: Path | None) -> None:
         from bft.net.log_output import protect_output
 
-        protect_output()  # a follower that waited for the reader of its log would let the archive fall behind
+        protect_output()  # blocking on a slow reader of the output would let the archive fall behind
         self._archive = archive
         self._metrics = metrics
         self._line = ""
@@ -253,16 +263,17 @@ class _Follower:
     metavar="FILE",
     type=PATH,
     multiple=True,
-    help="Require that the archive continues this signed checkpoint.",
+    help="Require that the archive is consistent with this signed checkpoint and extends it.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def verify(
     *, archive: Path, cluster: Path | None, witnesses: tuple[str, ...], checkpoints: tuple[Path, ...], as_json: bool
 ) -> int:
-    """Verify the archive in DIR offline, and say up to what time it is complete.
+    """Verify the archive in DIR offline, and report the time up to which it is complete.
 
-    DIR may also be a copy of the archive's folder `public`, or a proof of two histories. Exits with 8 if anything was
-    changed or the replicas signed two histories, and with 13 if everything verifies but the archive has a gap.
+    DIR may also be a copy of the archive's `public` directory, or a proof that two different histories were signed.
+    Exits with 8 if anything was modified or the replicas signed two different histories, and with 13 if the archive is
+    valid but has a gap.
     """
     from bft.ops.journal.archive import trusted_epochs
     from bft.ops.journal.verification import verify_archive
@@ -294,13 +305,17 @@ def verify(
         click.echo("\n".join(on_trust(trusted)))
     for checkpoint, retired in verdict.retired:
         _warn(
-            f"warning: retired keys signed checkpoint {checkpoint.size} (replicas {', '.join(map(str, retired))}): "
+            f"warning: checkpoint {checkpoint.size} was signed with retired keys "
+            f"(replicas {', '.join(map(str, retired))}): "
             "trust its batches only if you had them before the keys were retired, or if the keys were destroyed"
         )
     if verdict.uncovered:
-        _warn(f"note: {verdict.uncovered} tiles were not checked: no checkpoint covers them, as during a sync")
+        _warn(
+            f"note: {verdict.uncovered} tiles were not checked because no checkpoint covers them, "
+            "which is normal during a sync"
+        )
     if verdict.is_linked:
-        return _report_gaps(coverage, "the checkpoint proves all other batches to be of one history")
+        return _report_gaps(coverage, "the checkpoint proves that all other batches belong to the same history")
     return _report_gaps(coverage, "nothing proves that the batches after a gap continue those before it")
 
 
@@ -333,7 +348,7 @@ def _extent(coverage: "ArchiveExtent") -> str:
 
 def _report_gaps(coverage: "ArchiveExtent", remark: str) -> int:
     for gap in coverage.gaps:
-        _warn(f"gap: the archive lacks {gap}")
+        _warn(f"gap: the archive is missing {gap}")
     if coverage.gaps:
         _warn(remark)
     return ExitCode.GAP if coverage.gaps else ExitCode.OK

@@ -1,4 +1,4 @@
-"""`bft journal show`, `export` and `replay`: what an auditor does with an archive."""
+"""`bft journal show`, `export`, `replay` and `releases`: the commands with which an auditor examines an archive."""
 
 import json
 import os
@@ -25,13 +25,14 @@ archive_keys_option = click.option(
     metavar="PATH",
     type=PATH,
     envvar="BFT_CLUSTER",
-    help="The first cluster.toml, or a directory that holds it. Default: the archive's own copy.  [env: BFT_CLUSTER]",
+    help="The cluster's original cluster.toml, or a directory that contains it. Default: the archive's own copy.  "
+    "[env: BFT_CLUSTER]",
 )
-_until = moment_option("--until", help="End with this batch, or before this time (UTC).")
+_until = moment_option("--until", help="Stop after this batch, or before this time (UTC).")
 
 
 def open_for_reading(directory: Path, cluster: Path | None) -> "Archive":
-    """Open an archive, and tell the user whose keys verify it."""
+    """Open an archive and tell the user which keys it is verified with."""
     from bft.ops.journal.archive import open_archive
 
     archive = open_archive(directory, cluster, partial(click.echo, err=True))
@@ -48,18 +49,20 @@ def open_for_reading(directory: Path, cluster: Path | None) -> "Archive":
 )
 @_directory
 @archive_keys_option
-@moment_option("--since", help="Begin with this batch, or at this time (UTC).")
+@moment_option("--since", help="Start with this batch, or at this time (UTC).")
 @_until
-@click.option("--client", metavar="NAME", help="Only this client's operations; `north/*` are all clients of north.")
-@click.option("--key", help="Only operations that name this key; a final `*` matches any ending.")
-@click.option("--topic", metavar="PREFIX", help="Only operations that emitted an event whose topic has this prefix.")
-@click.option("--all", "everything", is_flag=True, help="Also ordered queries, new sessions and the like.")
+@click.option(
+    "--client", metavar="NAME", help="Show only this client's operations. `north/*` matches all clients of north."
+)
+@click.option("--key", help="Show only operations that refer to this key. A trailing `*` matches any suffix.")
+@click.option("--topic", metavar="PREFIX", help="Show only operations that emitted an event with this topic prefix.")
+@click.option("--all", "everything", is_flag=True, help="Also show ordered queries, new sessions and similar entries.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def show(directory: Path, cluster: Path | None, as_json: bool, **filters: Any) -> int:
     """Print what the cluster executed: calls with their results and events, and admin commands.
 
-    Needs neither the cluster nor the service's code. Everything is proven before it is printed, and a line says where
-    the archive lacks batches: the command then exits with 13, or with 8 if they are damaged.
+    Requires neither the cluster nor the service's code. Everything is verified before it is printed. If batches are
+    missing from the archive, a line marks the gap and the command exits with 13, or with 8 if they are damaged.
     """
     from bft.ops.journal.selection import Selection, select
 
@@ -68,7 +71,8 @@ def show(directory: Path, cluster: Path | None, as_json: bool, **filters: Any) -
     archive = open_for_reading(directory, cluster)
     code = ExitCode.OK
     for item in select(archive, Selection(**filters)):
-        code = ExitCode.GAP if isinstance(item, range) else code
+        if isinstance(item, range):
+            code = ExitCode.GAP
         click.echo(json.dumps(_document(item)) if as_json else "\n    ".join(_lines(item)))
     if not as_json:
         click.echo(_about_end(archive), err=True)
@@ -91,7 +95,7 @@ def _lines(item: "Item") -> Iterator[str]:
     from bft.ops.journal.words import event_line, operation_lines
 
     if isinstance(item, range):
-        yield f"gap: the archive lacks the batches {item.start} to {item.stop - 1}"
+        yield f"gap: the archive is missing the batches {item.start} to {item.stop - 1}"
     elif isinstance(item, SelectedOperation):
         first, *more = operation_lines(*item)
         yield f"{moment(item.done.time_ns)}  {item.done.seq}  {plain(item.done.client)}  {first}"
@@ -138,13 +142,13 @@ def _event(event: "JournalEvent") -> dict[str, Any]:
 @click.command(epilog=examples("bft journal export archive --sqlite journal.db"))
 @_directory
 @archive_keys_option
-@click.option("--sqlite", "file", metavar="FILE", type=PATH, required=True, help="The database to make, or to add to.")
+@click.option("--sqlite", "file", metavar="FILE", type=PATH, required=True, help="The database to create or update.")
 def export(directory: Path, cluster: Path | None, file: Path) -> int:
-    """Bring an SQLite database up to date with the archive, for questions in SQL.
+    """Export the archive to an SQLite database, so that you can query it with SQL.
 
-    Each run adds the batches that FILE lacks, also after an interruption. The tables are operations, events, writes,
-    batches and notes; arguments, results and events are JSON. Exits with 13 while FILE has a gap, and with 8 if it had
-    to leave out damaged batches.
+    Each run adds the batches that are not yet in FILE, so an interrupted export can be resumed. The tables are
+    operations, events, writes, batches and notes. Arguments, results and events are stored as JSON. Exits with 13 if
+    FILE has a gap, and with 8 if damaged batches had to be omitted.
     """
     from bft.ops.journal.export import export_sqlite
     from bft.storage.archive_files import without
@@ -156,7 +160,7 @@ def export(directory: Path, cluster: Path | None, file: Path) -> int:
     click.echo(f"{file}: added {added} batches; {_about_end(archive)}")
     gaps = without([range(1, archive.size + 1)], ranges)
     for gap in gaps:
-        click.echo(f"gap: the file lacks the batches {gap[0]} to {gap[-1]}, as the archive does")
+        click.echo(f"gap: the file is missing the batches {gap[0]} to {gap[-1]}, and so is the archive")
     archive.require_no_damage()
     return ExitCode.GAP if gaps else ExitCode.OK
 
@@ -173,15 +177,15 @@ def export(directory: Path, cluster: Path | None, file: Path) -> int:
 )
 @_directory
 @archive_keys_option
-@click.option("--backup", metavar="FILE", type=PATH, help="Begin with this backup's checkpoint, and take it on trust.")
-@click.option("--compare", metavar="FILE", type=PATH, help="Check that this backup's state follows from the journal.")
 @click.option(
-    "--genesis", metavar="FILE", type=PATH, multiple=True, help="For a restored cluster: the state that it began with."
+    "--backup", metavar="FILE", type=PATH, help="Start from this backup's checkpoint, which is taken on trust."
 )
+@click.option("--compare", metavar="FILE", type=PATH, help="Check that this backup's state follows from the journal.")
+@click.option("--genesis", metavar="FILE", type=PATH, multiple=True, help="The initial state of a restored cluster.")
 @click.option(
     "--earlier", metavar="PATH", type=PATH, multiple=True, help="The archive of the cluster before the restore."
 )
-@click.option("--service", metavar="MODULE:CLASS", default="", help="Try this code in place of the cluster's own.")
+@click.option("--service", metavar="MODULE:CLASS", default="", help="Run this code instead of the cluster's service.")
 @click.option("--releases", metavar="DIR", type=PATH, help="Execute each batch with its approved release from DIR.")
 @_until
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -198,24 +202,27 @@ def replay(
     until: "Moment | None",
     as_json: bool,
 ) -> None:
-    """Execute the archive again without a cluster, and check every signature, result, event and state root.
+    """Re-execute the archive without a cluster, and check every signature, result, event and state root.
 
-    That finds a false result even if all replicas lied together. The state is kept in TMPDIR.
+    This detects a false result even if all replicas colluded. The state is kept in TMPDIR.
 
-    With --earlier the replay goes through a restore: it executes the old cluster's archive first, and checks that
-    --genesis follows from it. If the restore took batches after that archive's end, name its backups with --earlier
-    too. After several restores, repeat both options, oldest first.
+    With --earlier, the replay spans a restore. It first executes the old cluster's archive, and checks that --genesis
+    follows from it. If the restore included batches beyond the end of that archive, also pass its backups with
+    --earlier. If there were several restores, repeat both options, oldest first.
 
-    The service has to be installed, or in --releases: see `bft journal releases`. Exits with 9 at the first request
-    that differs, with 8 if the archive itself is damaged, and with 12 if the results are equal but the members never
-    approved the code that gave them, unless you named it with --service.
+    The service must be installed or available in --releases (see `bft journal releases`). Exits with 9 at the first
+    request that differs, and with 8 if the archive itself is damaged. Exits with 12 if the results match but the
+    members never approved the code that produced them, unless you specified that code with --service.
     """
     from bft.ops.earlier_clusters import replay_earlier
     from bft.ops.journal.replay import Code, JournalDiffers, replay_archive
     from bft.ops.journal.stretches import Standing
 
-    if not earlier and len(genesis) + (backup is not None) > 1:
-        raise click.UsageError("give one of --backup and --genesis, or add --earlier")
+    starting_points = len(genesis)
+    if backup is not None:
+        starting_points += 1
+    if not earlier and starting_points > 1:
+        raise click.UsageError("without --earlier, only one --backup or --genesis can be specified")
     archive = open_for_reading(directory, cluster)
     before = []
     try:
@@ -252,8 +259,9 @@ def replay(
     unapproved = [each for each in stretches if each.standing in (Standing.UNAPPROVED, Standing.OVERRIDE)]
     if unapproved and not service:
         raise ServiceError(
-            f"the members have not approved the code {unapproved[0].code[:12]}, so equal results prove nothing "
-            f"about the release {unapproved[0].in_force[:12]}: extract it with `bft journal releases`, for --releases"
+            f"the members have not approved the code {unapproved[0].code[:12]}, so matching results prove nothing "
+            f"about the release {unapproved[0].in_force[:12]}: extract that release with `bft journal releases` and "
+            "pass it with --releases"
         )
 
 
@@ -275,16 +283,18 @@ def _taken_on_trust(replays: "list[Replayed]", backup: Path | None) -> list[str]
     if backup is not None:
         trusted.append(f"the state in {backup}, and so all batches up to {oldest.first}")
     elif oldest.began_with is not None:
-        trusted.append(f"the first state in {oldest.began_with}: --earlier checks it against the old cluster's archive")
+        trusted.append(
+            f"the initial state in {oldest.began_with}: --earlier checks it against the old cluster's archive"
+        )
     if len(replays) > 1:
         trusted.append("the founders' choice of the last batch that was restored, of their keys, and of the time")
     return trusted
 
 
 def _about_restore(done: "Replayed") -> Iterator[str]:
-    yield f"the next cluster's first state follows from the state after batch {done.last}"
+    yield f"the next cluster's initial state follows from the state after batch {done.last}"
     if done.archived > done.last:
-        yield f"THE RESTORE HAS UNDONE the batches {done.last + 1} to {done.archived}, which {done.archive} has"
+        yield f"THE RESTORE HAS UNDONE the batches {done.last + 1} to {done.archived}, which are in {done.archive}"
 
 
 def _about_last_state(done: "Replayed", compare: Path | None) -> Iterator[str]:
@@ -292,8 +302,8 @@ def _about_last_state(done: "Replayed", compare: Path | None) -> Iterator[str]:
         yield f"the checkpoint in {compare} follows from the journal; `bft backup verify` checks any later batches"
     if done.compared < done.last:
         yield (
-            f"changes of the state from batch {done.compared + 1} on are not compared yet: that takes a later batch, "
-            "or --compare with a backup"
+            f"state changes from batch {done.compared + 1} onwards have not been compared yet: that requires a later "
+            "batch, or --compare with a backup"
         )
 
 
@@ -315,8 +325,8 @@ def _about_replay(done: "Replayed") -> Iterator[str]:
         yield f"executed on {done.runtime.python}"
     if done.known.service > done.in_force.service:
         yield (
-            f"the code knows version {done.known.service} of the service, but the history ends in version "
-            f"{done.in_force.service}: what the code does after an upgrade was not tried"
+            f"the code supports version {done.known.service} of the service, but the history ends in version "
+            f"{done.in_force.service}: the code's behaviour after an upgrade was not tested"
         )
 
 
@@ -328,8 +338,8 @@ def _about_replay(done: "Replayed") -> Iterator[str]:
 def releases(directory: Path, cluster: Path | None, out: Path | None, as_json: bool) -> int:
     """List the approved releases of the service, and extract them from the archive.
 
-    Nothing is executed. Review the releases before you give them to `bft journal replay --releases`, because they then
-    run with your rights. Exits with 13 if --out is given and the archive lacks one of them.
+    No code is executed. Review the releases before you pass them to `bft journal replay --releases`, because they will
+    then run with your privileges. With --out, exits with 13 if a release is missing from the archive.
     """
     from bft.ops.journal.releases import extract, history_of
 

@@ -1,4 +1,4 @@
-"""`bft cluster kubernetes`: the objects that run a member's replicas, and the programs beside them."""
+"""`bft cluster kubernetes`: generates the objects that run a member's replicas, gateways, archive and backups."""
 
 from pathlib import Path
 from typing import Any
@@ -18,10 +18,20 @@ from bft.cli.output import examples, print_json
 )
 @cluster_directory
 @click.option("--image", required=True, help="The container image, built from deploy/Dockerfile.")
-@click.option("--out", "base", metavar="DIR", type=PATH, help="Write a kustomize base there; print only the Secrets.")
-@click.option("--namespace", metavar="NAME", help="Default: the one in the hosts, or the one that was used before.")
+@click.option(
+    "--out",
+    "base",
+    metavar="DIR",
+    type=PATH,
+    help="Write a kustomize base to this directory, and print only the Secrets.",
+)
+@click.option(
+    "--namespace",
+    metavar="NAME",
+    help="The Kubernetes namespace. Default: the one in the replicas' host names, or the one that was used before.",
+)
 @click.option("--storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of each replica's volume.")
-@click.option("--public", is_flag=True, help="Give each replica a load balancer, for peers and clients elsewhere.")
+@click.option("--public", is_flag=True, help="Give each replica a load balancer, for external peers and clients.")
 @click.option(
     "--listen",
     type=click.Choice(["::", "0.0.0.0"]),  # noqa: S104 (in a pod)
@@ -30,17 +40,19 @@ from bft.cli.output import examples, print_json
 @click.option("--monitor", metavar="NAMESPACE", help="Add a PodMonitor for the Prometheus in this namespace.")
 @click.option("--gateway", "gateways", type=click.Choice(["etcd", "http"]), multiple=True, help="Add this gateway.")
 @click.option("--certificate", metavar="FILE", type=PATH, help="The gateways' certificate, from `bft ca gateway`.")
-@click.option("--key", metavar="FILE", type=PATH, help="The certificate's key.")
-@click.option("--admit", "admitted", metavar="FILE", type=PATH, multiple=True, help="The certificate of a caller.")
+@click.option("--key", metavar="FILE", type=PATH, help="The certificate's private key.")
+@click.option(
+    "--admit", "admitted", metavar="FILE", type=PATH, multiple=True, help="The certificate of a client of the gateways."
+)
 @click.option("--client", metavar="NAME", default="default", show_default=True, help="The identity of the gateways.")
 @click.option("--archive", metavar="SIZE", help="Add an archive of the journal, on a volume of this size.")
 @click.option("--backups", metavar="SCHEDULE", help="Add a CronJob for backups, with a schedule such as `0 3 * * *`.")
 @click.option("--backups-kept", type=click.IntRange(1), default=7, show_default=True, help="How many backups to keep.")
-@click.option("--backup-storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of their volume.")
+@click.option("--backup-storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of the backup volume.")
 @click.option(
     "--admin", metavar="NAME", default="admin", show_default=True, help="The identity of the archive and the backups."
 )
-@click.option("--anyway", is_flag=True, help="Use a namespace that could collide with running pods.")
+@click.option("--anyway", is_flag=True, help="Use the namespace even if it could conflict with running pods.")
 def kubernetes(
     directory: Path,
     *,
@@ -52,16 +64,16 @@ def kubernetes(
     anyway: bool,
     **options: Any,
 ) -> None:
-    """Print the Kubernetes objects that run the replicas in DIR as JSON, private keys included.
+    """Print the Kubernetes objects that run the replicas in DIR. The output is JSON and includes private keys.
 
-    Create the cluster with `--host bft-0.NAMESPACE.svc --host bft-1.NAMESPACE.svc ...`: the hosts become the names of
-    the Services. In a consortium, give --public and point your public host at the load balancer. Once the objects are
-    applied, `bft cluster begin` starts a new cluster.
+    Create the cluster with `--host bft-0.NAMESPACE.svc --host bft-1.NAMESPACE.svc ...`, because the hosts become the
+    names of the Services. In a consortium, pass --public and point your public host name at the load balancer. Once the
+    objects have been applied, run `bft cluster begin` to start a new cluster.
 
-    Run the command again, with the same options, after changing replicas, certificates or the image. Applying the
-    objects never restarts a replica: `bft cluster restart` does that, one replica at a time.
+    After changing replicas, certificates or the image, run the command again with the same options. Applying the
+    objects never restarts a replica. Use `bft cluster restart` to restart them one at a time.
 
-    If kubectl is installed, the command lists the namespace's Services, and refuses to replace those of others.
+    If kubectl is installed, the command lists the namespace's Services and refuses to replace any that are not yours.
     """
     from bft.ops.kubernetes.clients import GatewayFiles
     from bft.ops.kubernetes.generator import ClientOptions, generate
@@ -75,7 +87,7 @@ def kubernetes(
     if options["gateways"]:
         if certificate is None or key is None:
             raise click.UsageError("--gateway requires --certificate and --key, which `bft ca gateway` creates")
-        credentials_for(directory, "[::]:0", certificate, key, admitted, http2=False)  # as the gateways will
+        credentials_for(directory, "[::]:0", certificate, key, admitted, http2=False)  # the gateways' own check
         gateway_files = GatewayFiles(certificate=certificate, key=key, admitted=admitted)
     of_replicas = {name: options.pop(name) for name in ("image", "storage", "public", "listen", "monitor")}
     generated = generate(

@@ -1,7 +1,7 @@
-"""`bft kv`: the built-in key-value service from the shell.
+"""`bft kv`: command-line access to the built-in key-value service.
 
-Keys and values are given as text (UTF-8).  Values are printed unchanged.  With --json a value is text if valid UTF-8,
-and otherwise base64.
+Keys and values are passed as UTF-8 text, and values are printed unchanged.  With --json, a value is printed as a string
+if it is valid UTF-8, and in base64 otherwise.
 """
 
 import json
@@ -40,12 +40,12 @@ if TYPE_CHECKING:
 
 
 class _LeaseNumber(click.types.IntParamType):
-    """The number of a lease; etcd's clients also choose negative numbers."""
+    """A lease number.  It may be negative, because etcd clients can choose negative numbers."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         number = super().convert(value, param, ctx)
         if not number or not -(1 << 63) <= number < 1 << 63:
-            self.fail(f"a lease is a signed number of 64 bits other than 0, not {number}", param, ctx)
+            self.fail(f"a lease must be a non-zero signed 64-bit integer, got {number}", param, ctx)
         return number
 
 
@@ -55,7 +55,7 @@ _REVISION: Final = click.IntRange(1)
 _AT_REVISION: Final = click.option(
     "--revision", type=_REVISION, metavar="REVISION", help="Read the store as it was at this revision."
 )
-_GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL, if the lock lasts so long
+_GRACE_S: Final = 10.0  # between SIGTERM and SIGKILL, unless the lock expires sooner
 _CONDITIONS: Final = "exists KEY, absent KEY, value|version|create|mod|lease KEY ==|!=|<|> WHAT"
 _OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS|lease=LEASE], get KEY, del KEY, range START [END], txn OPTIONS"
 
@@ -69,8 +69,8 @@ _OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS|lease=LEASE], get KEY, del KEY,
 def kv() -> None:
     """Read and write the key-value service.
 
-    Every operation is linearizable, except `watch` and `get --consistency stale`. A read is a fast read, which the
-    cluster does not order; with --receipt it is ordered.
+    Every operation is linearizable, except `watch` and `get --consistency stale`. Reads are fast reads, which the
+    cluster answers without ordering them, unless you pass --receipt.
     """
 
 
@@ -91,7 +91,7 @@ kv.command_class = OperandCommand
 @click.option("--lease", type=_LEASE, metavar="LEASE", default=None, help="Remove the key when this lease ends.")
 @operation_options
 def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: bool, **where: Any) -> None:
-    """Write VALUE under KEY. With - as VALUE, read the value from stdin."""
+    """Set KEY to VALUE. If VALUE is -, read the value from stdin."""
     data = sys.stdin.buffer.read() if value == "-" else as_bytes(value)
     with operation_result(where, lambda client: client.put(as_bytes(key), data, ttl=ttl, lease=lease or 0)) as revision:
         if as_json:
@@ -116,9 +116,10 @@ def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: 
     type=click.Choice(["linearizable", "stale"]),
     default="linearizable",
     show_default=True,
-    help="linearizable: the latest value. stale: from one replica's checkpoint, verified.",
+    help="A linearizable read returns the latest value. A stale read returns the value in one replica's checkpoint, "
+    "and verifies it.",
 )
-@click.option("--max-age", type=Real(0), metavar="SECONDS", help="How old a stale read may be.")
+@click.option("--max-age", type=Real(0), metavar="SECONDS", help="The maximum age of the answer to a stale read.")
 @click.option(
     "--proof",
     metavar="FILE",
@@ -136,17 +137,17 @@ def get(
     as_json: bool,
     **where: Any,
 ) -> int:
-    """Print the value of KEY; exits with 1 if it does not exist.
+    """Print the value of KEY. Exits with 1 if the key does not exist.
 
-    The value is printed unchanged, with a line feed if stdout is a terminal. For a stale read, stderr says how old the
-    answer is.
+    The value is printed unchanged, followed by a newline if stdout is a terminal. For a stale read, the age of the
+    answer is printed on stderr.
     """
     if consistency != "stale" and (max_age is not None or proof is not None):
-        raise click.UsageError("--max-age and --proof go with --consistency stale")
+        raise click.UsageError("--max-age and --proof require --consistency stale")
     if consistency == "stale" and where["receipt"] is not None:
-        raise click.UsageError("a stale read has no --receipt: use --proof")
+        raise click.UsageError("--receipt cannot be used with a stale read: use --proof instead")
     if consistency == "stale" and revision is not None:
-        raise click.UsageError("--revision goes with --consistency linearizable")
+        raise click.UsageError("--revision requires --consistency linearizable")
     if proof is not None:
         check_output_path(proof)
 
@@ -181,7 +182,7 @@ def get(
 @click.option("--prefix", is_flag=True, help="Remove all keys that begin with KEY.")
 @operation_options
 def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
-    """Remove KEY; exits with 1 if it does not exist."""
+    """Remove KEY. Exits with 1 if the key does not exist."""
     if prefix:
         return _delete_all(as_bytes(key), where, as_json=as_json)
     with operation_result(where, lambda client: client.delete(as_bytes(key))) as result:
@@ -207,13 +208,13 @@ def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
 )
 @click.argument("start", default="")
 @click.argument("end", required=False)
-@click.option("--prefix", help="Only keys with this prefix.")
+@click.option("--prefix", help="List only keys with this prefix.")
 @click.option(
     "--limit", type=click.IntRange(1, 1000), default=1000, show_default=True, help="Maximum number of entries."
 )
 @_AT_REVISION
-@click.option("--keys-only", is_flag=True, help="Leave out the values.")
-@click.option("--count", is_flag=True, help="Print only how many keys the whole range has.")
+@click.option("--keys-only", is_flag=True, help="Omit the values.")
+@click.option("--count", is_flag=True, help="Print only the number of keys in the entire range.")
 @operation_options
 def range_(
     start: str,
@@ -227,9 +228,9 @@ def range_(
     as_json: bool,
     **where: Any,
 ) -> None:
-    """List the entries from START up to but excluding END, in key order; without END, up to the last key.
+    """List the entries from START up to but excluding END, in key order. Without END, list up to the last key.
 
-    A terminal gets a table; a pipe or file gets lines of key, tab and value.
+    On a terminal, the output is a table. Otherwise, each line contains a key and its value, separated by a tab.
     """
     last = None if end is None else as_bytes(end)
     stem = None if prefix is None else as_bytes(prefix)
@@ -260,22 +261,22 @@ def _print_page(page: "RangeResult", *, keys_only: bool, as_json: bool) -> None:
         print_json({"items": items, "more": page.more, **following, "revision": page.revision})
         return
     if sys.stdout.isatty():
-        rows = [
-            (
-                as_line(key),
-                *([] if keys_only else [as_line(entry.value)]),
-                str(entry.mod_revision),
-                str(entry.version),
-                "yes" if entry.lease or entry.expires_ns is not None else "",
-            )
-            for key, entry in page.items
-        ]
-        print_table(("key", *([] if keys_only else ["value"]), "revision#", "version#", "expires"), rows)
+        columns = ["key", "value", "revision#", "version#", "expires"]
+        if keys_only:
+            columns.remove("value")
+        rows = []
+        for key, entry in page.items:
+            row = [as_line(key)]
+            if not keys_only:
+                row.append(as_line(entry.value))
+            expires = "yes" if entry.lease or entry.expires_ns is not None else ""
+            rows.append([*row, str(entry.mod_revision), str(entry.version), expires])
+        print_table(columns, rows)
     else:
         for key, entry in page.items:
             click.echo(key if keys_only else key + b"\t" + entry.value)
     if page.next is not None:
-        click.echo(f"there is more: go on from {as_line(page.next)}", err=True)
+        click.echo(f"there are more entries: continue from {as_line(page.next)}", err=True)
 
 
 @kv.command(
@@ -288,7 +289,7 @@ def _print_page(page: "RangeResult", *, keys_only: bool, as_json: bool) -> None:
 )
 @click.argument("key")
 @click.option("--expect", metavar="VALUE", help="The value that KEY must have.")
-@click.option("--expect-absent", is_flag=True, help="KEY must not exist.")
+@click.option("--expect-absent", is_flag=True, help="Require that KEY does not exist.")
 @click.option("--new", metavar="VALUE", help="The new value.")
 @click.option("--delete", "delete_", is_flag=True, help="Remove KEY instead of writing a value.")
 @_TTL
@@ -304,13 +305,13 @@ def cas(
     as_json: bool,
     **where: Any,
 ) -> int:
-    """Compare the value of KEY and write, atomically; exits with 1 if KEY has another value."""
+    """Atomically compare the value of KEY and replace it. Exits with 1 if KEY does not have the expected value."""
     if (expect is None) != expect_absent:
-        raise click.UsageError("give one of --expect VALUE and --expect-absent")
+        raise click.UsageError("specify exactly one of --expect VALUE and --expect-absent")
     if (new is None) != delete_:
-        raise click.UsageError("give one of --new VALUE and --delete")
+        raise click.UsageError("specify exactly one of --new VALUE and --delete")
     if delete_ and ttl is not None:
-        raise click.UsageError("--ttl goes with --new")
+        raise click.UsageError("--ttl requires --new")
     expected = None if expect is None else as_bytes(expect)
     replacement = None if new is None else as_bytes(new)
     with operation_result(where, lambda client: client.cas(as_bytes(key), expected, replacement, ttl=ttl)) as result:
@@ -337,10 +338,10 @@ def cas(
 @click.argument("revision", type=_REVISION)
 @operation_options
 def compact(revision: int, *, as_json: bool, **where: Any) -> None:
-    """Discard the history before REVISION; reads at an earlier revision then fail.
+    """Discard the history before REVISION. Reads at an earlier revision will then fail.
 
-    Unless you may write all keys, only the clients of your tenant lose the history. The cluster also removes old
-    history by itself.
+    This affects only the clients of your own tenant, unless you are allowed to write all keys. The cluster also removes
+    old history automatically.
     """
     with operation_result(where, lambda client: client.compact(revision)):
         if as_json:
@@ -354,9 +355,10 @@ def compact(revision: int, *, as_json: bool, **where: Any) -> None:
 )
 @operation_options
 def status(*, as_json: bool, **where: Any) -> None:
-    """Print the store's revision, the oldest revision with a complete history, the keys and their size, and alarms.
+    """Print the store's revision, the oldest revision with a complete history, the number and size of keys, and alarms.
 
-    The size is in bytes as the store's limit counts them. While an alarm is set, the store refuses puts and new leases.
+    The size is the number of bytes that count towards the store's limit. While an alarm is set, the store refuses puts
+    and new leases.
     """
     with operation_result(where, lambda client: client.store_status(), is_read=True) as found:
         if as_json:
@@ -401,9 +403,9 @@ def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
     ),
 )
 def lease() -> None:
-    """Grant, renew and revoke leases: the keys of a lease are deleted when it ends.
+    """Grant, renew and revoke leases.
 
-    A lease expires unless a client renews it in time.
+    A lease expires unless a client renews it in time. When it ends, all keys that are attached to it are deleted.
     """
 
 
@@ -414,7 +416,7 @@ lease.command_class = OperandCommand
 @click.argument("ttl", metavar="SECONDS", type=Real(1e-9, 1e9))
 @operation_options
 def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
-    """Grant a lease that lasts for SECONDS, and print its number."""
+    """Grant a lease that lasts for SECONDS and print its number."""
     from bft import kv
 
     with operation_result(where, lambda client: client.call(kv.encode_lease_new(ttl))) as result:
@@ -429,7 +431,7 @@ def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
 @click.argument("number", metavar="LEASE", type=_LEASE)
 @operation_options
 def renew(number: int, *, as_json: bool, **where: Any) -> None:
-    """Renew LEASE for the full time to live."""
+    """Renew LEASE for its full time to live."""
     from bft import kv
 
     with operation_result(where, lambda client: client.call(kv.encode_lease_keep_alive(number))) as result:
@@ -444,9 +446,10 @@ def renew(number: int, *, as_json: bool, **where: Any) -> None:
 @click.argument("number", metavar="LEASE", type=_LEASE)
 @operation_options
 def revoke(number: int, *, as_json: bool, **where: Any) -> None:
-    """End LEASE, and return when all attached keys are removed.
+    """End LEASE and wait until all attached keys have been removed.
 
-    Thousands of keys take several operations. Keys that the cluster removes by itself in the meantime are not counted.
+    Removing thousands of keys requires several operations. The reported count does not include keys that the cluster
+    removes automatically in the meantime.
     """
     from bft import kv
 
@@ -477,10 +480,11 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
 @click.argument("number", metavar="LEASE", type=_LEASE)
 @operation_options
 def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
-    """Print the minimum time that LEASE has left, and the first 1000 attached keys."""
+    """Print the minimum remaining time of LEASE and the first 1000 keys attached to it."""
     from bft import kv
 
-    # Ordered, because only a batch moves the agreed clock: on an idle cluster a fast read would promise too much time.
+    # The query is ordered because only a batch advances the agreed clock.  On an idle cluster, a fast read would
+    # overstate the remaining time.
     with operation_result(where, lambda client: client.query(kv.encode_lease_status(number), ordered=True)) as result:
         found = kv.decode_lease_status(result.value)
         if as_json:
@@ -521,18 +525,26 @@ def list_(*, as_json: bool, **where: Any) -> None:
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.option("--value", default="", help="The value that `bft kv holder` prints.")
-@click.option("--wait", type=Real(0.001), metavar="SECONDS", help="Give up after this time. Default: never.")
 @click.option(
-    "--ttl", type=Real(1, 1e9), default=10.0, show_default=True, help="Seconds without renewal until the lock is lost."
+    "--wait", type=Real(0.001), metavar="SECONDS", help="Give up waiting for the lock after this time. Default: never."
+)
+@click.option(
+    "--ttl",
+    type=Real(1, 1e9),
+    default=10.0,
+    show_default=True,
+    help="Seconds after which the lock is lost if it has not been renewed.",
 )
 @client_options
 def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None, ttl: float, **where: Any) -> int:
-    """Run COMMAND while holding the lock NAME; waiters get the lock in order of arrival.
+    """Run COMMAND while holding the lock NAME. Waiting clients acquire the lock in order of arrival.
 
-    Exits as COMMAND does. COMMAND and all its descendants are killed before another client can get the lock: when the
-    cluster is unreachable for too long, and when `bft kv lock` is killed or stopped. COMMAND cannot read from the
-    terminal. BFT_LOCK_TOKEN is a fencing token, which grows from holder to holder, so that a guarded system can refuse
-    late requests from a former holder.
+    The exit code is that of COMMAND. If the cluster is unreachable for too long, or if `bft kv lock` is killed or
+    suspended, COMMAND and all its descendants are killed before another client can acquire the lock. COMMAND cannot
+    read from the terminal.
+
+    The environment variable BFT_LOCK_TOKEN contains a fencing token, which increases with each new holder. A system
+    that is protected by the lock can use it to reject late requests from a previous holder.
     """
     require_linux()
     import asyncio
@@ -550,7 +562,8 @@ def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None,
         loop = asyncio.get_running_loop()
         task = asyncio.current_task()
         if task is not None:
-            for ending in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):  # COMMAND gets time, and the lock is freed
+            # On these signals, give COMMAND time to exit and then release the lock.
+            for ending in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
                 loop.add_signal_handler(ending, end, task, ending)
         async with (
             connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client,
@@ -565,7 +578,7 @@ def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None,
 
 
 async def _run_guarded(command: Sequence[str], held: "Lock") -> int:
-    """The command's exit code.  If the task is cancelled, the command gets SIGTERM first."""
+    """Run the command and return its exit code.  If the task is cancelled, the command is sent SIGTERM first."""
     import asyncio
 
     from bft.cli.lock_guard import INTERVAL_S, GuardedCommand, now_s
@@ -590,7 +603,7 @@ async def _run_guarded(command: Sequence[str], held: "Lock") -> int:
 @click.argument("name")
 @client_options
 def holder(name: str, **where: Any) -> int:
-    """Print the --value of the holder of the lock NAME; exits with 1 if the lock is free."""
+    """Print the --value of the client that holds the lock NAME. Exits with 1 if the lock is free."""
     import asyncio
 
     from bft.client import connect
@@ -623,23 +636,30 @@ def holder(name: str, **where: Any) -> int:
         "bft kv txn --if 'exists a' --then \"txn --if 'exists b' --then 'del a' --else 'put b 1'\"",
     ),
 )
-@click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"All must hold: {_CONDITIONS}.")
-@click.option("--then", multiple=True, metavar="OPERATION", help=f"Executed if all conditions hold: {_OPERATIONS}.")
-@click.option("--else", "otherwise", multiple=True, metavar="OPERATION", help="Executed otherwise.")
+@click.option(
+    "--if", "conditions", multiple=True, metavar="CONDITION", help=f"A condition that must hold: {_CONDITIONS}."
+)
+@click.option(
+    "--then", multiple=True, metavar="OPERATION", help=f"An operation to execute if all conditions hold: {_OPERATIONS}."
+)
+@click.option(
+    "--else", "otherwise", multiple=True, metavar="OPERATION", help="An operation to execute if any condition fails."
+)
 @operation_options
 def txn(
     *, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str], as_json: bool, **where: Any
 ) -> int:
-    """Check conditions and execute the --then or the --else operations, atomically; exits with 1 if a condition fails.
+    """Atomically check the conditions and execute either the --then or the --else operations.
 
-    Every option may be repeated. Words are split as in a shell, so quote a value that has spaces. A terminal gets a
-    table; a pipe or file gets lines of operation, tab and result.
+    Exits with 1 if a condition fails. Each of these options may be repeated. Its value is split into words as in a
+    shell, so quote any key or value that contains spaces. On a terminal, the output is a table. Otherwise, each line
+    contains an operation and its result, separated by a tab.
 
-    With `prefix` as the last word, a condition must hold for all keys that begin with KEY; with `end=END`, for all keys
-    from KEY up to but excluding END. A range without keys counts as one missing key.
+    A condition that ends with `prefix` must hold for all keys that begin with KEY. One that ends with `end=END` must
+    hold for all keys from KEY up to but excluding END. An empty range is treated as a single missing key.
 
-    The operation `txn` is a nested transaction, with --if, --then and --else of its own. All conditions, nested ones
-    too, are about the store before the first write.
+    The operation `txn` is a nested transaction with its own --if, --then and --else. All conditions, including nested
+    ones, are evaluated before the first write.
     """
     asked = _transaction(conditions, then, otherwise)
     with operation_result(where, lambda client: client.txn(asked.compare, asked.then, asked.otherwise)) as result:
@@ -649,7 +669,8 @@ def txn(
         else:
             rows = [(text, _shown(part)) for text, part in zip(texts, result.results, strict=True)]
             if sys.stdout.isatty():
-                print_table(("then" if result.succeeded else "else", "result"), rows)
+                branch = "then" if result.succeeded else "else"
+                print_table((branch, "result"), rows)
             else:
                 for row in rows:
                     click.echo("\t".join(row))
@@ -660,14 +681,16 @@ def _transaction(conditions: Sequence[str], then: Sequence[str], otherwise: Sequ
     from bft.client import Txn
 
     if not then and not otherwise:
-        raise click.UsageError("give at least one --then or --else")
+        raise click.UsageError("a transaction requires at least one --then or --else")
     return Txn([*map(_condition, conditions)], [*map(_operation, then)], [*map(_operation, otherwise)])
 
 
 def _nested(text: str, words: list[str]) -> "Txn":
     given: dict[str, list[str]] = {"--if": [], "--then": [], "--else": []}
     if len(words) % 2 or not set(words[::2]) <= set(given):
-        raise click.UsageError(f"'{text}': after txn come --if, --then and --else, each with one quoted text")
+        raise click.UsageError(
+            f"invalid operation '{text}': expected --if, --then or --else after txn, each with one quoted argument"
+        )
     for option, value in zip(words[::2], words[1::2], strict=True):
         given[option].append(value)
     return _transaction(*given.values())
@@ -677,7 +700,7 @@ def _words(text: str) -> list[str]:
     try:
         return shlex.split(text)
     except ValueError as error:
-        raise click.UsageError(f"{text}: {error}") from error
+        raise click.UsageError(f"could not parse {text}: {error}") from error
 
 
 def _condition(text: str) -> "Compare":
@@ -690,12 +713,14 @@ def _condition(text: str) -> "Compare":
             case compare, [end] if end.startswith("end="):
                 return compare.up_to(as_bytes(end.removeprefix("end=")) or None)
     except ValueError as error:
-        raise click.UsageError(f"--if '{text}': {error}") from error
-    raise click.UsageError(f"--if '{text}' is none of: {_CONDITIONS}; the last word may be prefix or end=END")
+        raise click.UsageError(f"invalid condition --if '{text}': {error}") from error
+    raise click.UsageError(
+        f"invalid condition --if '{text}': expected one of {_CONDITIONS}, optionally followed by prefix or end=END"
+    )
 
 
 def _compare(words: list[str]) -> "tuple[Compare, list[str]] | None":
-    """The condition on a single key that the words begin with, and the other words."""
+    """Parse the single-key condition at the start of `words`, and return it with the remaining words."""
     from bft.client import Compare
 
     numbers = {
@@ -724,10 +749,15 @@ def _operation(text: str) -> "TxnOperation":
             return Put(as_bytes(key), as_bytes(value))
         case ["put", key, value, end] if end.startswith(("ttl=", "lease=")):
             name, _, number = end.partition("=")
+            ttl = None
+            lease = 0
             try:
-                ttl, lease = (float(number), 0) if name == "ttl" else (None, int(number))
+                if name == "ttl":
+                    ttl = float(number)
+                else:
+                    lease = int(number)
             except ValueError as error:
-                raise click.UsageError(f"'{text}': {error}") from error
+                raise click.UsageError(f"invalid operation '{text}': {error}") from error
             return Put(as_bytes(key), as_bytes(value), ttl, lease)
         case ["get", key]:
             return Get(as_bytes(key))
@@ -737,7 +767,7 @@ def _operation(text: str) -> "TxnOperation":
             return Range(as_bytes(start), as_bytes(last[0]) if last else None)
         case ["txn", *options]:
             return _nested(text, options)
-    raise click.UsageError(f"'{text}' is none of: {_OPERATIONS}")
+    raise click.UsageError(f"invalid operation '{text}': expected one of {_OPERATIONS}")
 
 
 def _document(part: Any) -> Any:
@@ -767,7 +797,8 @@ def _shown(part: Any) -> str:
             more = " and more" if part.more else ""
             return ", ".join(as_line(key) for key, _ in part.items) + more
         case TxnResult():
-            return f"{'then' if part.succeeded else 'else'} ({'; '.join(map(_shown, part.results))})"
+            branch = "then" if part.succeeded else "else"
+            return f"{branch} ({'; '.join(map(_shown, part.results))})"
     return "there is no such key" if part is None else f"revision {part}"
 
 
@@ -776,7 +807,7 @@ def _shown(part: Any) -> str:
 
 @click.command(
     cls=OperandCommand,
-    short_help="Print every change of the keys that begin with PREFIX.",
+    short_help="Print every change to the keys that begin with PREFIX.",
     epilog=examples(
         "bft kv watch user/ --cluster mycluster",
         "bft kv watch --key lock --since 17 --count 1",
@@ -784,30 +815,31 @@ def _shown(part: Any) -> str:
     ),
 )
 @click.argument("prefix", default="")
-@click.option("--key", help="Only this key, instead of all that begin with PREFIX.")
+@click.option("--key", help="Watch only this key, instead of all keys that begin with PREFIX.")
 @click.option(
     "--since",
     type=click.IntRange(1, (1 << 64) - 1),
     metavar="REVISION",
-    help="Begin with the events of this revision. Default: with the next change.",
+    help="Start with the events of this revision. Default: the next change.",
 )
 @click.option("--count", type=click.IntRange(1), help="Stop after this many revisions.")
 @client_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per revision.")
 def watch(prefix: str, *, key: str | None, since: int | None, count: int | None, as_json: bool, **where: Any) -> None:
-    """Print every change of the keys that begin with PREFIX, once at least one correct replica vouches for it.
+    """Print every change to the keys that begin with PREFIX, as soon as at least one correct replica vouches for it.
 
-    Runs until Ctrl-C. Each event is a line of revision, kind, key and value, separated by tabs. A transaction makes
-    several events of the same revision, which --json prints on a single line. To resume without loss or repetition,
-    give --since the revision after the last one that you handled. Exits with 1 if the events since REVISION are no
-    longer known.
+    Runs until you press Ctrl-C. Each event is printed as one line with its revision, kind, key and value, separated by
+    tabs. A transaction can produce several events with the same revision, which --json prints on a single line.
+
+    To resume without missing or repeating an event, set --since to the revision after the last one that you handled.
+    Exits with 1 if the events since REVISION are no longer available.
     """
     import asyncio
 
     from bft.client import connect
 
     if key is not None and prefix:
-        raise click.UsageError("give PREFIX or --key")
+        raise click.UsageError("PREFIX and --key cannot be used together")
 
     async def print_changes() -> None:
         async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
@@ -824,13 +856,10 @@ def watch(prefix: str, *, key: str | None, since: int | None, count: int | None,
 
 
 def _json(change: "Change") -> str:
-    events = [
-        {
-            "kind": event.kind.name.lower(),
-            **(field("key", event.key) if event.entry is None else entry_document(event.key, event.entry)),
-        }
-        for event in change.events
-    ]
+    events = []
+    for event in change.events:
+        described = field("key", event.key) if event.entry is None else entry_document(event.key, event.entry)
+        events.append({"kind": event.kind.name.lower(), **described})
     return json.dumps({"revision": change.revision, "events": events})
 
 

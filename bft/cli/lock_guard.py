@@ -1,11 +1,12 @@
-"""Runs the command of `bft kv lock` under a guard: a process that kills the command when the lock may be lost.
+"""Runs the command of `bft kv lock` under a guard process, which kills the command before the lock can be lost.
 
-`bft kv lock` may be killed or stopped at any moment, and so cannot do that itself.  `bft kv lock` keeps telling the
-guard, through a pipe, until when the lease is sure to last.  When that time comes, or the pipe closes, or the command
-exits, the guard kills the command and all its descendants, also those that left the command's process group.
+`bft kv lock` cannot do this itself, because it may be killed or suspended at any moment.  Instead, it repeatedly sends
+the guard, through a pipe, the time until which the lease is certain to last.  When that time is reached, the pipe is
+closed or the command exits, the guard kills the command and all its descendants, including those that have left the
+command's process group.
 
-If the guard is killed, the kernel kills the command's process group: the guard holds the only write end of a second
-pipe, the fuse, whose read end signals its owner.  fcntl(2)
+If the guard itself is killed, the kernel kills the command's process group.  The guard holds the only write end of a
+second pipe, the fuse, and closing it makes the read end signal its owner.  See fcntl(2).
 """
 
 import ctypes
@@ -25,17 +26,17 @@ from typing import Final
 from bft.errors import ExitCode
 
 if sys.platform != "linux":
-    raise ImportError("the guard needs Linux")
+    raise ImportError("the lock guard requires Linux")
 
 SIGNAL_BASE: Final = 128  # shells exit with 128 + the signal's number
 INTERVAL_S: Final = 0.1  # between two messages to the guard
-_MESSAGE: Final = struct.Struct("d?")  # until when the command may run, and whether the command is to get SIGTERM
+_MESSAGE: Final = struct.Struct("d?")  # the command's deadline, and whether to send it SIGTERM
 _KILLING_S: Final = 5.0
 _PR_SET_CHILD_SUBREAPER: Final = 36  # prctl(2): orphaned descendants become children of this process
 
 
 class GuardedCommand:
-    """The side of `bft kv lock`.  The command begins with the first `allow`."""
+    """The handle through which `bft kv lock` controls the guard.  The command starts at the first call to `allow`."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         messages, self._messages = os.pipe()
@@ -51,16 +52,16 @@ class GuardedCommand:
         os.close(fuse_end)
 
     def allow(self, until_s: float, *, terminate: bool = False) -> None:
-        """Let the command run until a time of `now_s`; with `terminate`, ask the command to end."""
+        """Let the command run until `until_s` on the clock of `now_s`.  With `terminate`, also send it SIGTERM."""
         with suppress(BrokenPipeError):  # the command has ended
             os.write(self._messages, _MESSAGE.pack(until_s, terminate))
 
     def wait(self) -> int:
-        """The command's exit code, once no descendant runs."""
+        """Wait until the command and all its descendants have exited, and return the command's exit code."""
         return _exit_code(self._guard.wait())
 
     def kill(self) -> None:
-        """Have the guard kill whatever still runs, and wait for that."""
+        """Tell the guard to kill all remaining processes, and wait until it has done so."""
         os.close(self._messages)
         self._guard.send_signal(signal.SIGCONT)
         try:
@@ -71,7 +72,7 @@ class GuardedCommand:
 
 
 def now_s() -> float:
-    """A clock that all processes share, and that goes on while the machine sleeps."""
+    """Return the time on a clock that is shared by all processes and keeps running while the machine is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -111,15 +112,15 @@ def _guard(messages: int, fuse: int, command: Sequence[str]) -> int:
 
 
 def _receive(messages: int) -> tuple[float, bool]:
-    """The latest message; a closed pipe allows no more time."""
+    """Read the latest message.  A closed pipe is treated as a deadline that has passed."""
     data = os.read(messages, _MESSAGE.size << 16)
     return _MESSAGE.unpack(data[-_MESSAGE.size :]) if data else (0.0, False)
 
 
 def _watch(command: int, messages: int, ended: int, until_s: float) -> int:
-    """Return the exit code when the command has ended, or has to be killed."""
+    """Wait until the command exits or has to be killed, and return its exit code."""
     while True:
-        # The timeout of `select` stands still while the machine sleeps.
+        # The timeout of `select` does not advance while the machine is suspended.
         ready, _, _ = select.select([messages, ended], [], [], max(0.0, min(until_s - now_s(), INTERVAL_S)))
         if ended in ready:
             os.read(ended, 4096)
@@ -136,7 +137,7 @@ def _watch(command: int, messages: int, ended: int, until_s: float) -> int:
 
 
 def _kill_descendants(command: int) -> None:
-    """Kill one generation after the other: the children of a killed child become children of the guard."""
+    """Kill the descendants one generation at a time.  The children of a killed process become children of the guard."""
     with suppress(OSError):
         os.killpg(command, signal.SIGKILL)
     with suppress(ChildProcessError):  # none is left

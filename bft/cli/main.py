@@ -1,4 +1,4 @@
-"""The `bft` command: finds the subcommand, and turns every failure into one line and an exit code."""
+"""The entry point of the `bft` command, which runs a subcommand and turns any failure into a message and exit code."""
 
 import os
 import signal
@@ -17,42 +17,42 @@ from bft.ops.escaping import plain
 
 _INTERRUPTED: Final = 130  # 128 + SIGINT, as in shells
 
-# heading -> name -> (module, attribute, summary); modules are loaded on demand, so that help comes at once
+# heading -> name -> (module, attribute, summary).  Modules are imported on demand so that `bft --help` is fast.
 _SECTIONS: Final = {
     "Run a cluster": {
-        "cluster": ("bft.cli.cluster", "cluster", "Create, start, watch and stop a cluster."),
+        "cluster": ("bft.cli.cluster", "cluster", "Create, start, monitor and stop a cluster."),
         "replica": ("bft.cli.replica", "replica", "Run one replica in the foreground."),
-        "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster, and suggest remedies."),
-        "backup": ("bft.cli.backup", "backup", "Save the certified data to a file, or verify backups."),
-        "restore": ("bft.cli.backup", "restore", "Make a new cluster from a backup."),
+        "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster and suggest remedies."),
+        "backup": ("bft.cli.backup", "backup", "Save the certified state to a file, or verify backups."),
+        "restore": ("bft.cli.backup", "restore", "Create a new cluster from a backup."),
     },
     "Use a cluster": {
         "kv": ("bft.cli.kv", "kv", "Read and write the key-value service."),
         "call": ("bft.cli.call", "call", "Call an operation of your own service."),
         "query": ("bft.cli.call", "query", "Read from your own service."),
         "subscribe": ("bft.cli.call", "subscribe", "Print the events of your own service."),
-        "etcd": ("bft.cli.etcd", "etcd", "Serve etcd's v3 API, for programs written for etcd."),
-        "http": ("bft.cli.http", "http", "Offer any service over HTTP, for programs in other languages."),
+        "etcd": ("bft.cli.etcd", "etcd", "Serve etcd's v3 API to existing etcd clients."),
+        "http": ("bft.cli.http", "http", "Expose any service over HTTP, for use from any language."),
     },
     "Govern a cluster": {
         "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke your member's certificates."),
-        "policy": ("bft.cli.policy", "policy", "Show and change roles, grants, quotas and the store's limit."),
+        "policy": ("bft.cli.policy", "policy", "Show and change roles, grants, quotas and the store limit."),
         "release": ("bft.cli.release", "release", "Print the digest and the files of your service's code."),
-        "settings": ("bft.cli.settings", "settings", "Show the settings; change timeouts and limits."),
-        "member": ("bft.cli.member", "member", "Make a member's keys and card; let members join and leave."),
-        "proposals": ("bft.cli.proposals", "proposals", "Show the admin commands that wait for approval."),
+        "settings": ("bft.cli.settings", "settings", "Show the settings, and change timeouts and limits."),
+        "member": ("bft.cli.member", "member", "Create a member's keys and card; add and remove members."),
+        "proposals": ("bft.cli.proposals", "proposals", "Show the admin commands that are awaiting approval."),
         "approve": ("bft.cli.proposals", "approve", "Approve another member's proposal."),
         "reject": ("bft.cli.proposals", "reject", "Vote against a proposal."),
         "withdraw": ("bft.cli.proposals", "withdraw", "Withdraw your member's proposal."),
     },
     "Verify what happened": {
-        "audit": ("bft.cli.audit", "audit", "List all changes of policy, settings and members."),
-        "journal": ("bft.cli.journal", "journal", "Keep, verify and read an archive of all that happened."),
-        "evidence": ("bft.cli.evidence", "evidence", "List, save, audit and verify proofs of misbehaviour."),
-        "receipt": ("bft.cli.receipt", "receipt", "Verify proofs of results."),
+        "audit": ("bft.cli.audit", "audit", "List all changes to the policy, settings and members."),
+        "journal": ("bft.cli.journal", "journal", "Archive, verify and read the journal of executed requests."),
+        "evidence": ("bft.cli.evidence", "evidence", "List, save, find and verify proofs of misbehaviour."),
+        "receipt": ("bft.cli.receipt", "receipt", "Get and verify proofs of results and events."),
     },
     "Measure and test": {
-        "bench": ("bft.cli.bench", "bench", "Measure throughput and latency, also under attack."),
+        "bench": ("bft.cli.bench", "bench", "Measure throughput and latency, including under attack."),
         "sim": ("bft.cli.sim", "sim", "Run the protocol in the deterministic simulator."),
     },
 }
@@ -60,22 +60,28 @@ _COMMANDS: Final = {name: entry for section in _SECTIONS.values() for name, entr
 
 _EPILOG: Final = """\b
 Example:
-  export BFT_CLUSTER=mycluster      (or give --cluster)
+  export BFT_CLUSTER=mycluster      (or pass --cluster)
   bft cluster init mycluster
   bft cluster up
   bft kv put greeting hello
 
 \b
 Exit codes:
-  0  done                          5  the disk failed or is full
-  1  the command ran, and failed   6  a data directory is damaged or foreign
-  2  invalid command line          7  too few replicas answer
-  3  a setting is wrong            8  a proof does not hold
-  4  file, port or permission      9  a replica's state or a replay differs
-  130  interrupted                10  a replica is too old for the cluster
-                                  11  a replica was replaced or removed
-                                  12  the service stopped a replica
-                                  13  an archive has a gap
+  0  success
+  1  the command ran but failed
+  2  invalid command line
+  3  invalid configuration
+  4  a problem with a file, a port or a permission
+  5  the disk has failed or is full
+  6  a data directory is damaged or belongs to another replica
+  7  too few replicas responded
+  8  a proof failed verification
+  9  a replica's state or a replay has diverged
+  10  a replica is too old for the cluster
+  11  a replica was replaced or removed
+  12  the service's code stopped a replica
+  13  an archive is missing some batches
+  130  interrupted
 """
 
 
@@ -97,12 +103,15 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = args[0]
         if name not in _COMMANDS and not name.startswith("-"):
+            message = f"No such command '{name}'"
             meant = " or ".join(f"'bft {command}'" for command in self._similar(ctx, name))
-            raise click.UsageError(f"No such command '{name}'" + (f": did you mean {meant}?" if meant else ""), ctx)
+            if meant:
+                message += f": did you mean {meant}?"
+            raise click.UsageError(message, ctx)
         return super().resolve_command(ctx, args)
 
     def _similar(self, ctx: click.Context, name: str) -> list[str]:
-        """Subcommands with the name, because `bft status` only lacks the group; otherwise similarly spelt commands."""
+        """Suggest subcommands called `name`, in case the user omitted the group, or similarly spelt commands."""
         from difflib import get_close_matches
 
         groups = {group: self.get_command(ctx, group) for group in _COMMANDS}
@@ -112,7 +121,7 @@ class LazyGroup(click.Group):
         return below or get_close_matches(name, _COMMANDS)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list for `bft --help` without loading the commands."""
+        """Write the list of commands for `bft --help` without importing them."""
         width = max(map(len, _COMMANDS))
         for heading, commands in _SECTIONS.items():
             with formatter.section(heading):
@@ -129,7 +138,7 @@ def bft(ctx: click.Context) -> None:
 
 @contextmanager
 def _showing_client_log() -> Iterator[None]:
-    """Print the SDK's log messages on stderr: that a client waits for the cluster, and why."""
+    """Print the SDK's log messages on stderr, so that the user sees why a command is waiting for the cluster."""
     import logging
 
     class Notices(logging.Handler):
@@ -139,7 +148,7 @@ def _showing_client_log() -> Iterator[None]:
     log = logging.getLogger("bft.client")
     notices = Notices()
     log.setLevel(logging.INFO)
-    log.propagate = False  # a gateway gives the root logger a handler, which would print each line again
+    log.propagate = False  # a gateway adds a handler to the root logger, which would print each line a second time
     log.addHandler(notices)
     try:
         yield
@@ -149,16 +158,16 @@ def _showing_client_log() -> Iterator[None]:
 
 
 def main() -> NoReturn:
-    """The console script."""
-    # The kernel drops a signal for a container's first process unless the process has a handler.  This handler does
-    # what the kernel does to any other process, until a command that has something to finish sets its own.
+    """Run the `bft` console script and exit the process."""
+    # The kernel does not deliver a signal to a container's first process unless it has a handler.  This handler
+    # imitates the default action.  A command that needs to clean up replaces it with its own.
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     sys.exit(run(sys.argv[1:]))
 
 
 def run(arguments: list[str]) -> int:
-    """Run a command line and return the exit code. Every foreseen failure is one line on stderr."""
+    """Run a command line and return its exit code.  Every expected failure is reported as one line on stderr."""
     hints = Hints(bft)
     try:
         result: Any = bft.main(arguments, obj=hints, prog_name="bft", standalone_mode=False)
@@ -176,8 +185,8 @@ def run(arguments: list[str]) -> int:
     except SystemExit as error:
         if error.code != 1:
             raise
-        # click and rich exit with 1 when the reader of stdout is gone (`bft ... | head`), which is no failure.  The
-        # commands of `bft` return an exit code instead of raising SystemExit.
+        # click and rich exit with 1 when stdout is a closed pipe (`bft ... | head`), which is not a failure.  Our own
+        # commands return an exit code instead of raising SystemExit.
         return ExitCode.OK
     except OSError as error:
         if error.strerror is None:
@@ -187,7 +196,7 @@ def run(arguments: list[str]) -> int:
     return result if isinstance(result, int) else ExitCode.OK
 
 
-# The replicas' refusals are part of the replicated state, and therefore name no command of the CLI.
+# The replicas' refusals are part of the replicated state, so they do not mention CLI commands themselves.
 _COMMAND_FOR: Final = {
     "no_proposal": "bft proposals",
     "no_space": "bft policy apply",
@@ -201,20 +210,20 @@ def _error_text(error: BftError) -> str:
         case ApplicationError():
             return f"{error.code}: {error}"  # programs rely on the code
         case NoQuorum() | Timeout():
-            return f"{error}; `bft doctor DIR`, on the administrator's machine, says why"
+            return f"{error}; to find the cause, run `bft doctor DIR` on the administrator's machine"
         case _:
             return str(error)
 
 
 def _notes_of(error: Exception) -> str:
-    """A call's error says in a note whether the call was executed."""
+    """Format the error's notes, which say whether the failed call was executed."""
     return "".join([f" [{note}]" for note in getattr(error, "__notes__", ())])
 
 
 def _usage(error: click.ClickException) -> str:
     message = error.format_message().rstrip(".")
     if isinstance(error, click.MissingParameter) and error.param is not None and error.param.envvar:
-        message += f": give it, or set {error.param.envvar}"
+        message += f": pass it, or set {error.param.envvar}"
     context = getattr(error, "ctx", None)
     return message if context is None else f"{message} (see {context.command_path} --help)"
 

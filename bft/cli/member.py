@@ -1,4 +1,4 @@
-"""`bft member`: the organisations that run and govern a cluster, and their keys."""
+"""`bft member`: manages the organisations that run and govern a cluster, and their keys."""
 
 from pathlib import Path
 from shlex import quote
@@ -22,10 +22,16 @@ from bft.cli.output import Group, examples, print_json, show_members
 if TYPE_CHECKING:
     from bft.ops.governance.approvals import Administrator
 
-_THRESHOLD = click.option("--threshold", type=click.IntRange(1), help="Approvals needed afterwards. Default: as now.")
+_THRESHOLD = click.option(
+    "--threshold", type=click.IntRange(1), help="Number of approvals required after the change. Default: unchanged."
+)
 
 _POLICY = click.option(
-    "--policy", "policy_file", metavar="FILE", type=PATH, help="The policy from then on, as for `bft policy apply`."
+    "--policy",
+    "policy_file",
+    metavar="FILE",
+    type=PATH,
+    help="The policy that takes effect with the change, in the format of `bft policy apply`.",
 )
 
 
@@ -39,10 +45,10 @@ _POLICY = click.option(
     ),
 )
 def member() -> None:
-    """Make a member's keys and card; let members join and leave; change keys.
+    """Create a member's keys and card, add and remove members, and rotate keys.
 
     A member is an organisation with a CA, an administrator's key, one vote, and its own replicas and clients.
-    docs/operating/consortium.md shows how four companies found a cluster.
+    See docs/operating/consortium.md for an example in which four companies found a cluster.
     """
 
 
@@ -53,27 +59,32 @@ def member() -> None:
     ),
 )
 @new_directory
-@click.option("--name", help="The member's name: a-z 0-9 -. Default: the directory's name.")
-@click.option("--replicas", "-n", type=click.IntRange(0, 64), default=1, show_default=True, help="Replicas to run.")
+@click.option("--name", help="The member's name, using a-z, 0-9 and -. Default: the directory's name.")
+@click.option(
+    "--replicas", "-n", type=click.IntRange(0, 64), default=1, show_default=True, help="Number of replicas to run."
+)
 @place_options
 @key_options
 @click.option(
-    "--keep", metavar="OLD", type=PATH, help="Keep the CA, administrator's key and clients of this directory."
+    "--keep", metavar="OLD", type=PATH, help="Reuse the CA, administrator's key and clients in this directory."
 )
 def init(directory: Path, *, name: str | None, passphrase: bool, token: str | None, **plan: Any) -> None:
-    """Make a member's keys in DIR, and the public card that goes to the other members.
+    """Create a member's keys in DIR, and the public card to send to the other members.
 
-    DIR must be new or empty. Only DIR/NAME.card leaves your machines. Then found a cluster with `bft cluster found`,
-    or ask a member of a running cluster to `admit` the card.
+    DIR must be new or empty. Only DIR/NAME.card has to leave your machines. Afterwards, either found a cluster with
+    `bft cluster found`, or ask a member of a running cluster to `admit` the card.
     """
     from bft.ops.provisioning import REVOCATIONS_SUFFIX, MemberPlan, create_member
     from bft_crypto.names import OWNER
 
     name = name or directory.resolve().name
     if name == OWNER:
-        raise click.UsageError(f"{OWNER} is the member of `bft cluster init`: give another --name")
+        raise click.UsageError(f"the name {OWNER} is reserved for `bft cluster init`: choose a different --name")
     if plan["keep"] is not None and (passphrase or token):
-        raise click.UsageError("the keys of --keep stay protected as they are: `bft member passphrase` changes that")
+        raise click.UsageError(
+            "--passphrase and --token cannot be used with --keep, because the keys retain their current protection: "
+            "use `bft member passphrase` to change it"
+        )
     card, path = create_member(directory, MemberPlan(name=name, protection=key_protection(passphrase, token), **plan))
     click.echo(f"send {path} to the other members; it holds no secret")
     revocations = path.with_suffix(REVOCATIONS_SUFFIX)
@@ -85,10 +96,10 @@ def init(directory: Path, *, name: str | None, passphrase: bool, token: str | No
 @member.command("card", epilog=examples("bft member card east.card"))
 @click.argument("path", metavar="CARD", type=PATH)
 def show_card(path: Path) -> None:
-    """Check a card, and show its fingerprint, keys and addresses.
+    """Check a card and show its fingerprint, keys and addresses.
 
-    Anybody can make a card with any name, so compare the fingerprint with the card's owner, over a different channel
-    from the one the card came by. The comment in the file proves nothing.
+    Anyone can create a card with any name, so compare the fingerprint with the card's owner. Use a different channel
+    from the one through which you received the card. The comment in the file proves nothing.
     """
     from bft.config.cards import Card
     from bft.ops.descriptions import describe_card
@@ -102,10 +113,10 @@ def show_card(path: Path) -> None:
 @new_directory
 @click.argument("source", metavar="CLUSTER.TOML", type=PATH)
 def join(directory: Path, source: Path) -> None:
-    """Give the new member in DIR the public files of a running cluster.
+    """Copy the public files of a running cluster into the new member's directory DIR.
 
-    Get cluster.toml and any cluster.epochs from a member. Compare the fingerprint with several members, and start the
-    replica: it takes part as soon as the members have admitted your card.
+    Get cluster.toml, and cluster.epochs if it exists, from an existing member. Compare the fingerprint with several
+    members, and then start your replica. It takes part as soon as the members have admitted your card.
     """
     from bft.ops import founding
 
@@ -118,7 +129,7 @@ def join(directory: Path, source: Path) -> None:
 @cluster_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_members(directory: Path, *, as_json: bool) -> None:
-    """Show the present members, their keys and replicas, the threshold and the cluster's fingerprint."""
+    """Show the current members, their keys and replicas, the threshold and the cluster's fingerprint."""
     from bft.ops.status.observation import open_present
 
     config = open_present(directory).config
@@ -141,17 +152,18 @@ def list_members(directory: Path, *, as_json: bool) -> None:
     epilog=examples("bft member admit east.card --cluster north", "bft member admit east.card --instead-of west")
 )
 @click.argument("card", type=PATH)
-@click.option("--instead-of", "leaves", metavar="MEMBER", default="", help="This member leaves in the same step.")
+@click.option("--instead-of", "leaves", metavar="MEMBER", default="", help="Remove this member in the same step.")
 @_POLICY
 @_THRESHOLD
 @anyway_option
 @proposal_options
 def admit(card: Path, **options: Any) -> None:
-    """Propose that the member on CARD joins.
+    """Propose adding the member that is described by CARD.
 
-    The same proposal gives the member its rights: those in --policy or, under the default policy, the keys below its
-    name. If a member has that name already, the card replaces all of that member's keys and replicas. In this way the
-    others help a member that lost everything. Each approver should ask the card's owner for the fingerprint.
+    The same proposal grants the member its rights: either those in --policy or, under the default policy, access to the
+    keys under its name. If a member with that name already exists, the card replaces all of its keys and replicas. This
+    is how the others can help a member that has lost everything. Each approver should confirm the fingerprint with the
+    card's owner.
     """
     from bft.config.cards import Card
 
@@ -165,7 +177,7 @@ def admit(card: Path, **options: Any) -> None:
 @anyway_option
 @proposal_options
 def remove(**options: Any) -> None:
-    """Propose that MEMBER leaves, with its replicas, clients and rights. The member's data stays in the store."""
+    """Propose removing MEMBER, along with its replicas, clients and rights. The member's data stays in the store."""
     _propose(**options)
 
 
@@ -174,7 +186,7 @@ def remove(**options: Any) -> None:
 @anyway_option
 @proposal_options
 def threshold(**options: Any) -> None:
-    """Propose how many members have to approve an admin command."""
+    """Propose a new number of members that must approve an admin command."""
     _propose(**options)
 
 
@@ -184,38 +196,39 @@ def threshold(**options: Any) -> None:
     )
 )
 @click.argument("key", type=click.Choice(["administrator", "ca"]))
-@click.option("--finish", is_flag=True, help="Give up the old CA, once all certificates of the new CA are in place.")
+@click.option("--finish", is_flag=True, help="Retire the old CA, once all certificates from the new CA are in place.")
 @reason_option
 @admin_options
 def rotate(key: str, *, finish: bool, **where: Any) -> None:
     """Replace your administrator's key or your CA, and wait for the other members' approval.
 
-    A CA is replaced in two steps, so that clients keep working. First both CAs count, and the new CA certifies all your
-    replicas, clients, gateways and gateways' callers again. After an interrupt, run the command again.
+    A CA is replaced in two steps so that clients keep working. After the first step, both CAs are valid, and the new CA
+    has reissued the certificates of all your replicas, clients, gateways and gateway clients. The second step is
+    --finish. If the command is interrupted, run it again.
     """
     from bft.ops.governance import membership
 
     if finish and key != "ca":
-        raise click.UsageError("--finish goes with ca")
+        raise click.UsageError("--finish can only be used when rotating the CA")
     if key == "administrator":
         as_member(where, membership.rotate_administrator)
         click.echo("the new administrator's key is in force")
     elif finish:
         as_member(where, membership.finish_ca_rotation)
-        click.echo("the old CA counts no more")
+        click.echo("the old CA is no longer valid")
     else:
         elsewhere = as_member(where, membership.begin_ca_rotation)
-        click.echo("both CAs count, and the replicas and clients in this directory have their new certificates")
+        click.echo("both CAs are valid, and the replicas and clients in this directory have their new certificates")
         for step in elsewhere:
             click.echo(step)
-        click.echo("when all holders have theirs, give up the old CA: bft member rotate ca --finish")
+        click.echo("when all holders have their new certificates, retire the old CA: bft member rotate ca --finish")
 
 
 @member.command(epilog=examples("bft member passphrase north", "bft member passphrase north --remove"))
 @cluster_directory
-@click.option("--remove", "is_removed", is_flag=True, help="Leave the keys without a passphrase.")
+@click.option("--remove", "is_removed", is_flag=True, help="Store the keys without a passphrase.")
 def passphrase(directory: Path, *, is_removed: bool) -> None:
-    """Set, change or remove the passphrase of the CA's and the administrator's key in DIR."""
+    """Set, change or remove the passphrase that protects the CA's and the administrator's keys in DIR."""
     from bft.ops.certificates import unusable_is_misconfigured
     from bft.ops.directory import (
         ADMINISTRATOR_KEY,
@@ -232,7 +245,10 @@ def passphrase(directory: Path, *, is_removed: bool) -> None:
     for path in (*paths, *[directory / name for name in rotating if (directory / name).exists()]):
         with unusable_is_misconfigured():
             protect_key(path, passphrase=not is_removed)
-        click.echo(f"{path} has {'no' if is_removed else 'the new'} passphrase")
+        if is_removed:
+            click.echo(f"{path} has no passphrase")
+        else:
+            click.echo(f"{path} has the new passphrase")
 
 
 def _propose(

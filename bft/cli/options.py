@@ -1,4 +1,4 @@
-"""The kinds of arguments and options that several commands share: paths, numbers, the cluster's directory, words."""
+"""Arguments, options and parameter types that are shared by several commands."""
 
 import math
 import os
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
     from bft_crypto.key_files import Protection
 
-# click checks nothing: the code that opens a file reports a problem more precisely, with the right exit code.
+# click does not check the path, because the code that opens the file reports a more precise error and exit code.
 PATH: Final = click.Path(path_type=Path, readable=False)
 _CLUSTER_FILE: Final = "cluster.toml"
-_UNNAMED: Final = f"name the cluster's directory, or set {CLUSTER_VARIABLE}"
-_OPTION: Final = "cluster_option"  # the name of a --cluster that stands for DIR
+_UNNAMED: Final = f"no cluster was specified: pass the cluster's directory, or set {CLUSTER_VARIABLE}"
+_OPTION: Final = "cluster_option"  # the parameter name of --cluster where it is an alternative to DIR
 _NEGATIVE: Final = re.compile(r"-\.?[0-9]")
 _WHOLE: Final = re.compile(r"-?[0-9]{1,18}")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -34,26 +34,27 @@ keys_option = click.option(
     type=PATH,
     envvar="BFT_CLUSTER",
     required=True,
-    help="The cluster's cluster.toml, or a directory that holds it.  [env: BFT_CLUSTER]",
+    help="The cluster's cluster.toml, or a directory that contains it.  [env: BFT_CLUSTER]",
 )
 
 
 def check_output_path(file: Path) -> None:
-    """Check that the file can be created, before the cluster is asked for the content. Raises EnvironmentFailure."""
+    """Raise EnvironmentFailure if `file` cannot be created.  Call this before sending anything to the cluster."""
     if not file.parent.is_dir():
         raise EnvironmentFailure(f"{file.parent}: no such directory")
     if file.is_dir():
-        raise EnvironmentFailure(f"{file}: is a directory: name a file")
+        raise EnvironmentFailure(f"{file} is a directory: specify the path of a file")
 
 
 def require_linux() -> None:
-    """Refuse the running command on another system.  Raises EnvironmentFailure."""
+    """Raise EnvironmentFailure if the current command is running on a system other than Linux."""
     if sys.platform != "linux":
-        raise EnvironmentFailure(f"{click.get_current_context().command_path} needs Linux, and this is {sys.platform}")
+        command = click.get_current_context().command_path
+        raise EnvironmentFailure(f"{command} requires Linux, but this system is {sys.platform}")
 
 
 class Real(click.FloatRange):
-    """A range of numbers that refuses `nan`; click accepts `nan`, because `nan` exceeds no bound."""
+    """A range of floats that rejects `nan`, which click would accept because it does not exceed any bound."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         converted = super().convert(value, param, ctx)
@@ -63,15 +64,17 @@ class Real(click.FloatRange):
 
 
 def _moment(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> "int | datetime | None":
-    """A batch's number, or a time, which is in UTC unless it says otherwise."""
+    """Parse a batch number or a time.  A time without a time zone is interpreted as UTC."""
     from datetime import UTC, datetime
 
-    if text is None or (_WHOLE.fullmatch(text) and not text.startswith("-")):
-        return None if text is None else int(text)
+    if text is None:
+        return None
+    if _WHOLE.fullmatch(text) and not text.startswith("-"):
+        return int(text)
     try:
         time = datetime.fromisoformat(text.removesuffix(" UTC"))
     except ValueError:
-        raise click.BadParameter(f"{text!r} is no batch's number, and no time such as 2026-03-01T12:30") from None
+        raise click.BadParameter(f"expected a batch number or a time such as 2026-03-01T12:30, got {text!r}") from None
     return time.replace(tzinfo=time.tzinfo or UTC)
 
 
@@ -83,7 +86,7 @@ def _remember(ctx: click.Context, _parameter: click.Parameter, directory: Path |
 
 
 class _Directory(click.Argument):
-    """DIR, for which BFT_CLUSTER counts only without --cluster."""
+    """The DIR argument, which falls back to BFT_CLUSTER only if --cluster was not passed."""
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
         return super().resolve_envvar_value(ctx) if ctx.meta.get(_OPTION) is None else None
@@ -93,7 +96,9 @@ def _named(ctx: click.Context, _parameter: click.Parameter, directory: Path | No
     option = ctx.meta.get(_OPTION)
     if option is not None:
         if directory not in (None, option):
-            raise click.UsageError(f"both {directory} and --cluster {option} name a cluster: give one of them")
+            raise click.UsageError(
+                f"{directory} and --cluster {option} specify different clusters: pass only one of them"
+            )
         directory = option
     if directory is None:
         raise click.UsageError(_UNNAMED)
@@ -104,12 +109,14 @@ def _named(ctx: click.Context, _parameter: click.Parameter, directory: Path | No
 
 
 class _Replicas(click.IntRange):
-    """How many replicas a cluster has; too few are refused with the reason."""
+    """The number of replicas in a cluster.  If the number is too small, the error explains why."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if str(value) in {"1", "2", "3"}:
             self.fail(
-                "to outvote f faulty replicas takes 3f + 1 replicas, so fewer than 4 tolerate no fault", param, ctx
+                f"at least 4 replicas are required, got {value}: tolerating f faulty replicas requires 3f + 1",
+                param,
+                ctx,
             )
         return super().convert(value, param, ctx)
 
@@ -121,8 +128,8 @@ _cluster_option = partial(
 
 
 def cluster_directory(command: F) -> F:
-    """Add `directory`, the cluster that the user names with DIR, --cluster or BFT_CLUSTER."""
-    option = _cluster_option(help=f"The cluster's directory, in place of the argument DIR.  [env: {CLUSTER_VARIABLE}]")
+    """Add the parameter `directory`, which the user specifies with DIR, --cluster or BFT_CLUSTER."""
+    option = _cluster_option(help=f"The cluster's directory, as an alternative to DIR.  [env: {CLUSTER_VARIABLE}]")
     argument = click.argument(
         "directory",
         cls=_Directory,
@@ -136,13 +143,16 @@ def cluster_directory(command: F) -> F:
 
 
 def new_directory(command: F) -> F:
-    """Add `directory` to an `IntoDirectory`.  BFT_CLUSTER does not count, because it names a cluster that exists."""
-    option = _cluster_option(help="The directory to write to, in place of the argument DIR.")
+    """Add the parameter `directory` to an `IntoDirectory` command.
+
+    BFT_CLUSTER is ignored, because it refers to a cluster that already exists.
+    """
+    option = _cluster_option(help="The directory to write to, as an alternative to DIR.")
     return click.argument("directory", metavar="DIR", type=PATH)(option(command))
 
 
 class IntoDirectory(click.Command):
-    """A command that makes a cluster's directory, which the user names with DIR or --cluster."""
+    """A command that creates a cluster's directory, which the user specifies with DIR or --cluster."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         option = self.make_parser(ctx).parse_args(list(args))[0].get(_OPTION)
@@ -150,7 +160,10 @@ class IntoDirectory(click.Command):
 
 
 class AfterDirectory(click.Command):
-    """A command with operands after `cluster_directory`: the first word is an operand unless it names a cluster."""
+    """A command with further arguments after the optional DIR of `cluster_directory`.
+
+    If --cluster or BFT_CLUSTER is set, the first argument is treated as DIR only if it is a cluster's directory.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         given = self.make_parser(ctx).parse_args(list(args))[0]
@@ -169,7 +182,7 @@ class AfterDirectory(click.Command):
 
 
 class OperandCommand(click.Command):
-    """A command whose operands may be negative numbers, which click would take for options."""
+    """A command whose arguments may be negative numbers, which click would otherwise mistake for options."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [parameter for parameter in self.params if isinstance(parameter, click.Option)]
@@ -194,7 +207,7 @@ class OperandCommand(click.Command):
         except click.NoSuchOption as error:
             if error.possibilities:
                 raise
-            hint = f"{error.message.rstrip('.')}; a word that begins so stands after `--`"
+            hint = f"{error.message.rstrip('.')}; to pass an argument that starts with a dash, put it after `--`"
             raise click.NoSuchOption(error.option_name, hint, ctx=ctx) from error
 
 
@@ -207,7 +220,8 @@ _PLACE_OPTIONS: Final = (
         "hosts",
         multiple=True,
         default=["127.0.0.1"],
-        help="The replicas' advertised host: give one for all, or one for each replica. Default: 127.0.0.1.",
+        help="The host that the replicas advertise. Pass it once for all replicas, or once for each replica. "
+        "Default: 127.0.0.1.",
     ),
     click.option(
         "--base-port",
@@ -215,7 +229,7 @@ _PLACE_OPTIONS: Final = (
         type=click.IntRange(1, 65_000),
         default=7100,
         show_default=True,
-        help="First port for replicas; the client ports are 100 higher, the admin ports 200 higher.",
+        help="The first port for traffic between replicas. Client ports are 100 higher, and admin ports 200 higher.",
     ),
     click.option("--listen", metavar="ADDRESS", help="Address to listen on, such as 0.0.0.0. Default: --host."),
     click.option(
@@ -229,7 +243,7 @@ _PLACE_OPTIONS: Final = (
 
 
 def place_options(command: F) -> F:
-    """Add the options that say where new replicas run; the names are those of `MemberPlan`."""
+    """Add the options that specify where new replicas run.  The parameter names match the fields of `MemberPlan`."""
     for option in reversed(_PLACE_OPTIONS):
         command = option(command)
     return command
@@ -238,42 +252,54 @@ def place_options(command: F) -> F:
 def assignments(
     _ctx: click.Context, _parameter: click.Parameter, words: tuple[str, ...]
 ) -> dict[str, int | str | bool]:
-    """The values of words such as `key=7`: whole numbers, true and false, and texts, which may stand in quotes."""
+    """Parse arguments such as `key=7`.  A value is an integer, `true`, `false` or an optionally quoted string."""
     values: dict[str, int | str | bool] = {}
     for word in words:
         key, equals, text = word.partition("=")
         if not (equals and key.isidentifier() and text.isprintable()):
-            raise click.BadParameter(f"{word!r} is not of the form KEY=VALUE")
+            raise click.BadParameter(f"expected KEY=VALUE, got {word!r}")
         if key in values:
-            raise click.BadParameter(f"{key} is given twice")
+            raise click.BadParameter(f"{key} was specified more than once")
         if _WHOLE.fullmatch(text):
             values[key] = int(text)
+        elif text in ("true", "false"):
+            values[key] = text == "true"
         else:
-            values[key] = text == "true" if text in ("true", "false") else re.sub(r'^"(.*)"$', r"\1", text)
+            values[key] = re.sub(r'^"(.*)"$', r"\1", text)
     return values
 
 
 def settings_options(command: F) -> F:
-    """Add the options that give a new cluster its first settings; the names are those of `Terms`."""
+    """Add the options for a new cluster's initial settings.  The parameter names match the fields of `Terms`."""
     option = partial(click.option, metavar="KEY=VALUE", multiple=True, callback=assignments)
-    protocol = option("--protocol", help="A first value of the protocol, such as request_timeout_ms=4000; repeatable.")
+    protocol = option(
+        "--protocol", help="An initial protocol setting, such as request_timeout_ms=4000. May be repeated."
+    )
     of_service = option(
-        "--service-option", "service_options", help="An option of the service, such as history_seconds=60; repeatable."
+        "--service-option",
+        "service_options",
+        help="An option for the service, such as history_seconds=60. May be repeated.",
     )
     return protocol(of_service(command))
 
 
 def key_options(command: F) -> F:
-    """Add the options that protect a new CA's and administrator's key."""
-    token = click.option("--token", metavar="URI", help="Make both keys in a PKCS#11 token.  [PIN: BFT_PIN]")
+    """Add the options that protect the new private keys of the CA and the administrator."""
+    token = click.option(
+        "--token",
+        metavar="URI",
+        help="Generate the CA's and the administrator's keys in a PKCS#11 token. BFT_PIN can supply the PIN.",
+    )
     passphrase = click.option(
-        "--passphrase", is_flag=True, help="Encrypt the CA's and the administrator's key.  [or: BFT_PASSPHRASE]"
+        "--passphrase",
+        is_flag=True,
+        help="Encrypt the CA's and the administrator's keys with a passphrase, which BFT_PASSPHRASE can supply.",
     )
     return passphrase(token(command))
 
 
 def key_protection(passphrase: bool, token: str | None) -> "Protection":
-    """What the `key_options` ask for.  Raises ConfigurationError."""
+    """Return the protection that was requested with `key_options`.  Raises ConfigurationError if it is unusable."""
     from bft.ops.certificates import unusable_is_misconfigured
     from bft_crypto.key_files import Protection
 
@@ -282,7 +308,7 @@ def key_protection(passphrase: bool, token: str | None) -> "Protection":
 
 
 def offline(command: F) -> F:
-    """Add FILE, --cluster for the public keys, and --json."""
+    """Add the parameters of a command that verifies a file offline: FILE, --cluster for the public keys, and --json."""
     for option in (click.option("--json", "as_json", is_flag=True, help="Print JSON."), keys_option, file_argument):
         command = option(command)
     return command

@@ -1,4 +1,4 @@
-"""How commands print: JSON for programs, tables for people, plain text where there is no terminal."""
+"""Output helpers for the commands: JSON for programs, and tables and progress indicators for people."""
 
 import json
 import sys
@@ -18,7 +18,7 @@ _REDRAW_S: Final = 0.1
 
 
 class Group(click.Group):
-    """A group whose help shows the whole first sentence of each command; click would cut a long sentence."""
+    """A group whose help shows the entire first sentence of each command, which click would otherwise truncate."""
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         found = [(name, self.get_command(ctx, name)) for name in self.list_commands(ctx)]
@@ -29,17 +29,19 @@ class Group(click.Group):
 
 
 def examples(*lines: str) -> str:
-    """The examples at the end of a command's help; the first character keeps click from wrapping the lines."""
-    return "\b\n" + "\n".join(("Example:" if len(lines) == 1 else "Examples:", *(f"  {line}" for line in lines)))
+    """Format the examples at the end of a command's help."""
+    heading = "Example:" if len(lines) == 1 else "Examples:"
+    indented = [f"  {line}" for line in lines]
+    return "\n".join(["\b", heading, *indented])  # the first character prevents click from wrapping the lines
 
 
 def print_json(document: Any) -> None:
-    """Print a JSON document, indented."""
+    """Print a document as indented JSON."""
     click.echo(json.dumps(document, indent=2))
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str | None = None) -> "Table":
-    """A table. A column with a heading that ends in `#` is aligned right."""
+    """Build a table.  A column whose heading ends in `#` is right-aligned."""
     from rich import box
     from rich.table import Table
     from rich.text import Text
@@ -48,12 +50,12 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str |
     for column in columns:
         made.add_column(column.removesuffix("#"), justify="right" if column.endswith("#") else "left", overflow="fold")
     for row in rows:
-        made.add_row(*map(Text, row))  # rich reads markup in a str, and a cell may hold a faulty replica's text
+        made.add_row(*map(Text, row))  # rich interprets markup in a str, and a cell may come from a faulty replica
     return made
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str | None = None) -> None:
-    """Print a table, as wide as the content needs unless a terminal bounds the width."""
+    """Print a table.  It is as wide as its content, up to the width of the terminal."""
     from rich.console import Console
 
     console = Console(highlight=False, width=None if sys.stdout.isatty() else 160)
@@ -61,17 +63,17 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title:
 
 
 def short(digest: str | None) -> str:
-    """The first characters of a digest, enough for people to compare."""
+    """Abbreviate a digest to a length that people can compare."""
     return "-" if not digest else digest[:12]
 
 
 def shown(value: object) -> str:
-    """A cell of a table."""
+    """Format a value as a table cell, with a dash for None."""
     return "-" if value is None else str(value)
 
 
 def show_transfer(replica: int, received: int, missing: int, read: int) -> None:
-    """Tell people at a terminal how far a `StateReader` is."""
+    """Show the progress of a `StateReader` if stderr is a terminal."""
     if sys.stderr.isatty():
         text = f"\rreplica {replica}: {received} nodes, at least {missing} to go, {read >> 10} KiB "
         click.echo(text, nl=False, err=True)
@@ -79,7 +81,7 @@ def show_transfer(replica: int, received: int, missing: int, read: int) -> None:
 
 @contextmanager
 def showing_progress() -> Iterator[Callable[[int, int], None]]:
-    """Tell people at a terminal how far a command is; the function gets the batches done and wanted."""
+    """Yield a function that shows progress on a terminal, given the number of batches done and the total."""
     shown_at = time.monotonic()
 
     def show(done: int, total: int) -> None:
@@ -95,25 +97,25 @@ def showing_progress() -> Iterator[Callable[[int, int], None]]:
 
 
 def clear_progress() -> None:
-    """Make room for a line of text."""
+    """Erase the progress indicator so that a normal line can be printed."""
     if sys.stderr.isatty():
         click.echo("\r\x1b[K", nl=False, err=True)
 
 
 def warn_of_retired(signers: Iterable[int]) -> None:
-    """Warn if a proof depends on keys that have left the cluster."""
+    """Print a warning if a proof relies on keys that have since been retired from the cluster."""
     if listed := ", ".join(map(str, sorted(signers))):
         advice = "trust the file only if you had it before they were retired, or if the keys were destroyed"
-        click.echo(f"warning: retired keys signed this (replicas {listed}): {advice}", err=True)
+        click.echo(f"warning: this was signed with retired keys (replicas {listed}): {advice}", err=True)
 
 
 def on_trust(trusted: Iterable[str]) -> list[str]:
-    """The lines of a verdict that say what it has not checked."""
+    """Return the lines of a verdict that list what was assumed rather than checked."""
     return ["taken on trust:", *[f"  {each}" for each in trusted]]
 
 
 def show_members(config: "ClusterConfig") -> None:
-    """Print the members of an epoch, and the fingerprint that the members compare."""
+    """Print the members of an epoch, and the fingerprint that they should compare with each other."""
     from bft.config import short_id
 
     rows = [
@@ -133,5 +135,7 @@ def show_members(config: "ClusterConfig") -> None:
         f"{config.threshold} of {members} members decide"
     )
     if config.threshold == members > 1:
-        click.echo("all members are needed, so one lost key would end all changes: a lower threshold is safer")
+        click.echo(
+            "every member must approve, so losing one key would block all further changes: a lower threshold is safer"
+        )
     click.echo(f"fingerprint: {config.fingerprint}")

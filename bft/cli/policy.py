@@ -1,4 +1,4 @@
-"""`bft policy`: roles, grants, quotas and the store's limit, as one file."""
+"""`bft policy`: shows and changes roles, grants, quotas and the store limit, which are edited as one TOML file."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     epilog=examples("export BFT_CLUSTER=mycluster", "bft policy show > policy.toml", "bft policy apply policy.toml"),
 )
 def policy() -> None:
-    """Show and change roles, grants, quotas and the store's limit.
+    """Show and change roles, grants, quotas and the store limit.
 
     \b
     A policy is a TOML file:
-      revision = 3                 # of which the file is an edit; by default 0
-      access_control = true        # false: every client may do everything
+      revision = 3                 # the revision that was edited (default: 0)
+      access_control = true        # if false, every client may do everything
       store_limit = "4 GiB"
-      read_journal = ["west/*"]    # may read all that ever happened
+      read_journal = ["west/*"]    # clients that may read the entire journal
       [roles.orders]
       readwrite = ["order/*"]      # all keys that begin with order/
       read = ["price"]
@@ -42,7 +42,7 @@ def policy() -> None:
 @admin_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(*, as_json: bool, **where: Any) -> None:
-    """Print the policy in force, as a file for `apply`. A plain client sees only its own rights."""
+    """Print the current policy in the format that `apply` reads. An ordinary client sees only its own rights."""
     import tomli_w
 
     from bft.config.policy import policy_document
@@ -57,14 +57,14 @@ def show(*, as_json: bool, **where: Any) -> None:
 
 @policy.command(epilog=examples("bft policy apply policy.toml --cluster mycluster"))
 @file_argument
-@click.option("--dry-run", is_flag=True, help="Only show the difference and its effects.")
+@click.option("--dry-run", is_flag=True, help="Show the changes and their effects without proposing them.")
 @proposal_options
 def apply(file: Path, *, dry_run: bool, valid_ns: int, **where: Any) -> None:
-    """Show how FILE differs from the policy in force, and propose the difference.
+    """Show how FILE differs from the current policy, and propose the changes.
 
-    The cluster applies all of the difference at once, as soon as enough members have approved. A rule that FILE lacks
-    is removed. Lowering a limit deletes nothing: the store only refuses to grow. FILE is refused unless its `revision`
-    is the one in force, because an older file would undo the changes since.
+    The cluster applies all changes atomically as soon as enough members have approved them. Any rule that is missing
+    from FILE is removed. Lowering a limit does not delete data; it only prevents the store from growing. FILE is
+    rejected unless its `revision` is the current one, because an outdated file would undo more recent changes.
     """
     from bft.config.policy import load_policy
     from bft.governance.pending_commands import CommandKind
@@ -72,12 +72,12 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, **where: Any) -> None:
     from bft.ops.governance.policy_file import change_from_file, check_suspended
     from bft.ops.policy_effects import policy_effects
 
-    load_policy(file)  # a mistake is told before the cluster is asked
+    load_policy(file)  # report mistakes in the file before contacting the cluster
 
     async def propose(own: "Administrator") -> None:
         now, change = await change_from_file(file, own.admin)
         if not (change.removed or change.added):
-            click.echo("nothing to do: this policy is in force")
+            click.echo("nothing to do: this policy is already in force")
             return
         await check_suspended(change, own.admin)
         if dry_run or own.cluster.threshold == 1:  # otherwise the open proposal is shown

@@ -1,4 +1,4 @@
-"""`bft proposals`, `bft approve`, `bft reject`, `bft withdraw`: the admin commands that wait for approval."""
+"""`bft proposals`, `bft approve`, `bft reject` and `bft withdraw`: for admin commands that are awaiting approval."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -20,7 +20,7 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 @click.option("--all", "with_closed", is_flag=True, help="Also show recently closed proposals.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
-    """Show the members' open proposals, each with everything that an approval signs."""
+    """Show the members' open proposals, including everything that you would sign by approving them."""
     from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions import describe_command, effects_of, identifier, reason_of, state, summary
 
@@ -56,14 +56,16 @@ def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
 
 @click.command(epilog=examples("bft approve --cluster south", f"bft approve {_ID} --yes"))
 @click.argument("identifiers", metavar="[PROPOSAL]...", nargs=-1)
-@click.option("--yes", is_flag=True, help="Do not ask; for scripts that have checked the named PROPOSAL.")
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation. Intended for scripts that have already checked PROPOSAL."
+)
 @admin_options
 def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
-    """Review another member's proposal, and sign it with the administrator's key.
+    """Review another member's proposal and sign it with the administrator's key.
 
-    Without PROPOSAL, go through all proposals that wait for your vote. You sign exactly what is shown. An approved
-    change of members takes effect once a quorum of its replicas is ready, and until then shows which ones it is waiting
-    for.
+    Without PROPOSAL, the command goes through all proposals that are awaiting your vote. You sign exactly what is
+    shown. An approved membership change takes effect once a quorum of its replicas is ready. Until then, the proposal
+    shows which replicas it is waiting for.
     """
     from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions import summary
@@ -71,7 +73,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
     from bft.proofs.changes import MemberChange
 
     if yes and not identifiers:
-        raise click.UsageError("--yes approves only the proposals that you name: `bft proposals` shows them")
+        raise click.UsageError("--yes requires the ids of the proposals to approve: run `bft proposals` to list them")
 
     async def review(own: "Administrator") -> None:
         time_ns, found = await own.admin.proposals()
@@ -79,7 +81,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
         waiting = [each for each in undecided if own.admin.member not in (*each.approvals, *each.against)]
         wanted = [_find(each, found, time_ns) for each in identifiers] or waiting
         if not wanted:
-            click.echo("nothing waits for you")
+            click.echo("no proposal is awaiting your vote")
         for each in wanted:
             click.echo(
                 summary(each, time_ns, own.cluster, await own.admin.policy(), await own.declarations_for([each]))
@@ -96,11 +98,11 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
 @click.argument("identifier", metavar="PROPOSAL")
 @admin_options
 def reject(identifier: str, **where: Any) -> None:
-    """Vote against a proposal, with the administrator's key.
+    """Vote against a proposal, using the administrator's key.
 
-    The vote is final, and takes your approval back. It is not a veto: the proposal ends only if too few members are
-    left to approve it. An approved change of members that waits for its replicas ends if as many members as the
-    threshold vote against it.
+    The vote is final, and cancels your approval if you had given one. It is not a veto: the proposal is closed only if
+    too few members remain to approve it. An approved membership change that is still waiting for its replicas is closed
+    when the number of votes against it reaches the threshold.
     """
     _vote_against(identifier, where, is_own=False)
 
@@ -109,9 +111,9 @@ def reject(identifier: str, **where: Any) -> None:
 @click.argument("identifier", metavar="PROPOSAL")
 @admin_options
 def withdraw(identifier: str, **where: Any) -> None:
-    """Withdraw a proposal of your member, with the administrator's key.
+    """Withdraw one of your member's proposals, using the administrator's key.
 
-    If it is approved already, or another member has proposed the same, this counts as your vote against it.
+    If it has already been approved, or if another member has made the same proposal, this counts as a vote against it.
     """
     _vote_against(identifier, where, is_own=True)
 
@@ -121,26 +123,32 @@ def _vote_against(identifier: str, where: dict[str, Any], *, is_own: bool) -> No
         time_ns, found = await own.admin.proposals()
         proposal = _find(identifier, found, time_ns)
         if is_own and own.admin.member not in (proposal.proposer, *proposal.seconders):
-            raise BftError(f"only {proposal.proposer} withdraws this proposal: `bft reject` votes against it")
+            raise BftError(f"only {proposal.proposer} can withdraw this proposal: use `bft reject` to vote against it")
         proposal = await own.admin.reject(proposal, own.key)
         if proposal.outcome:
-            click.echo(f"proposal {identifier} is {'withdrawn' if is_own else 'rejected'}")
+            outcome = "withdrawn" if is_own else "rejected"
+            click.echo(f"proposal {identifier} is {outcome}")
         elif proposal.roll_call is None:
             click.echo(f"proposal {identifier} stays open, with your vote against it")
         else:
             more = own.cluster.threshold - len(proposal.against)
-            click.echo(f"proposal {identifier} is approved and stays open: {more} more end it, by `bft reject`")
+            click.echo(
+                f"proposal {identifier} is approved and stays open: {more} more must run `bft reject` to close it"
+            )
 
     as_member(where, vote)
 
 
 def _find(text: str, found: "list[PendingCommand]", time_ns: int) -> "PendingCommand":
-    """Only the whole id names a proposal: a hostile member could make a second proposal with the same beginning."""
+    """Return the open proposal with the id `text`.
+
+    The full id is required, because a hostile member could create a second proposal whose id has the same prefix.
+    """
     from bft.ops.descriptions import identifier
 
     proposal = next((each for each in found if identifier(each) == text), None)
     if proposal is None:
-        raise click.UsageError(f"no proposal has the id {text!r}: give all 40 digits, as `bft proposals` shows them")
+        raise click.UsageError(f"no proposal has the id {text!r}: pass all 40 digits, as shown by `bft proposals`")
     if not proposal.is_open(time_ns):
-        raise BftError(f"proposal {text} is over: `bft proposals --all` tells its outcome")
+        raise BftError(f"proposal {text} is no longer open: run `bft proposals --all` to see its outcome")
     return proposal

@@ -1,4 +1,4 @@
-"""`bft receipt`: gets receipts afterwards, and checks receipts of any origin."""
+"""`bft receipt`: gets receipts for past calls and events, and verifies receipts from any source."""
 
 import base64
 import json
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _SHOWN_MAX: Final = 400
 _POSITION: Final = click.IntRange(1, (1 << 64) - 1)
-_DEPTH_MAX: Final = 8  # of arrays within arrays
+_DEPTH_MAX: Final = 8  # of nested arrays
 
 
 @click.group(
@@ -49,10 +49,12 @@ def receipt() -> None:
     )
 )
 @click.option("--seq", type=_POSITION, metavar="NUMBER", help="The sequence number of one of your calls.")
-@click.option("--choose", type=click.IntRange(1), metavar="NUMBER", help="Which one, if you had several calls there.")
+@click.option(
+    "--choose", type=click.IntRange(1), metavar="NUMBER", help="The call to use, if that batch has several of yours."
+)
 @click.option("--offset", type=_POSITION, metavar="OFFSET", help="The offset of an event.")
-@click.option("--prefix", default="", help="The prefix that you subscribe to, if the service insists on it.")
-@click.option("--fresh", is_flag=True, help="Bring the cluster to its next checkpoint instead of waiting for it.")
+@click.option("--prefix", default="", help="The topic prefix that you subscribe to, if the service requires one.")
+@click.option("--fresh", is_flag=True, help="Advance the cluster to its next checkpoint instead of waiting for it.")
 @click.option("--out", type=PATH, required=True, help="The file to write.")
 @cluster_option
 @as_client
@@ -69,11 +71,13 @@ def get(
     as_json: bool,
     **where: Any,
 ) -> None:
-    """Save a receipt for an earlier call under your name, or for an event that you may subscribe to.
+    """Save a receipt for a past call that was made under your name, or for an event that you may subscribe to.
 
-    `bft call --json` and the writes of `bft kv --json` print the sequence number, and `bft subscribe` prints the
-    offset. The replicas sign at their next checkpoint, which an idle cluster takes within a minute. Exits with 1 if
-    there is nothing that you may see, or the replicas no longer keep it, and with 7 if it is not signed in time.
+    `bft call --json` and the write commands of `bft kv` with --json print the sequence number, and `bft subscribe`
+    prints the offset. The replicas sign at their next checkpoint, which an idle cluster reaches within a minute.
+
+    Exits with 1 if there is no such call or event that you are allowed to see, or if the replicas no longer keep it.
+    Exits with 7 if it is not signed in time.
     """
     import asyncio
 
@@ -82,7 +86,8 @@ def get(
 
     if (seq is None) == (offset is None) or (prefix and seq) or (choose and offset):
         raise click.UsageError(
-            "give --seq for a call, perhaps with --choose, or --offset for an event, perhaps with --prefix"
+            "specify either --seq for a call (optionally with --choose) or --offset for an event "
+            "(optionally with --prefix)"
         )
     check_output_path(out)
     epochs = load_epochs(where["cluster"])
@@ -93,7 +98,7 @@ def get(
                 return _chosen(await client.receipts(seq, fresh=fresh), choose, epochs)
             try:
                 return await client.event_receipt(offset or 0, as_bytes(prefix), fresh=fresh)
-            except ValueError as error:  # the SDK refuses the prefix
+            except ValueError as error:  # the SDK rejected the prefix
                 raise click.UsageError(str(error)) from error
 
     found = asyncio.run(
@@ -110,7 +115,9 @@ def get(
 )
 @click.argument("directory", metavar="ARCHIVE", type=PATH)
 @click.option("--seq", type=_POSITION, metavar="NUMBER", help="The sequence number of a call, by any client.")
-@click.option("--choose", type=click.IntRange(1), metavar="NUMBER", help="Which one, if the batch has several calls.")
+@click.option(
+    "--choose", type=click.IntRange(1), metavar="NUMBER", help="The call to use, if the batch contains several."
+)
 @click.option("--offset", type=_POSITION, metavar="OFFSET", help="The offset of an event.")
 @click.option("--out", type=PATH, required=True, help="The file to write.")
 @click.option(
@@ -129,16 +136,16 @@ def make(
     cluster: Path | None,
     as_json: bool,
 ) -> None:
-    """Make a receipt for a call or an event from an archive of the journal, without the cluster.
+    """Create a receipt for a call or an event from an archive of the journal, without contacting the cluster.
 
-    `bft journal show --json` prints sequence numbers and offsets. Exits with 13 if the archive lacks the batch, and
-    with 1 if the batch has no such call or event.
+    Use `bft journal show --json` to find sequence numbers and offsets. Exits with 13 if the batch is missing from the
+    archive, and with 1 if the batch contains no such call or event.
     """
     from bft.ops.journal import receipts
     from bft.proofs.envelope import save_whole
 
     if (seq is None) == (offset is None) or (choose and offset):
-        raise click.UsageError("give --seq for a call, perhaps with --choose, or --offset for an event")
+        raise click.UsageError("specify either --seq for a call (optionally with --choose) or --offset for an event")
     for path in filter(None, [out, tlog_proof]):
         check_output_path(path)
     archive = open_for_reading(directory, cluster)
@@ -161,13 +168,17 @@ def _save(found: "Receipt | EventReceipt", out: Path, epochs: "Epochs", *, as_js
         return
     _show_call(found.verify(epochs), epochs.current.service, as_json=as_json)
     if len(found.results) > 1:
-        click.echo(f"warning: {out} shows all {len(found.results)} operations that went out in one request", err=True)
+        click.echo(
+            f"warning: {out} reveals all {len(found.results)} operations that were sent in one request", err=True
+        )
 
 
 def _chosen(receipts: "list[Receipt]", choose: int | None, epochs: "Epochs") -> "Receipt":
-    """Lists the operations if the choice is open."""
-    if 0 < (number := choose or len(receipts) == 1) <= len(receipts):
-        return receipts[number - 1]
+    """Return the receipt selected by --choose, or the only one.  Otherwise, list them all and raise UsageError."""
+    if choose is None and len(receipts) == 1:
+        return receipts[0]
+    if choose is not None and choose <= len(receipts):
+        return receipts[choose - 1]
     for place, each in enumerate(receipts, 1):
         click.echo(f"{place}\t{_exchange(each.verify(epochs), epochs.current.service)[0]}", err=True)
     raise click.UsageError(f"choose one of the operations in that batch, with --choose 1 to {len(receipts)}")
@@ -176,10 +187,10 @@ def _chosen(receipts: "list[Receipt]", choose: int | None, epochs: "Epochs") -> 
 @receipt.command(epilog=examples("bft receipt verify put.receipt --cluster mycluster/cluster.toml"))
 @offline
 def verify(file: Path, cluster: Path, as_json: bool) -> None:
-    """Check the receipt of a call or an event, or a proof of a stored value, without asking any replica.
+    """Verify the receipt of a call or an event, or the proof of a stored value, without contacting any replica.
 
-    Needs only cluster.toml. With cluster.epochs beside that file, also warns of signers that were retired later. Exits
-    with 8 when FILE proves nothing.
+    Requires only cluster.toml. If cluster.epochs is in the same directory, the command also warns about signers that
+    have since been retired. Exits with 8 if FILE is not a valid proof.
     """
     from bft.proofs.epochs import load_epochs
     from bft.proofs.event_receipt import EventReceipt, is_event_receipt
@@ -206,7 +217,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 def page(out: Path) -> None:
     """Write a web page that verifies receipts, state proofs and evidence, for people who do not have bft.
 
-    The page is one file, is the same for every cluster, and uses no network.
+    The page is a single file that works for every cluster and does not use the network.
     """
     from importlib.resources import files
 
@@ -230,15 +241,19 @@ def _show_call(verified: "Verified", service: str, *, as_json: bool) -> None:
 
 
 def _exchange(verified: "Verified", service: str) -> tuple[str, str]:
-    """The operation and the result in words."""
+    """Return the operation and its result as readable text."""
     from bft.service.results import Ok
 
     result = verified.result
     said = _shown(result.value) if isinstance(result, Ok) else f"error {result.code}: {_plain(result.message)}"
     call = readable_call(verified.operation)
     if call is not None:
-        return _cut(call), _cut(_ascii_json(result.value)) if isinstance(result, Ok) else said
-    return _operation_text(verified.operation) if service == KEY_VALUE else _shown(verified.operation), said
+        if isinstance(result, Ok):
+            said = _cut(_ascii_json(result.value))
+        return _cut(call), said
+    if service == KEY_VALUE:
+        return _operation_text(verified.operation), said
+    return _shown(verified.operation), said
 
 
 def _show_event(verified: "VerifiedEvent", *, as_json: bool) -> None:
@@ -283,7 +298,8 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
 
     key = proven.key
     value = proven.value
-    if service == KEY_VALUE and key.startswith(prefix := stored_key(b"")):
+    prefix = stored_key(b"")
+    if service == KEY_VALUE and key.startswith(prefix):
         key = key[len(prefix) :]
         try:
             value = None if value is None else decode_entry(value, proven.referred).value
@@ -300,14 +316,15 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
         f"valid: replicas {', '.join(map(str, proven.signers))} of {short_id(proven.cluster)} signed this, a quorum"
     )
     click.echo(f"  key             {_cut(_plain(key))}")
-    click.echo(f"  held            {'nothing' if value is None else _cut(_plain(value))}")
+    shown_value = "nothing" if value is None else _cut(_plain(value))
+    click.echo(f"  held            {shown_value}")
     click.echo(f"  checkpoint      {proven.seq}, at {_moment(proven.time_ns)} by the cluster's clock")
     click.echo(f"  vouched for by  {', '.join(dict.fromkeys(proven.members))}")
     click.echo(f"  fingerprint     {proven.fingerprint}")
 
 
 def _vouching(proven: "Verified | VerifiedEvent | ProvenState") -> dict[str, Any]:
-    """The cluster and the signers, as JSON."""
+    """Return the JSON fields that identify the cluster and the signers."""
     return {
         "cluster": proven.cluster,
         "fingerprint": proven.fingerprint,
@@ -319,7 +336,7 @@ def _vouching(proven: "Verified | VerifiedEvent | ProvenState") -> dict[str, Any
 
 
 def document(verified: "Verified") -> dict[str, Any]:
-    """The proven result as JSON; bytes are in base64."""
+    """Return the JSON representation of a verified result, with bytes encoded in base64."""
     from bft.service.results import Ok
 
     result = verified.result
@@ -340,7 +357,7 @@ def document(verified: "Verified") -> dict[str, Any]:
 
 
 def _operation_text(operation: bytes) -> str:
-    """An operation of the key-value service, in the form that a user would type."""
+    """Format an operation of the key-value service the way a user would type it."""
     from bft.kv import Opcode
 
     match _unpacked(operation):
@@ -351,12 +368,12 @@ def _operation_text(operation: bytes) -> str:
 
 
 def _ascii_json(value: bytes) -> str:
-    """The same JSON value in printable ASCII, for the reason that `readable_call` gives."""
+    """Return the same JSON value in printable ASCII.  See `readable_call` for the reason."""
     return re.sub("[^ -~]", lambda found: json.dumps(found[0])[1:-1], as_text(value))
 
 
 def _ascii_text(data: bytes) -> str:
-    """Any bytes as a literal in printable ASCII, for the same reason."""
+    """Format arbitrary bytes as a literal in printable ASCII.  See `readable_call` for the reason."""
     try:
         return ascii(data.decode())
     except UnicodeDecodeError:
@@ -364,13 +381,13 @@ def _ascii_text(data: bytes) -> str:
 
 
 def _shown(data: bytes) -> str:
-    """Bytes for people: the decoded value if the bytes are MessagePack, otherwise the bytes as text."""
+    """Format bytes for display: as the decoded value if they are MessagePack, and as text otherwise."""
     value = _unpacked(data)
     return _cut(_plain(data if value is None else value))
 
 
 def _unpacked(data: bytes) -> Any:
-    """The array or number that the bytes encode; None for anything else."""
+    """Decode a MessagePack array or integer.  Return None for anything else."""
     from bft.messagepack import unpack_bounded
 
     try:
@@ -383,7 +400,7 @@ def _unpacked(data: bytes) -> Any:
 
 
 def _plain(value: Any, depth: int = 0) -> str:
-    """A value as text. `repr` escapes unprintable characters, so that a hostile file cannot control the terminal."""
+    """Format a value with `repr`, which escapes unprintable characters so that a file cannot control the terminal."""
     if isinstance(value, list):
         if depth == _DEPTH_MAX:
             return "[...]"
@@ -401,4 +418,6 @@ def _moment(time_ns: int) -> str:
 
 
 def _cut(text: str) -> str:
-    return text if len(text) <= _SHOWN_MAX else f"{text[:_SHOWN_MAX]}... ({len(text)} characters; --json has all)"
+    if len(text) <= _SHOWN_MAX:
+        return text
+    return f"{text[:_SHOWN_MAX]}... ({len(text)} characters; use --json to see all)"

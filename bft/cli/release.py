@@ -1,4 +1,4 @@
-"""`bft release`: the digest and the files of a service's code."""
+"""`bft release`: prints the digest and the files of a service's code."""
 
 from pathlib import Path
 
@@ -12,14 +12,16 @@ from bft.ops.escaping import plain
 
 @click.command(epilog=examples("bft release shop.bank:Bank", "bft release shop.bank:Bank --out bank.zip"))
 @click.argument("service", metavar="MODULE:CLASS")
-@click.option("--from", "within", metavar="PATH", type=PATH, help="Read this folder or zip file, and not PYTHONPATH.")
+@click.option(
+    "--from", "within", metavar="PATH", type=PATH, help="Read from this directory or zip file instead of PYTHONPATH."
+)
 @click.option("--out", metavar="FILE", type=PATH, help="Save the release as a zip file, which Python can import.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def release(service: str, *, within: Path | None, out: Path | None, as_json: bool) -> None:
-    """Print the files and the digest of a service's release, without executing any of it.
+    """Print the files and the digest of a service's release, without executing any of its code.
 
-    A release is the top-level package of MODULE with all its files, or MODULE alone if it is in no package. The members
-    of a cluster approve a release by its digest, and replicas execute only an approved release.
+    A release consists of the top-level package of MODULE with all its files, or of MODULE alone if it is not in a
+    package. The members of a cluster approve a release by its digest, and replicas execute only approved releases.
     """
     from bft.config.release import find_release
     from bft.service.loader import ServiceNotFound
@@ -29,7 +31,8 @@ def release(service: str, *, within: Path | None, out: Path | None, as_json: boo
     except ServiceNotFound as error:
         raise click.UsageError(str(error)) from error
     if found is None:
-        raise ConfigurationError(f"{service} was not found in {within or 'PYTHONPATH or the installed packages'}")
+        searched = within or "PYTHONPATH or the installed packages"
+        raise ConfigurationError(f"{service} was not found in {searched}")
     if found.objection:
         raise ServiceError(found.objection)
     if out is not None:

@@ -23,18 +23,18 @@ def replica() -> None:
 def run(directory: Path) -> int:
     """Run the replica whose files are in DIR, until SIGTERM or Ctrl-C.
 
-    The log goes to stderr, as text on a terminal and otherwise as one JSON object per line. Environment variables
-    override the settings in DIR/replica.toml, as in BFT_LISTEN_PEER=0.0.0.0:7100.
+    The log is written to stderr, as text on a terminal and otherwise as one JSON object per line. Environment variables
+    such as BFT_LISTEN_PEER=0.0.0.0:7100 override the settings in DIR/replica.toml.
     """
     require_linux()
     from bft.node import run as run_replica
     from bft.ops.placement import refuse_if_in_pods
     from bft.storage.first_start import Marker
 
-    if not Marker.of(directory).is_unused:  # so the replica has had its first start, perhaps in a pod
+    if not Marker.of(directory).is_unused:  # the replica has been started before, possibly in a pod
         refuse_if_in_pods(directory.absolute().parent)
-    # For client commands BFT_CLUSTER names a cluster's directory; a replica must not mistake the variable for the
-    # setting "cluster".
+    # The client commands read a cluster's directory from BFT_CLUSTER.  A replica must not mistake that variable for
+    # its setting "cluster".
     os.environ.pop("BFT_CLUSTER", None)
     return run_replica(directory)
 
@@ -42,10 +42,10 @@ def run(directory: Path) -> int:
 @replica.command(epilog=examples("bft replica ready mycluster/replica-0"))
 @click.argument("directory", metavar="DIR", type=PATH)
 def ready(directory: Path) -> int:
-    """Check whether the replica in DIR votes, has caught up, and hears a quorum.
+    """Check whether the replica in DIR is voting, has caught up, and is in contact with a quorum.
 
-    Prints the reason and exits with 7 if it does not. The command asks /readyz at the replica's admin port, and is
-    meant for the health check of a container.
+    If it is not ready, the command prints the reason and exits with 7. It queries /readyz on the replica's admin port,
+    and is intended as a container's health check.
     """
     from bft.config import load_replica
     from bft.ops.status.observation import why_not_ready
@@ -60,17 +60,19 @@ def ready(directory: Path) -> int:
 @click.option(
     "--force",
     is_flag=True,
-    help="Set the data aside even if it is sound, or belongs to another replica.",
+    help="Set the data aside even if it is intact or belongs to another replica.",
 )
 @click.option("--delete", is_flag=True, help="Delete the data instead of keeping a copy.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
     """Check the data of the stopped replica in DIR, and set it aside if it is damaged.
 
-    The replica then rejoins as after a lost disk: it fetches the state from its peers, and signs nothing until no
-    earlier statement can matter any more. Meanwhile it counts as faulty: repair no more than f replicas (1 of 4) at a
-    time, and the next only when a repaired replica votes again. A sound directory is left unchanged. The journal is set
-    aside too, and the replica fetches it again as far as its peers have it.
+    The replica then rejoins as if it had lost its disk. It fetches the state from its peers, and does not sign anything
+    until none of its earlier statements can matter any more. During that time it counts as faulty, so repair at most f
+    replicas (1 of 4) at a time, and wait until a repaired replica is voting again before you repair the next one.
+
+    An intact directory is left unchanged. The journal is set aside along with the other data, and the replica fetches
+    as much of it as its peers still have.
     """
     require_linux()
     from bft.ops.repair import repair_replica
@@ -82,36 +84,37 @@ def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
         print_json({"parts": parts, "aside": None if aside is None else str(aside), "conclusion": conclusion})
         return
     for finding in findings:
-        click.echo(f"{finding.part}: {'sound' if finding.sound else 'damaged'}: {finding.text}")
+        condition = "sound" if finding.sound else "damaged"
+        click.echo(f"{finding.part}: {condition}: {finding.text}")
     click.echo(conclusion)
 
 
 @replica.command("accept-results", epilog=examples("bft replica accept-results mycluster/replica-0"))
 @click.argument("directory", metavar="DIR", type=PATH)
 def accept_results(directory: Path) -> None:
-    """Let the stopped replica in DIR start once, even though its service now gives different results.
+    """Allow the stopped replica in DIR to start once, even though its service now produces different results.
 
-    When a replica starts, it executes the requests since the last checkpoint again, and stops if one of them returns or
-    writes something different. Accept the difference to correct a service whose replicas have diverged. If a quorum of
-    replicas does so, results that clients were given no longer hold; a replica that differs alone fetches the others'
-    state.
+    When a replica starts, it re-executes the requests since the last checkpoint, and stops if any of them returns or
+    writes something different. Use this command to accept the difference when you are correcting a service whose
+    replicas have diverged. If a quorum of replicas does so, results that clients have already received may no longer
+    hold. A replica that is the only one to differ fetches the state of the others.
     """
     require_linux()
     from bft.ops.repair import accept_results as accept
 
     accept(directory)
-    click.echo("the earlier results are given up: start the replica")
+    click.echo("the earlier results were discarded: you can now start the replica")
 
 
 @replica.command(epilog=examples("bft replica override mycluster/replica-0 DIGEST"))
 @click.argument("directory", metavar="DIR", type=PATH)
 @click.argument("digest")
 def override(directory: Path, digest: str) -> None:
-    """Let the stopped replica in DIR execute with the release DIGEST, although the members have not approved it.
+    """Allow the stopped replica in DIR to run the release DIGEST, even though the members have not approved it.
 
-    Use this only after the service has halted the cluster, crashed or hung, when no approval can be executed. The
-    journal records the override, and `bft cluster status` shows it until the release is approved. `bft release` prints
-    the digest.
+    Use this only if the service has halted the cluster, crashed or hung, so that no approval can be executed. The
+    override is recorded in the journal, and `bft cluster status` shows it until the release is approved. Run
+    `bft release` to get the digest.
     """
     require_linux()
     from bft.governance.versions import is_code_digest

@@ -1,4 +1,4 @@
-"""`bft settings`: the timeouts and limits that the members change while the cluster works."""
+"""`bft settings`: shows and changes the timeouts and limits that members can adjust while the cluster is running."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     epilog=examples("export BFT_CLUSTER=mycluster", "bft settings show", "bft settings set request_timeout_ms=4000"),
 )
 def settings() -> None:
-    """Show the cluster's settings; change timeouts, and the limits of history and leases.
+    """Show the cluster's settings, and change timeouts and the limits on history and leases.
 
-    cluster.toml has the first values, and is never edited. A change needs the members' approval, and takes effect at
-    all replicas after the same batch.
+    cluster.toml contains the initial values and is never edited. A change requires the members' approval, and takes
+    effect on all replicas after the same batch.
     """
 
 
@@ -30,7 +30,7 @@ def settings() -> None:
 @admin_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(*, as_json: bool, **where: Any) -> None:
-    """Print the settings in force, and the values that each allows."""
+    """Print the current settings and the allowed range of each."""
     from bft.ops.settings import settings_in_force
 
     async def ask(own: "Administrator") -> "list[Setting]":
@@ -50,14 +50,14 @@ def show(*, as_json: bool, **where: Any) -> None:
 def set_(values: dict[str, Any], *, valid_ns: int, **where: Any) -> None:
     """Propose new values, which take effect together as soon as enough members have approved.
 
-    Lowering the history limit removes old history for good. Lowering the lease limit does not end any lease.
+    Lowering the history limit permanently removes old history. Lowering the lease limit does not end existing leases.
     """
     from bft.governance.pending_commands import CommandKind
     from bft.governance.settings import encode_settings
 
     for key, value in values.items():
         if type(value) is not int or value < 0:
-            raise click.UsageError(f"{key} must be a whole number from 0 up")
+            raise click.UsageError(f"{key} must be a non-negative integer, got {value!r}")
 
     async def propose(own: "Administrator") -> None:
         if (await own.propose(CommandKind.SETTINGS, encode_settings(values), valid_ns=valid_ns)).outcome:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
         "bft sim -n 7 --family partition --family crash",
     ),
 )
-@click.option("--seeds", default=200, show_default=True, type=click.IntRange(1), help="How many seeds.")
+@click.option("--seeds", default=200, show_default=True, type=click.IntRange(1), help="Number of seeds to run.")
 @click.option("--start", default=0, show_default=True, type=click.IntRange(0), help="The first seed.")
 @click.option("--seed", type=click.IntRange(0), help="Run a single seed, with the full trace.")
 @click.option(
@@ -37,29 +37,31 @@ if TYPE_CHECKING:
     "sizes",
     multiple=True,
     type=click.IntRange(1, 31),
-    help="Cluster size; may be repeated. Default: 4 and 7; each dense seed draws its own size, from 4 to 10.",
+    help="Cluster size. May be repeated. Default: 4 and 7, except that each dense seed picks a size from 4 to 10.",
 )
 @click.option(
     "--kind",
     type=click.Choice(["faults", "timely", "dense"]),
-    help="Run only this kind: long runs with faults; timely runs, which check the bound on delay under attack; or "
-    "dense runs, which are short and find bugs of the protocol soonest. "
-    "Default: runs with faults, and every third seed timely unless you pass --family or --behaviour.",
+    help="Run only one kind of simulation: long runs with faults; timely runs, which check the bound on delay under "
+    "attack; or dense runs, which are short and find protocol bugs fastest. "
+    "Default: runs with faults, with every third seed a timely run unless you pass --family or --behaviour.",
 )
-@click.option("--family", "families", multiple=True, help="Only faults of this kind, as crash; may be repeated.")
+@click.option(
+    "--family", "families", multiple=True, help="Inject only this kind of fault, such as crash. May be repeated."
+)
 @click.option(
     "--behaviour",
     "behaviours",
     multiple=True,
     metavar="N=NAME",
-    help="Replica N misbehaves in every run, as with `bft cluster up`; may be repeated.",
+    help="Make replica N misbehave in every run, as in `bft cluster up`. May be repeated.",
 )
 @click.option("--budget", type=Real(0), help="Stop waiting for results after this many seconds.")
 @click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
-@click.option("--shrink", is_flag=True, help="With --seed: minimise a failing run, and print it.")
-@click.option("--show-options", is_flag=True, help="Print the options that the seeds draw; run nothing.")
+@click.option("--shrink", is_flag=True, help="With --seed: minimise a failing run and print it.")
+@click.option("--show-options", is_flag=True, help="Print the options that each seed generates, without running it.")
 @click.option("--jobs", default=0, type=click.IntRange(0), help="Number of processes. Default: one per core.")
-@click.option("--quiet", is_flag=True, help="With --seed: no trace.")
+@click.option("--quiet", is_flag=True, help="With --seed: do not print the trace.")
 @click.option("--list-behaviours", is_flag=True, help="Print the catalogue of Byzantine behaviours and exit.")
 @click.option("--json", "as_json", is_flag=True, help="Print the results as JSON.")
 def sim(  # noqa: PLR0917 - click passes them by name
@@ -79,12 +81,13 @@ def sim(  # noqa: PLR0917 - click passes them by name
     list_behaviours: bool,
     as_json: bool,
 ) -> int:
-    """Run whole clusters in the deterministic simulator, under faults that each seed draws.
+    """Run entire clusters in the deterministic simulator, with faults that are generated from each seed.
 
-    Every safety property is checked after every event; after the faults end, every request has to complete while the
-    Byzantine replicas keep misbehaving.  In a timely run every request has to complete within the bound on delay,
-    and no correct primary may be deposed.  The clients' history has to be linearizable. Exits with 1 when a property
-    did not hold, and prints the command that reproduces the violation.
+    Every safety property is checked after every event, and the clients' history must be linearizable. Once the faults
+    have ended, every request must complete, even though the Byzantine replicas keep misbehaving. In a timely run, every
+    request must complete within the bound on delay, and no correct primary may be deposed.
+
+    If a property is violated, the command prints how to reproduce the violation and exits with 1.
     """
     from bft.sim.campaign import Draw, run_seeds
     from bft.sim.dense import dense_size
@@ -94,15 +97,21 @@ def sim(  # noqa: PLR0917 - click passes them by name
         _print_behaviours(as_json=as_json)
         return ExitCode.OK
     if families and kind in (RunKind.TIMELY, RunKind.DENSE):
-        raise click.UsageError(f"a {kind} run has no family of faults: leave out --family or --kind")
-    only = RunKind(kind) if kind else RunKind.FAULTS if families or behaviours else None
+        raise click.UsageError(f"--family cannot be used with --kind {kind}, which has no families of faults")
+    only = None
+    if kind:
+        only = RunKind(kind)
+    elif families or behaviours:
+        only = RunKind.FAULTS
     chosen = Draw(_checked_families(families), only, _checked_behaviours(behaviours, sizes or (4,)))
 
     def sizes_of(seed: int) -> Sequence[int]:
-        return sizes or (dense_size(seed) if only is RunKind.DENSE else 4,)
+        default = dense_size(seed) if only is RunKind.DENSE else 4
+        return sizes or (default,)
 
     if show_options:
-        for each in range(start, start + seeds) if seed is None else [seed]:
+        selected = range(start, start + seeds) if seed is None else [seed]
+        for each in selected:
             for n in sizes_of(each):
                 click.echo(chosen.options(each, n).describe())
         return ExitCode.OK
@@ -111,7 +120,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
     if seed is not None:
         return _show_one(chosen.options(seed, sizes_of(seed)[0]), quiet=quiet)
     if shrink:
-        raise click.UsageError("--shrink needs --seed: which run?")
+        raise click.UsageError("--shrink requires --seed, which selects the run to minimise")
     clusters = sizes if sizes or only is RunKind.DENSE else (4, 7)
     return _run_campaign(
         run_seeds(range(start, start + seeds), clusters, jobs=jobs, draw=chosen),
@@ -136,8 +145,10 @@ def _run_campaign(
                 break
     finally:
         summary = Summary(tuple(results), time.monotonic() - started)
-        if results:
-            (_print_json if as_json else _print_summary)(summary)
+        if results and as_json:
+            _print_json(summary)
+        elif results:
+            _print_summary(summary)
     return ExitCode.FAILED if summary.violations else ExitCode.OK
 
 
@@ -166,7 +177,7 @@ def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
     known = [str(family) for family in Family]
     for family in families:
         if family not in known:
-            raise click.BadParameter(f"{family!r} is none of {', '.join(known)}", param_hint="--family")
+            raise click.BadParameter(f"expected one of {', '.join(known)}, got {family!r}", param_hint="--family")
     return families or tuple(known)
 
 
@@ -211,13 +222,13 @@ def _shrink_one(options: SimOptions, *, seconds: float) -> int:
 
     failure = attempt(options)
     if failure is None:
-        click.echo(f"seed {options.seed} of {options.n} replicas holds: there is nothing to shrink")
+        click.echo(f"seed {options.seed} with {options.n} replicas passes: there is nothing to shrink")
         return ExitCode.OK
     click.echo(f"VIOLATION {failure.violation.what} (event {failure.violation.event})")
     small = shrink(
         failure,
         seconds=seconds,
-        progress=lambda found: click.echo(f"  still, at event {found.violation.event}", err=True),
+        progress=lambda found: click.echo(f"  still fails, at event {found.violation.event}", err=True),
     )
     story = report_of(small)
     click.echo(f"\nSMALLER {small.violation.what} (event {small.violation.event})")
@@ -267,7 +278,8 @@ def _with_progress(results: Iterator[SeedResult], total: int) -> Iterator[SeedRe
         bad = events = 0
         started = time.monotonic()
         for result in results:
-            bad += result.violation is not None
+            if result.violation is not None:
+                bad += 1
             events += result.events
             rate = f"{events / max(time.monotonic() - started, 1e-9):,.0f} events/s"
             progress.update(bar, advance=1, bad=f"{bad} violations" if bad else "", rate=rate)
@@ -302,7 +314,7 @@ def _print_summary(summary: Summary) -> None:
 
 
 def _print_coverage(summary: Summary) -> None:
-    """Print a few lines of coverage, and whether further seeds still add coverage; --json has all counts."""
+    """Print a coverage summary, and whether further seeds still add coverage.  --json prints all counts."""
     from bft.sim.coverage import rare_last
 
     counts = summary.coverage

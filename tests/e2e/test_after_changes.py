@@ -47,7 +47,7 @@ LINES: Final = (
     ("policy show", "access_control = false", 0),
     ("policy apply policy.toml --dry-run", "+ access control", 0),
     ("proposals --all", "applied", 0),
-    ("approve", "nothing waits for you", 0),
+    ("approve", "no proposal is awaiting your vote", 0),
     ("withdraw 00", "no proposal has the id", 2),
     ("reject 00", "no proposal has the id", 2),
     ("settings show", "request_timeout_ms", 0),
@@ -199,7 +199,7 @@ def test_a_mistyped_host_is_corrected_a_port_in_use_is_named_and_the_replica_is_
     assert f"127.0.0.1:{port}" in said
     assert "in use" in said
     assert "runs already" in cluster.up()  # the newcomer does not keep the other replicas from starting
-    assert "given up" in cluster.bft("cluster", "reconfigure", cluster.directory, "--cancel")
+    assert "was abandoned" in cluster.bft("cluster", "reconfigure", cluster.directory, "--cancel")
     assert len(list(cluster.directory.glob("replica-*"))) == 3
     assert cluster.status()["epoch"] == EPOCH
 

@@ -56,7 +56,9 @@ def working(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster = make(tmp_path_factory.mktemp("journal") / "c")
     try:
         started(cluster)
-        assert "and at once with --fresh" in journal(cluster, "sync", cluster.directory.with_name("early"), code=1)
+        assert "immediately if you pass --fresh" in journal(
+            cluster, "sync", cluster.directory.with_name("early"), code=1
+        )
         put(cluster, 20)
         yield cluster
     finally:

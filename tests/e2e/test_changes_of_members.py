@@ -78,7 +78,7 @@ def test_the_threshold_withdraws_a_change_that_waits(page):
     typed(page, "north$ bft member admit ../centre/centre/centre.card --cluster north\n" + _APPROVE.format("south"))
     (name,) = re.findall(r"proposal (\w+): is approved, and waits", typed(page, _APPROVE.format("east")))
     assert "stays open" in typed(page, f"north$ bft withdraw {name} --cluster north")
-    assert "1 more end it" in typed(page, f"south$ bft reject {name} --cluster south")
+    assert "1 more must run" in typed(page, f"south$ bft reject {name} --cluster south")
     assert "is rejected" in typed(page, f"east$ bft reject {name} --cluster east")
 
 
@@ -118,7 +118,7 @@ def test_an_old_ca_is_given_up_only_once_the_replicas_have_their_new_certificate
         typed(page, "owner$ bft kv put k meanwhile --cluster prod")
         for machine in machines:
             shutil.copy(tmp_path / "owner" / "prod" / "renewed" / f"{machine.name}.crt", machine / "replica.crt")
-        typed(page, f"{finish}0\nthe old CA counts no more\nowner$ bft kv put k after --cluster prod")
+        typed(page, f"{finish}0\nthe old CA is no longer valid\nowner$ bft kv put k after --cluster prod")
 
 
 @pytest.mark.slow

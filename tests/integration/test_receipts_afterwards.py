@@ -123,7 +123,7 @@ async def test_several_operations_of_one_batch_are_listed_to_choose_from(client,
     assert "2\tregister(name='knife'" in await asyncio.to_thread(command, *get, code=ExitCode.USAGE)
     said = await asyncio.to_thread(command, *get, "--choose", 2)
     assert "asked            register(name='knife'" in said
-    assert "shows all 2 operations" in said
+    assert "reveals all 2 operations" in said
 
 
 def test_a_number_that_lies_ahead_is_refused_without_waiting(command, tmp_path):

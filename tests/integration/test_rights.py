@@ -119,7 +119,10 @@ async def test_a_file_from_before_another_change_gives_no_right_back(tmp_path, c
         stale.write_text(shown + '[quotas."a/"]\nkeys = 1\n' if is_shown else POLICY + QUOTA)
         await apply(tmp_path, "revision = 1\n" + POLICY.replace(', admin = ["root"]', ""))
         assert "admin loses the role root" in capfd.readouterr().out
-        assert await policy("apply", tmp_path / "policy.toml") == (0, "nothing to do: this policy is in force\n")
+        assert await policy("apply", tmp_path / "policy.toml") == (
+            0,
+            "nothing to do: this policy is already in force\n",
+        )
 
         code, said = await policy("apply", stale)
         assert (code, "revision 2 is in force" in said) == (ExitCode.CONFIGURATION, True)

@@ -110,7 +110,7 @@ def test_the_option_names_the_directory_that_a_command_makes(bft, tmp_path):
 def test_two_different_clusters_on_one_command_line_are_refused(bft, cluster, command, operands):
     result = bft("ca", command, cluster, *operands, "--cluster", "other")
     assert result.code == ExitCode.USAGE
-    assert "give one of them" in result.err
+    assert "specify different clusters" in result.err
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_a_command_that_needs_linux_says_so_in_one_line(bft, monkeypatch, comman
     result = bft(*command.split(), *rest.split())
     assert (result.code, result.err) == (
         ExitCode.ENVIRONMENT,
-        f"error: bft {command} needs Linux, and this is darwin\n",
+        f"error: bft {command} requires Linux, but this system is darwin\n",
     )
 
 

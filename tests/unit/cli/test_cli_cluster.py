@@ -45,7 +45,7 @@ def files(directory: Path) -> dict[str, bytes]:
 def test_every_command_about_a_cluster_takes_its_directory_from_the_environment(bft, cluster, monkeypatch):
     monkeypatch.setenv("BFT_CLUSTER", str(cluster))
     assert "replica 3 does not answer" in bft("cluster", "status").out
-    assert "nothing runs" in bft("cluster", "down").out
+    assert "no replicas are running" in bft("cluster", "down").out
     assert "makes no progress" in bft("doctor").out
     assert "clients/alice" in bft("ca", "issue", "alice").out
     assert bft("ca", "renew", "alice", "admin").out.count("valid until") == 2
@@ -56,13 +56,13 @@ def test_every_command_about_a_cluster_takes_its_directory_from_the_environment(
 def test_a_directory_that_is_named_counts_more_than_the_environments(bft, cluster, monkeypatch):
     monkeypatch.setenv("BFT_CLUSTER", "/nowhere")
     assert "clients/alice" in bft("ca", "issue", cluster, "alice").out
-    assert "nothing runs" in bft("cluster", "down", cluster).out
+    assert "no replicas are running" in bft("cluster", "down", cluster).out
 
 
 def test_without_a_directory_a_command_says_how_to_name_one(bft, monkeypatch):
     monkeypatch.delenv("BFT_CLUSTER", raising=False)
     for command in (("cluster", "status"), ("ca", "issue", "alice")):
-        assert_one_line(bft(*command), ExitCode.USAGE, "name the cluster's directory, or set BFT_CLUSTER")
+        assert_one_line(bft(*command), ExitCode.USAGE, "pass the cluster's directory, or set BFT_CLUSTER")
 
 
 # --- init
@@ -75,7 +75,7 @@ def test_a_cluster_has_four_replicas_unless_told_otherwise(bft, tmp_path):
 
 def test_three_replicas_are_refused_with_the_reason(bft, tmp_path):
     result = bft("cluster", "init", tmp_path / "c", "--replicas", "3")
-    assert_one_line(result, ExitCode.USAGE, "takes 3f + 1 replicas", "fewer than 4")
+    assert_one_line(result, ExitCode.USAGE, "requires 3f + 1", "at least 4 replicas")
 
 
 def test_no_key_of_a_cluster_that_is_made_in_a_repository_gets_into_it(bft, tmp_path):
@@ -485,7 +485,7 @@ def test_the_doctor_says_how_to_start_a_replica_that_was_killed_and_else_why_it_
 def test_down_without_anything_running_succeeds(bft, cluster):
     result = bft("cluster", "down", cluster)
     assert result.code == ExitCode.OK
-    assert "nothing runs" in result.out
+    assert "no replicas are running" in result.out
 
 
 def test_down_tells_of_replicas_that_answer_though_their_directory_knows_no_process(bft, cluster, monkeypatch):
@@ -499,7 +499,7 @@ def test_down_tells_of_replicas_that_answer_though_their_directory_knows_no_proc
     result = bft("cluster", "down", cluster)
     assert result.code == ExitCode.FAILED
     assert result.out.startswith("replica 2 still answers at 127.0.0.1:203: process 559 ")
-    assert "nothing runs" not in result.out
+    assert "no replicas are running" not in result.out
 
 
 LOGGED = {"view": 2, "event": "new view", "level": "info", "timestamp": "2026-03-01T12:30:00.123456Z"}

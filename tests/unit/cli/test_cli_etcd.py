@@ -24,15 +24,15 @@ from tests.unit.gateways.etcd.served import served
 @pytest.mark.parametrize("address", ["0.0.0.0:2379", "[::]:2379", "10.0.0.5:2379", "example.org:2379"])
 def test_an_address_that_others_reach_needs_a_certificate(tmp_path: Path, capsys, command: str, address: str) -> None:
     assert main.run([command, str(tmp_path), "--listen", address]) == ExitCode.USAGE
-    assert f"`bft ca gateway {tmp_path}` makes" in capsys.readouterr().err
+    assert f"create with `bft ca gateway {tmp_path}`" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
     ("options", "advice"),
     [
-        ("--certificate a.crt --key a.key", "give --admit"),
-        ("--admit alice.crt", "--admit needs TLS"),
-        ("--member 10.0.0.6:2379", "write https://host:port"),
+        ("--certificate a.crt --key a.key", "pass --admit"),
+        ("--admit alice.crt", "--admit requires TLS"),
+        ("--member 10.0.0.6:2379", "form https://host:port"),
     ],
 )
 def test_options_that_cannot_work_are_refused(tmp_path: Path, capsys, options: str, advice: str) -> None:
@@ -86,8 +86,8 @@ def test_clients_are_let_in_while_the_member_has_two_cas(tmp_path: Path, monkeyp
 @pytest.mark.parametrize(
     ("options", "advice", "code"),
     [
-        ("--endpoint 10.0.0.9:2379", "write https://host:port", ExitCode.USAGE),
-        ("--endpoint https://a:1 --cert a.crt", "--cert and --key belong together", ExitCode.USAGE),
+        ("--endpoint 10.0.0.9:2379", "form https://host:port", ExitCode.USAGE),
+        ("--endpoint https://a:1 --cert a.crt", "--cert and --key must be used together", ExitCode.USAGE),
         ("--endpoint http://a:1 --cacert ca.crt", "begins with https://", ExitCode.USAGE),
         ("--endpoint http://a:1 --holder north/clients/a", "(see bft etcd import --help)", ExitCode.USAGE),
         ("--endpoint https://a:1 --cacert missing.crt", "missing.crt: No such file", ExitCode.CONFIGURATION),
@@ -132,4 +132,4 @@ def test_an_import_warns_only_if_etcd_has_changed(run_import, capsys, monkeypatc
 
     monkeypatch.setattr("bft.gateways.etcd.importer.import_store", imported)
     assert run_import() == ExitCode.OK
-    assert ("warning: etcd went on to revision" in capsys.readouterr().err) is bool(later)
+    assert ("warning: etcd advanced to revision" in capsys.readouterr().err) is bool(later)

@@ -47,7 +47,7 @@ def test_verify_says_until_when_the_archive_is_complete_and_whose_keys_it_trusts
 
 def test_a_damaged_segment_of_the_replica_is_a_gap_and_hides_no_later_one(bft, journal):
     (journal / f"{1:016}").write_bytes(b"damaged")
-    gap = "gap: the archive lacks batches 1 to 32, before 2027-01-15 08:00:33 UTC"
+    gap = "gap: the archive is missing batches 1 to 32, before 2027-01-15 08:00:33 UTC"
     for command in (("sync", "archive", "--from", "replica"), ("verify", "archive")):
         code, out, err = bft("journal", *command)
         assert (code, "96 of the 128 batches" in out, gap in err) == (ExitCode.GAP, True, True)

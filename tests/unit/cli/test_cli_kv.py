@@ -99,16 +99,16 @@ def test_what_is_not_text_is_base64_in_json():
     ("options", "says"),
     [
         ((), "at least one --then or --else"),
-        (("--if", "exits k", "--then", "get k"), "is none of"),
+        (("--if", "exits k", "--then", "get k"), "expected one of exists"),
         (("--if", "value k <= 1", "--then", "get k"), "not <="),
         (("--if", "mod k == x", "--then", "get k"), "invalid literal"),
-        (("--then", "put k"), "is none of"),
+        (("--then", "put k"), "expected one of put"),
         (("--then", "put k v ttl=soon"), "could not convert"),
         (("--then", "put k 'v"), "No closing quotation"),
-        (("--if", "exists k everywhere", "--then", "get k"), "may be prefix or end=END"),
+        (("--if", "exists k everywhere", "--then", "get k"), "followed by prefix or end=END"),
         (("--then", "put k v lease=mine"), "invalid literal"),
         (("--then", "txn --if 'exists k'"), "at least one --then or --else"),
-        (("--then", "txn --then get k"), "each with one quoted text"),
+        (("--then", "txn --then get k"), "each with one quoted argument"),
     ],
 )
 def test_a_transaction_that_makes_no_sense_is_one_line(bft, cluster, options, says):
@@ -188,7 +188,7 @@ def test_a_negative_number_is_a_word_and_no_option(bft, cluster, words):
 def test_a_wrong_option_is_still_one_and_the_way_out_is_told(bft, cluster):
     result = bft("kv", "put", "temperature", "-x", "--cluster", cluster)
     assert result.code == ExitCode.USAGE
-    assert "No such option '-x'; a word that begins so stands after `--`" in result.err
+    assert "No such option '-x'; to pass an argument that starts with a dash, put it after `--`" in result.err
 
 
 def test_an_option_that_is_spelt_wrongly_names_the_one_that_was_meant(bft, cluster):
@@ -200,4 +200,4 @@ def test_a_command_without_a_cluster_names_both_ways_to_give_it(bft, monkeypatch
     monkeypatch.delenv("BFT_CLUSTER", raising=False)
     result = bft("kv", "get", "greeting")
     assert result.code == ExitCode.USAGE
-    assert "'--cluster': give it, or set BFT_CLUSTER" in result.err
+    assert "'--cluster': pass it, or set BFT_CLUSTER" in result.err

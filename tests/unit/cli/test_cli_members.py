@@ -40,7 +40,7 @@ def found(bft, directory: str, *arguments: str) -> str:
     ("arguments", "code", "reason"),
     [
         (["Upland"], ExitCode.USAGE, "a-z 0-9 -"),
-        (["owner"], ExitCode.USAGE, "another --name"),
+        (["owner"], ExitCode.USAGE, "a different --name"),
         (["north"], ExitCode.ENVIRONMENT, "never overwritten"),
         (["upland", "--host", "a", "--host", "b"], ExitCode.USAGE, "--host is given once"),
         (["upland", "--host", "a:1"], ExitCode.CONFIGURATION, "--host"),

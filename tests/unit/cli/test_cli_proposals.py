@@ -79,7 +79,7 @@ def test_a_proposal_tells_what_it_waits_for(trade):
 def test_yes_without_a_proposal_approves_nothing(bft, cluster):
     result = bft("approve", "--yes", "--cluster", cluster)
     assert result.code == ExitCode.USAGE
-    assert "only the proposals that you name" in result.err
+    assert "--yes requires the ids" in result.err
 
 
 def test_only_the_whole_id_names_a_proposal_and_only_an_open_one():
@@ -89,7 +89,7 @@ def test_only_the_whole_id_names_a_proposal_and_only_an_open_one():
     for length in (0, 8, 39):
         with pytest.raises(click.UsageError, match="all 40 digits"):
             _find(identifier(wanted)[:length], found, 0)
-    with pytest.raises(BftError, match="is over"):
+    with pytest.raises(BftError, match="is no longer open"):
         _find(identifier(wanted), found, 51 * HOUR_NS)
 
 

@@ -54,7 +54,7 @@ def test_init_gives_every_copy_of_the_file_the_first_values(bft, tmp_path):
         ("--protocol request_timeout=4000", ExitCode.CONFIGURATION, 'did you mean "request_timeout_ms"'),
         ("--protocol pipeline_depth=2", ExitCode.CONFIGURATION, 'unknown key "pipeline_depth"'),
         ("--protocol window", ExitCode.USAGE, "KEY=VALUE"),
-        ("--protocol window=512 --protocol window=1024", ExitCode.USAGE, "given twice"),
+        ("--protocol window=512 --protocol window=1024", ExitCode.USAGE, "more than once"),
         ("--service-option history_bytes=1", ExitCode.CONFIGURATION, "from 1048576 to"),
         ("--service-option history=1", ExitCode.CONFIGURATION, "unexpected keyword argument 'history'"),
     ],
@@ -86,7 +86,7 @@ def test_a_founder_that_lacks_the_service_gets_the_same_file_with_the_digest_of_
     found(bft, "south", *cards, *OF_ORDERS, "--service", service, *execution)
     assert Path("north/cluster.toml").read_bytes() == Path("south/cluster.toml").read_bytes()
     assert load_cluster(Path("north")).versions == Versions(2, 2 if execution else 1)
-    assert ("give the command again with --execution 2.2" in told) == (not execution)
+    assert ("run the command again with --execution 2.2" in told) == (not execution)
 
 
 def test_founders_with_different_releases_get_the_same_file_if_they_specify_the_versions(bft, cards, monkeypatch):

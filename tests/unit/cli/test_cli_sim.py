@@ -93,7 +93,7 @@ def test_the_kind_of_run_can_be_chosen(bft):
 def test_a_timely_run_with_a_family_of_faults_is_refused(bft):
     result = bft("sim", "--kind", "timely", "--family", "crash")
     assert result.code == ExitCode.USAGE
-    assert "leave out --family or --kind" in result.err
+    assert "--family cannot be used with --kind" in result.err
 
 
 def test_a_replica_misbehaves_as_it_is_told(bft, monkeypatch):

@@ -77,7 +77,7 @@ def test_a_restore_leaves_the_choice_about_such_batches_to_the_operator(write: W
     file = write(committed(1, 10), prepared(2, 20), committed(3, 30, view=1))
     restore = ["restore", str(file), "--cluster", str(tmp_path), "--out"]
     assert run([*restore, str(tmp_path / "refused")]) == 8
-    assert "--until 2 leaves out the 1 later batches" in capsys.readouterr().err
+    assert "--until 2 to omit the 1 later batches" in capsys.readouterr().err
     assert run([*restore, str(tmp_path / "short"), "--until", "2"]) == 0
     assert run([*restore, str(tmp_path / "long"), "--trust-prepared"]) == 0
     assert "after batch 3" in capsys.readouterr().out

@@ -234,7 +234,7 @@ def test_without_those_hashes_the_retired_keys_behind_an_earlier_range_are_named
 
 
 def test_a_reader_is_warned_of_the_retired_keys_behind_an_earlier_range(unlinked):
-    assert "warning: retired keys signed this (replicas 3)" in bft(
+    assert "warning: this was signed with retired keys (replicas 3)" in bft(
         "journal", "show", unlinked, "--since", 2, "--until", 8
     )
 
@@ -485,7 +485,7 @@ def test_a_flipped_bit_costs_one_batch_and_a_repair_needs_no_source(history, tmp
     assert "added 23 batches" in bft(*export, code=8)
     assert "put(key='k', value='20')" in bft("journal", "show", archive, "--since", "2020-01-01", code=8)
     assert "lacks batches 9 to 9" in bft("journal", "sync", archive, "--repair", code=13)
-    assert "lacks the batches 9 to 9" in bft(*export, code=13)
+    assert "missing the batches 9 to 9" in bft(*export, code=13)
 
 
 PARTS = ["public/checkpoint", "public/ranges", "public/tile", "private/ranges", "private/hashes", "private/segments"]

@@ -259,8 +259,8 @@ def test_an_export_adds_new_batches_and_gaps_that_were_filled(tmp_path):
     cluster, file = putting(30), tmp_path / "db"
     said = bft("journal", "export", cluster.archive(tmp_path, without=[1, 17]), "--sqlite", file, code=13)
     assert "added 16 batches" in said
-    assert "lacks the batches 1 to 8" in said
-    assert "lacks the batches 17 to 24" in said
+    assert "missing the batches 1 to 8" in said
+    assert "missing the batches 17 to 24" in said
     cluster.execute()
     assert "added 24 batches" in bft("journal", "export", cluster.archive(tmp_path), "--sqlite", file)
     assert rows(file, "SELECT * FROM exported") == [(1, 40)]

@@ -137,9 +137,7 @@ def test_new_code_is_tried_by_the_version_that_was_in_force(patched: Patch, tmp_
         patched(old, f"    version = 2\n\n{old}        reason += '!' * ({when})\n")
         for when in ("ctx.version >= 2", "1")
     ]
-    assert "what the code does after an upgrade was not tried" in bft(
-        "journal", "replay", archive, "--service", careful
-    )
+    assert "behaviour after an upgrade was not tested" in bft("journal", "replay", archive, "--service", careful)
     assert "issued!" in bft("journal", "replay", archive, "--service", careless, code=CONVICTED)
 
 
@@ -278,5 +276,5 @@ def test_a_restore_names_the_end_of_the_old_journal(tmp_path):
     cluster = putting()
     archive = cluster.archive(tmp_path / "a")
     said = bft("restore", "--archive", archive, "--until", 11, "--cluster", archive, "--out", tmp_path / "new")
-    assert f"names the old one: 11 batches, root {cluster.written[11][0].root.hex()}" in said
+    assert f"refers to the old one: 11 batches, root {cluster.written[11][0].root.hex()}" in said
     assert CONFIG.cluster in said

@@ -85,19 +85,19 @@ def test_an_honest_restore_follows_from_the_old_journal(tmp_path, retires_keys):
     old = ended(tmp_path)
     new, genesis = restored(old, old.backup(tmp_path / "b", 16), "second", retires_keys=retires_keys)
     replay = "journal", "replay", new.archive(tmp_path / "new"), "--genesis", genesis
-    assert f"taken on trust:\n  the cluster.toml with the fingerprint {new.config.fingerprint}\n  the first" in bft(
+    assert f"taken on trust:\n  the cluster.toml with the fingerprint {new.config.fingerprint}\n  the initial" in bft(
         *replay
     )
     said = bft(*replay, "--earlier", old.archive(tmp_path / "old"))
-    assert "the next cluster's first state follows from the state after batch 16" in said
-    assert "the first state in" not in said
+    assert "the next cluster's initial state follows from the state after batch 16" in said
+    assert "the initial state in" not in said
 
 
 def test_a_theft_in_the_last_state_is_found_through_the_restore_and_in_the_backup(tmp_path):
     old = ended(tmp_path, Thief)
     archive, backup = old.archive(tmp_path / "old"), old.backup(tmp_path / "b", 16)
     new, genesis = restored(old, backup, "second")
-    assert "not compared yet" in bft("journal", "replay", archive)
+    assert "not been compared yet" in bft("journal", "replay", archive)
     through = new.archive(tmp_path / "new"), "--genesis", genesis, "--earlier", archive
     for options in (through, (archive, "--compare", backup)):
         said = bft("journal", "replay", *options, code=CONVICTED)
@@ -109,7 +109,7 @@ def test_an_honest_backup_is_compared_with_the_last_state(tmp_path):
     old = ended(tmp_path)
     said = bft("journal", "replay", old.archive(tmp_path / "old"), "--compare", old.backup(tmp_path / "b", 16))
     assert "at every checkpoint up to 16" in said
-    assert "not compared yet" not in said
+    assert "not been compared yet" not in said
 
 
 def test_the_batches_after_the_old_archives_end_come_from_the_restored_backup(tmp_path):

@@ -1,5 +1,5 @@
-# The `bft` command, for replicas, gateways, archives and backups:  docker build --file deploy/Dockerfile --tag bft .
-# By default a container runs the replica whose directory is mounted at /replica.  docs/operating/deploy.md, Containers
+# An image of the `bft` command, for replicas, gateways, archives and backups:  docker build --file deploy/Dockerfile --tag bft .
+# By default, a container runs the replica whose directory is mounted at /replica.  See docs/operating/deploy.md, Containers.
 
 ARG PYTHON=python:3.11-slim-bookworm
 

@@ -1,6 +1,6 @@
-"""`make demo`: four replica processes, a primary that begins to equivocate, and how the cluster recovers.
+"""`make demo`: shows how a cluster of four replica processes recovers when its primary starts to equivocate.
 
-Uses only the `bft` command and the SDK.  The exit code is 0 only if every claim was seen to hold.
+The demo uses only the `bft` command and the SDK.  It exits with 0 only if every claim was confirmed.
 """
 
 import argparse
@@ -35,11 +35,11 @@ _SEQUENTIAL_KEYS: Final = 20  # keys written and read one after the other
 _VIEW_CHANGE_S: Final = 30.0
 _SETTLE_S: Final = 30.0
 _POLL_S: Final = 0.1
-_DIGITS: Final = 32  # of a digest that people compare
+_DIGITS: Final = 32  # how much of a digest is printed
 
 
 class DemoFailed(Exception):
-    """An expected event did not happen; `args[0]` names the event."""
+    """Raised when a step of the demo does not have the expected outcome.  `args[0]` describes what went wrong."""
 
 
 @dataclass(slots=True)
@@ -63,13 +63,13 @@ class Findings:
 
 
 class DemoCluster:
-    """The `bft` command, applied to one cluster."""
+    """Runs `bft` commands against one cluster."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     async def bft(self, *arguments: str | Path, codes: Sequence[int] = (0,)) -> str:
-        """Run a command line and return the output. Raises DemoFailed."""
+        """Run a `bft` command and return its output.  Raises DemoFailed if the exit code is not in `codes`."""
         command = [sys.executable, "-P", "-m", "bft.cli.main", *map(str, arguments)]
         process = await asyncio.create_subprocess_exec(
             *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
@@ -85,7 +85,7 @@ class DemoCluster:
         return out.decode()
 
     async def status(self) -> list[dict[str, Any]]:
-        """Each replica's status, by id."""
+        """Return the status of each replica, indexed by id."""
         replicas: list[dict[str, Any]] = json.loads(
             await self.bft("cluster", "status", self.directory, "--json", codes=(0, 7))
         )["replicas"]
@@ -95,7 +95,7 @@ class DemoCluster:
         return self.directory / f"replica-{replica}"
 
     def stop(self) -> None:
-        """End every process of the cluster."""
+        """Stop all processes of the cluster."""
         if self.directory.is_dir():
             launcher.stop([self.replica(replica) for replica in range(REPLICAS)], grace_s=5.0)
 
@@ -103,10 +103,10 @@ class DemoCluster:
 async def demo(cluster: DemoCluster, show: Show, *, concurrency: int, seconds: float) -> Findings:
     """Run all steps of the demo. Raises DemoFailed or BftError when a step fails."""
     found = Findings()
-    show.step("a CA, keys and certificates for four replicas and two clients")
+    show.step("creating a CA, keys and certificates for four replicas and two clients")
     base_port = free_base_port(REPLICAS)
     await cluster.bft("cluster", "init", cluster.directory, "--replicas", str(REPLICAS), "--base-port", str(base_port))
-    show.step("four replica processes over mutual TLS; replica 0, the primary, carries a hidden defect")
+    show.step("starting four replica processes with mutual TLS; replica 0, the primary, has a hidden defect")
     await cluster.bft("cluster", "up", cluster.directory, "--behaviour", f"{EQUIVOCATOR}={BEHAVIOUR}@signal")
 
     async with bft.connect(cluster.directory) as store:
@@ -114,16 +114,16 @@ async def demo(cluster: DemoCluster, show: Show, *, concurrency: int, seconds: f
         load = DemoLoad(store, concurrency)
         load.begin("before")
         async with _running(load):
-            show.step(f"load: {concurrency} concurrent workers, each writes and reads back")
+            show.step(f"load: {concurrency} concurrent workers write values and read them back")
             await show.watch(load, seconds)
             load.begin("attack")
             await _attack(cluster, show, found)
             load.begin("after")
-            show.step("the load goes on under the new primary")
+            show.step("the load continues under the new primary")
             await show.watch(load, seconds)
             await _until_stable(cluster, show, load)
         await _evidence(cluster, show, found)
-        show.step(f"everything that was acknowledged, {len(load.written)} values, is read back")
+        show.step(f"reading back all {len(load.written)} acknowledged values")
         found.check("every acknowledged write is there", await _all_there(store, load))
     await _settled(cluster, show, found)
     found.check("no error reached a client", not load.errors)
@@ -154,14 +154,14 @@ async def _sequential(store: bft.Client, show: Show) -> None:
         await store.put(key, value)
         entry = await store.get(key)
         if entry is None or entry.value != value:
-            raise DemoFailed(f"{key.decode()} does not hold what was written")
+            raise DemoFailed(f"{key.decode()} does not contain the value that was written")
 
 
 async def _attack(cluster: DemoCluster, show: Show, found: Findings) -> None:
-    """Let the primary equivocate; wait until a quorum works in a later view."""
+    """Make the primary equivocate, and wait until the correct replicas are active in a later view."""
     process = launcher.find(cluster.replica(EQUIVOCATOR))
     if process is None:
-        raise DemoFailed("replica 0 does not run any more")
+        raise DemoFailed("replica 0 is no longer running")
     show.step("replica 0 begins to equivocate: two batches under one sequence number, both properly signed")
     began = time.monotonic()
     os.kill(process.pid, signal.SIGUSR1)
@@ -180,7 +180,7 @@ async def _attack(cluster: DemoCluster, show: Show, found: Findings) -> None:
 
 
 async def _until_stable(cluster: DemoCluster, show: Show, load: DemoLoad) -> None:
-    """On a slow machine, go on until there is a checkpoint to compare."""
+    """Keep the load running until there is a stable checkpoint to compare, which takes longer on a slow machine."""
     deadline = time.monotonic() + _SETTLE_S
     while time.monotonic() < deadline:
         replicas = await cluster.status()
@@ -216,7 +216,7 @@ async def _all_there(store: bft.Client, load: DemoLoad) -> bool:
 
 async def _settled(cluster: DemoCluster, show: Show, found: Findings) -> None:
     """Wait until the correct replicas executed the same batches, then compare states and stable checkpoints."""
-    show.step("the correct replicas' states, compared")
+    show.step("comparing the states of the correct replicas")
     deadline = time.monotonic() + _SETTLE_S
     while True:
         replicas = [(await cluster.status())[i] for i in CORRECT]
@@ -237,7 +237,7 @@ async def _settled(cluster: DemoCluster, show: Show, found: Findings) -> None:
 
 @contextlib.contextmanager
 def _temporary_cluster(show: Show, *, keep: bool) -> Iterator[DemoCluster]:
-    """A temporary cluster. The processes end with the block, and the files are deleted unless something failed."""
+    """Yield a temporary cluster.  On exit, stop its processes and delete its files, unless something failed."""
     directory = Path(tempfile.mkdtemp(prefix="bft-demo-"))
     cluster = DemoCluster(directory / "demo")
     failed = True
@@ -256,19 +256,19 @@ def _temporary_cluster(show: Show, *, keep: bool) -> Iterator[DemoCluster]:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the demo; 0 if every claim held."""
+    """Run the demo and return its exit code, which is 0 if every claim held."""
     parser = argparse.ArgumentParser(prog="python -m deploy.demo", description=__doc__.splitlines()[0])
-    parser.add_argument("--concurrency", type=int, default=32, help="operations in flight at a time")
-    parser.add_argument("--seconds", type=float, default=8.0, help="load before the attack, and again afterwards")
+    parser.add_argument("--concurrency", type=int, default=32, help="number of operations in flight")
+    parser.add_argument("--seconds", type=float, default=8.0, help="seconds of load before and after the attack")
     parser.add_argument("--keep", action="store_true", help="keep the cluster's files and logs")
     options = parser.parse_args(arguments)
     show = Show(Console(highlight=False, width=None if sys.stdout.isatty() else 120))
-    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # ends as Ctrl-C does
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # treat SIGTERM like Ctrl-C
     try:
         with _temporary_cluster(show, keep=options.keep) as cluster:
             found = asyncio.run(demo(cluster, show, concurrency=options.concurrency, seconds=options.seconds))
             if not found.verdict:
-                raise DemoFailed("not everything held")
+                raise DemoFailed("at least one check failed")
     except (DemoFailed, BftError) as error:
         show.failed(str(error))
         return 1

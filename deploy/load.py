@@ -1,4 +1,4 @@
-"""Load for the demo: concurrent workers that write a value, read the value back, and measure the latency."""
+"""Load for the demo: concurrent workers that write values, read them back and measure the latency."""
 
 import asyncio
 import secrets
@@ -31,7 +31,7 @@ class PhaseStats:
 
     @property
     def throughput(self) -> float:
-        """In ops/s."""
+        """The throughput in operations per second."""
         return self.operations / max(self.seconds, 1e-9)
 
     def percentile_ms(self, percentile: float) -> float:
@@ -40,7 +40,7 @@ class PhaseStats:
 
 
 class DemoLoad:
-    """Workers that run until `stop`. Every failure and every wrong answer is kept."""
+    """Workers that run until `stop` is called, recording every failure and every wrong answer."""
 
     def __init__(self, store: Client, concurrency: int) -> None:
         self._store = store
@@ -49,7 +49,7 @@ class DemoLoad:
         self._last_s = time.monotonic()
         self.written: dict[bytes, bytes] = {}  # acknowledged writes, which must be readable afterwards
         self.errors: list[str] = []
-        self.longest_pause_s = 0.0  # without any operation completing
+        self.longest_pause_s = 0.0  # the longest time during which no operation completed
         self.phases: list[PhaseStats] = []
 
     @property
@@ -69,11 +69,11 @@ class DemoLoad:
         self.phases.append(PhaseStats(name, now))
 
     def stop(self) -> None:
-        """Let every worker finish the current call."""
+        """Tell every worker to stop after its current call."""
         self._stop = True
 
     async def run(self) -> None:
-        """Run all workers until `stop`."""
+        """Run all workers until `stop` is called."""
         self._last_s = time.monotonic()
         async with asyncio.TaskGroup() as workers:
             for worker in range(self._concurrency):
@@ -94,7 +94,7 @@ class DemoLoad:
                 self.errors.append(f"{type(error).__name__}: {error}")
                 continue
             if entry is None or entry.value != value:
-                self.errors.append(f"{key.decode()} does not hold what was written")
+                self.errors.append(f"{key.decode()} does not contain the value that was written")
 
     async def _timed(self, call: Awaitable[T]) -> T:
         begin = time.monotonic()

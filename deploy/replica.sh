@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Start one replica on this host, in the foreground, from its directory: replica.sh DIR
-# DIR is a replica-N of a member's directory.  The `bft` command is found beside this checkout, otherwise on PATH;
-# BFT=/path/to/bft names another.  Settings are overridden by BFT_ variables (BFT_LISTEN_PEER=0.0.0.0:7100 ...).
+# Start one replica on this host in the foreground: replica.sh DIR
+# DIR is a replica-N directory of a member.  The script uses the `bft` command of this checkout, or else the one on PATH.
+# Set BFT=/path/to/bft to use a different one.  BFT_ variables such as BFT_LISTEN_PEER=0.0.0.0:7100 override settings.
 set -euo pipefail
 
 if [[ $# -ne 1 ]]; then
@@ -16,7 +16,7 @@ fi
 checkout=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 bft=${BFT:-$checkout/.venv/bin/bft}
 [[ -x $bft ]] || bft=$(command -v bft) || {
-    echo "error: no bft command: run 'make setup' in $checkout, or name it with BFT=/path/to/bft" >&2
+    echo "error: could not find the bft command: run 'make setup' in $checkout, or set BFT=/path/to/bft" >&2
     exit 4
 }
 exec "$bft" replica run "$1"

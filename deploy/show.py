@@ -1,4 +1,4 @@
-"""Prints the demo: steps, progress and the final table; plain lines where there is no terminal."""
+"""Prints the demo's steps, progress and final table.  Without a terminal, progress is printed as plain lines."""
 
 import asyncio
 import time
@@ -32,7 +32,7 @@ class DemoResult(Protocol):
 
 
 class Show:
-    """Prints, with the time since the start in front of each step."""
+    """Prints the demo's output, prefixing each step with the elapsed time."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
@@ -79,7 +79,7 @@ class Show:
             self.line(_summary(load))
 
     def result(self, load: DemoLoad, outcome: DemoResult) -> None:
-        """The numbers, each claim, the verdict."""
+        """Print the measurements, the outcome of each check, and the verdict."""
         numbers = Table(box=box.SIMPLE_HEAD, pad_edge=False)
         for heading in ("phase", "seconds", "operations", "ops/s", "p50", "p99", "longest"):
             numbers.add_column(heading, justify="left" if heading == "phase" else "right")

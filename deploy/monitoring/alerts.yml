@@ -1,17 +1,17 @@
-# Alerts for problems that need an operator.  `bft doctor DIR` then says more.  docs/reference/metrics.md, Alerts
+# Alerts for problems that need an operator.  Run `bft doctor DIR` for details.  See docs/reference/metrics.md, Alerts.
 #
 # Scrape each cluster as one job, named `bft` or `bft/NAME`.  The job may cover all replicas, or only your own.
 #
-# Up to f replicas may report anything, including extra series and labels.  So an alert about the cluster counts each
-# instance once, with `group by (job, instance)`, and requires `job:bft_reports_needed` instances that agree.  The
-# matcher instance="" keeps out a series of that name that a replica has exported itself.
+# Up to f replicas may report anything, including extra series and labels.  An alert about the cluster therefore counts
+# each instance once, with `group by (job, instance)`, and requires `job:bft_reports_needed` instances to agree.  The
+# matcher instance="" excludes any series of that name that a replica has exported itself.
 #
-# `increase` needs two samples, and Prometheus takes one a minute unless told otherwise: so no range is shorter than [2m].
+# `increase` needs two samples, and Prometheus scrapes once a minute by default, so no range is shorter than [2m].
 groups:
   - name: bft
     rules:
-      # f + 1, from the number of replicas that the replicas export; if fewer report, all of them.  It is at least two
-      # if two report, because one of the two could lower the median.
+      # f + 1, computed from the cluster size that the replicas export, or all reporting replicas if there are fewer.  If
+      # two replicas report, both are required, because one of them could lower the median.
       - record: job:bft_reports_needed
         expr: >
           clamp_min(floor((quantile by (job) (0.5, max by (job, instance) (bft_replicas)) - 1) / 3) + 1, 2)
@@ -26,13 +26,13 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The replicas that report for {{ $labels.job }} hear no quorum: the cluster has stopped, or they are cut off from it."
+          summary: "The replicas that report for {{ $labels.job }} cannot reach a quorum. Either the cluster has stopped, or they are cut off from it."
       - alert: BftNoReplicaAnswers
         expr: max by (job) (up{job=~"bft|bft/.+"}) == 0 or absent(up{job=~"bft|bft/.+"})
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: None of the replicas that Prometheus scrapes answers, so the cluster may have stopped.
+          summary: None of the replicas that Prometheus scrapes is responding, so the cluster may have stopped.
       - alert: BftClusterVanished
         expr: group by (job) (max_over_time(up{job=~"bft|bft/.+"}[1h])) unless group by (job) (up)
         for: 2m
@@ -49,7 +49,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Requests wait in {{ $labels.job }}, and nothing is executed."
+          summary: "Requests are waiting in {{ $labels.job }}, but none are being executed."
       - alert: BftNoFaultTolerance
         expr: >
           count by (job) (group by (job, instance) (bft_voting_replicas == bft_quorum < bft_replicas))
@@ -57,8 +57,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Only a quorum of {{ $labels.job }} votes, so the next fault stops the cluster."
-      # Also covers a replica that is no target: another member's, or a pod that cannot be scheduled.
+          summary: "Only a bare quorum of {{ $labels.job }} is voting, so one more fault will stop the cluster."
+      # Also covers a replica that is not a scrape target, such as another member's, or a pod that cannot be scheduled.
       - alert: BftReplicaMissing
         expr: >
           count by (job) (group by (job, instance) (bft_voting_replicas > bft_quorum and bft_voting_replicas < bft_replicas))
@@ -66,16 +66,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A replica of {{ $labels.job }} does not vote; `bft cluster status` names it."
+          summary: "A replica of {{ $labels.job }} is not voting. Run `bft cluster status` to see which one."
       - alert: BftReplicaProvenFaulty
         expr: >
           count by (job) (group by (job, instance) (bft_evidence > 0))
           >= on (job) job:bft_reports_needed{instance=""}
         labels: {severity: critical}
         annotations:
-          summary: "A replica of {{ $labels.job }} signed two statements that contradict each other; `bft evidence list` names it."
-      # The second half holds when the replicas name different tenants.  `for` exceeds the range, so that a single view
-      # change raises no alert.
+          summary: "A replica of {{ $labels.job }} signed two contradictory statements. Run `bft evidence list` to see which one."
+      # The second half of the expression applies when the replicas report different tenants.  `for` exceeds the range,
+      # so that a single view change does not raise an alert.
       - alert: BftRequestsWaitTooLong
         expr: >
           count by (job, tenant) (group by (job, instance, tenant) (max_over_time(bft_overdue_wait_seconds[2m])))
@@ -86,30 +86,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Requests of {{ or $labels.tenant "several tenants" }} wait longer than the request timeout. If the cluster makes progress,
-            either the tenant queues much expensive work, or the primary is slow or faulty.
+            Requests of {{ or $labels.tenant "several tenants" }} are waiting longer than the request timeout. If the cluster is making
+            progress, either the tenant is queuing a lot of expensive work, or the primary is slow or faulty.
       - alert: BftFrequentViewChanges
         expr: >
           count by (job) (group by (job, instance) (increase(bft_view_changes_total[15m]) > 5))
           >= on (job) job:bft_reports_needed{instance=""}
         labels: {severity: warning}
         annotations:
-          summary: "View changes are frequent in {{ $labels.job }}; replicas are slow, cut off or faulty."
+          summary: "View changes are frequent in {{ $labels.job }}. Replicas may be slow, disconnected or faulty."
       - alert: BftStoreNearlyFull
         expr: >
           count by (job) (group by (job, instance) (bft_store_bytes / bft_store_bytes_max > 0.9))
           >= on (job) job:bft_reports_needed{instance=""}
         labels: {severity: warning}
         annotations:
-          summary: The store is nearly full, and a full store takes no new data. Delete something, or raise its limit with `bft policy apply`.
+          summary: The store is nearly full, and will refuse new data when it is. Delete some data, or raise the limit with `bft policy apply`.
       - alert: BftQuotaNearlyExhausted
         expr: >
           count by (job, scope, unit) (group by (job, instance, scope, unit) (bft_quota_used / bft_quota_max > 0.9))
           >= on (job) group_left job:bft_reports_needed{instance=""}
         labels: {severity: warning}
         annotations:
-          summary: "The quota of {{ $labels.unit }} of {{ $labels.scope }} is nearly used up. Delete something there, or raise the quota with `bft policy apply`."
-      # By the word of the replicas, or of `bft ca show --metrics` under any other job.
+          summary: "The quota of {{ $labels.unit }} for {{ $labels.scope }} is nearly used up. Delete some data there, or raise the quota with `bft policy apply`."
+      # As reported by the replicas, or by `bft ca show --metrics` under any other job.
       - alert: BftCertificateExpiresSoon
         expr: >
           count by (job, holder) (group by (job, instance, holder) (bft_certificate_expiry_timestamp_seconds - time() < 30 * 86400))
@@ -117,35 +117,35 @@ groups:
           or count by (job, holder) (bft_certificate_expiry_timestamp_seconds{job!~"bft|bft/.+"} - time() < 30 * 86400)
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.holder }} expires within 30 days; `bft doctor` says how to renew it."
+          summary: "The certificate of {{ $labels.holder }} expires within 30 days. Run `bft doctor` to see how to renew it."
       - alert: BftServiceFails
         expr: >
           count by (job, occasion) (group by (job, instance, occasion) (increase(bft_service_failures_total[30m]) > 0))
           >= on (job) group_left job:bft_reports_needed{instance=""}
         labels: {severity: warning}
         annotations:
-          summary: "The service's code raises an exception in a {{ $labels.occasion }}; `bft doctor` names the line."
+          summary: "The service's code raised an exception in a {{ $labels.occasion }}. Run `bft doctor` to see the line."
 
-      # --- a single replica, by its own word.  A rule fails if two of its series differ only in a label that it sets.
+      # --- a single replica, according to its own report.  A rule fails if two of its series differ only in a label that it sets.
       - alert: BftReplicaDown
         expr: group by (job, instance) (up{job=~"bft|bft/.+"} == 0)
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
+          summary: "{{ $labels.instance }} is not responding."
       - alert: BftReplicaNotReady
         expr: group by (job, instance) (bft_ready == 0)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs, but does not vote, lags behind, or hears no quorum; its /readyz says which."
+          summary: "{{ $labels.instance }} is running, but is not voting, is lagging or cannot reach a quorum. See its /readyz for the reason."
       - alert: BftImageNotRolledOut
         expr: group by (job, instance) (bft_image_outdated == 1)
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not run the image that was applied; `bft cluster restart` rolls it out."
-      # A scrape may take 10 s, and replicas refuse a proposal whose time is 30 s away.
+          summary: "{{ $labels.instance }} is not running the image that was applied. Run `bft cluster restart` to roll it out."
+      # A scrape may take 10 s, and replicas reject a proposal whose time is off by 30 s.
       - alert: BftClockSkew
         expr: group by (job, instance) (abs(bft_time_seconds - timestamp(bft_time_seconds)) > 12)
         for: 2m
@@ -168,7 +168,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps less of the journal than journal_size allows ({{ $labels.cause }}); `bft doctor` says more."
+          summary: "{{ $labels.instance }} keeps less of the journal than journal_size allows ({{ $labels.cause }}). Run `bft doctor` for details."
 
       # --- archives
       - alert: BftArchiveFallsBehind
@@ -178,9 +178,9 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The archive of {{ $labels.archive }} lacks half of the journal that {{ $labels.instance }} can keep: sync it before batches are lost."
+          summary: "The archive of {{ $labels.archive }} is behind by half of the journal that {{ $labels.instance }} can keep. Sync it before batches are lost."
       - alert: BftArchiveSyncFails
         expr: group by (job, instance) (time() - bft_archive_success_timestamp_seconds > 7200)
         labels: {severity: warning}
         annotations:
-          summary: "The archive at {{ $labels.instance }} has not been synced for two hours; the log of `bft journal sync` says why."
+          summary: "The archive at {{ $labels.instance }} has not been synced for two hours. See the log of `bft journal sync` for the reason."

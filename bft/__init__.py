@@ -1,13 +1,13 @@
 """A PBFT replicated state machine service, with an SDK.
 
-`connect` gives a `Client`::
+Use `connect` to create a `Client`::
 
     async with bft.connect("demo") as client:
         await client.put(b"greeting", b"hello")
 """
 
-# `bft.client.__all__` is the only list of the names that `bft` offers.  Importing `bft` is light: the client is
-# imported when a public name is first used.  `__init__.pyi` has the types.
+# `bft.client.__all__` is the only list of the names that `bft` exports.  To keep `import bft` cheap, the client is
+# imported when a public name is first used.  The types are declared in `__init__.pyi`.
 
 from importlib import import_module
 from typing import Final
@@ -18,7 +18,7 @@ __version__: Final = "0.2.0.dev0"
 def __getattr__(name: str) -> object:
     if name == "sync":
         return import_module("bft.sync")
-    # `from bft import errors` asks here first too, and must not load the client into a replica.
+    # `from bft import errors` also calls this function first, and must not load the client into a replica.
     if name[:1].isupper() or name in ("connect", "__all__"):
         client = import_module("bft.client")
         if name == "__all__" or name in client.__all__:

@@ -1,10 +1,10 @@
-"""The floor and the ceiling of a setting."""
+"""The allowed range of a setting."""
 
 from typing import NamedTuple
 
 
 class Bounds(NamedTuple):
-    """The values that a setting may be given."""
+    """The minimum and maximum value of a setting, both inclusive."""
 
     floor: int
     ceiling: int

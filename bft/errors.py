@@ -1,10 +1,11 @@
-"""Errors, and the exit codes that report them to scripts.
+"""Exception classes, and the exit codes that report them to scripts.
 
-There are four kinds, which are never mixed.  A peer's fault (`InvalidMessage` here, `Rejection` in the core) is counted
-and never reaches a user.  A user's mistake is a `BftError`.  A failure of the machine is a `BftError` too, with a
-separate exit code.  A bug in the product raises through `bft.invariants` and stops the replica.
+There are four kinds of error, which are never mixed.  A peer's fault (`InvalidMessage` here, `Rejection` in the core)
+is counted and never reaches a user.  A user's mistake is a `BftError`.  A failure of the machine is also a `BftError`,
+but has a separate exit code.  A bug in bft itself is raised through `bft.invariants` and stops the replica.
 
-An unexpected exception while a connection is opened or a frame is read counts as the peer's fault (`rejection_reason`).
+An unexpected exception while opening a connection or reading a frame is treated as the peer's fault (see
+`rejection_reason`).
 """
 
 import errno
@@ -17,55 +18,59 @@ Executed: TypeAlias = Literal["no", "maybe", "yes"]
 
 @unique
 class ExitCode(IntEnum):
-    """Exit codes of every command of this project."""
+    """The exit codes used by all commands in this project."""
 
     OK = 0
     FAILED = 1  # the operation was executed and failed
-    USAGE = 2  # the command line makes no sense
-    CONFIGURATION = 3  # a configuration file or variable is wrong
+    USAGE = 2  # the command line is invalid
+    CONFIGURATION = 3  # a configuration file or environment variable is invalid
     ENVIRONMENT = 4  # port in use, file missing, no permission
     STORAGE = 5  # the disk failed or is full; a replica stops rather than break a promise
     DATA_DIRECTORY = 6  # a data directory is damaged, or belongs to another replica or cluster
     UNAVAILABLE = 7  # too few replicas answered
-    VERIFICATION = 8  # a receipt, a proof or a piece of evidence does not hold
-    DIVERGED = 9  # a replica computes another state than the quorum does, also after a repair
-    OUTDATED = 10  # a replica does not know the execution version that the cluster has agreed on: upgrade the replica
+    VERIFICATION = 8  # a receipt, a proof or a piece of evidence failed verification
+    DIVERGED = 9  # a replica computes a different state from the quorum, even after its state was replaced
+    OUTDATED = 10  # a replica does not support the cluster's execution version and must be upgraded
     REMOVED = 11  # a replica is no longer a member of the cluster
-    SERVICE = 12  # the service's code stopped a replica, or gave other results in a replay
-    GAP = 13  # an archive holds, but lacks some batches of the journal
+    SERVICE = 12  # the service's code stopped a replica, or produced different results in a replay
+    GAP = 13  # an archive is valid, but some batches of the journal are missing from it
 
 
 class InvalidMessage(Exception):
-    """A peer or client sent an unacceptable message; `args[0]` says why, in one line.
+    """Raised when a peer or client sends an unacceptable message.  `args[0]` is a one-line reason.
 
-    Close the sender's connection: a correct peer of this version never sends such bytes.
+    The caller should close the sender's connection, because a correct peer of this version never sends such a message.
     """
 
 
 def rejection_reason(error: Exception) -> str:
-    """One line for any exception that a peer's input caused.
+    """Return a one-line description of any exception that was caused by a peer's input.
 
-    Opening a connection and reading a frame change no replicated state, so the replica can safely go on without the
-    connection.  Otherwise one input that a library does not expect would stop every replica.
+    Opening a connection and reading a frame do not change the replicated state, so the replica can safely drop the
+    connection and continue.  Otherwise, a single input that a library does not expect could stop every replica.
     """
     return str(error) if isinstance(error, InvalidMessage) else f"unexpected {error!r:.200}"
 
 
 class BftError(Exception):
-    """Base of everything that the SDK and the command line raise on purpose; the text is one line for a person."""
+    """Base class for all errors that the SDK and the command line raise deliberately.
 
-    exit_code: ExitCode = ExitCode.FAILED  #: of the `bft` command
-    #: Whether the operation that raised the error took effect: "no", and it never will; "yes", so do not repeat it; or
-    #: "maybe", now or later but at most once.  A refusal is "no", because its writes are rolled back.
+    The message is a single line that is meant to be read by a person.
+    """
+
+    exit_code: ExitCode = ExitCode.FAILED  #: The code with which the `bft` command exits after this error.
+    #: Whether the failed operation took effect.  "no" means that it did not and never will.  "yes" means that it did,
+    #: so do not repeat it.  "maybe" means that it may have taken effect or may do so later, but at most once.  A
+    #: refusal is "no", because its writes are rolled back.
     executed: Executed = "no"
 
     @classmethod
     def of_file(cls, path: object, error: OSError) -> Self:
-        """The error for `error`, about the file that it names or otherwise about `path`."""
+        """Create an error from an OSError.  The message refers to `path` if `error` does not have a file name."""
         return cls(f"{error.filename or path}: {error.strerror}")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle without calling the constructor, which does not take `args`: worker processes raise such errors."""
+        """Pickle the error for use across processes, bypassing the constructor, which may not accept `args`."""
         return _unpickled, (type(self), self.args), self.__dict__
 
 
@@ -76,19 +81,19 @@ def _unpickled(kind: type[BftError], args: tuple[Any, ...]) -> BftError:
 
 
 class InvalidArgument(BftError):
-    """The caller passed an invalid argument; the text names a valid alternative."""
+    """Raised when the caller passes an invalid argument.  The message suggests a valid alternative."""
 
     exit_code = ExitCode.USAGE
 
 
 class ConfigurationError(BftError):
-    """A setting is unknown, missing or invalid; the text names the setting and the remedy."""
+    """Raised when a setting is unknown, missing or invalid.  The message identifies the setting and the remedy."""
 
     exit_code = ExitCode.CONFIGURATION
 
 
 class EnvironmentFailure(BftError):
-    """The machine refuses: a port in use, a missing file, no permission."""
+    """Raised when the environment prevents an action, for example because a port is in use or a file is missing."""
 
     exit_code = ExitCode.ENVIRONMENT
 
@@ -96,62 +101,77 @@ class EnvironmentFailure(BftError):
 _REMEDIES: Final[Mapping[int | None, str]] = {
     errno.ENOSPC: "free disk space",
     errno.EDQUOT: "free disk space, or raise the quota",
-    errno.EMFILE: "allow it more open files (`ulimit -n`, LimitNOFILE)",
+    errno.EMFILE: "raise its limit on open files (`ulimit -n`, LimitNOFILE)",
     errno.ENFILE: "the system has too many open files: stop the processes that hold them",
-    errno.EACCES: "let its user read and write there",
-    errno.EPERM: "let its user read and write there",
-    errno.EROFS: "mount the file system for writing",
+    errno.EACCES: "give its user read and write permission there",
+    errno.EPERM: "give its user read and write permission there",
+    errno.EROFS: "mount the file system read-write",
 }
 
 
 class StorageFailure(BftError):
-    """A write or fsync failed: promised data may not be on disk, so the replica stops and never retries."""
+    """Raised when a write or fsync fails.
+
+    Data that the replica has promised to keep may not be on disk, so the replica stops instead of retrying.
+    """
 
     exit_code = ExitCode.STORAGE
 
     @classmethod
     def of_file(cls, path: object, error: OSError) -> Self:
-        """The error for `error`, with a remedy: the disk is not always the cause."""
+        """Create an error from an OSError, with a remedy that depends on its errno, since the disk may be fine."""
         remedy = _REMEDIES.get(error.errno, "check the disk")
         return cls(f"{error.filename or path}: {error.strerror}: the replica stops; {remedy}, then start it again")
 
 
 class DataDirectoryError(BftError):
-    """A data directory is damaged beyond a torn tail, or was written by another replica, cluster or version."""
+    """Raised when a data directory cannot be used.
+
+    Either it has more damage than a torn final write, or it was written by another replica, cluster or version.
+    """
 
     exit_code = ExitCode.DATA_DIRECTORY
 
 
 class ForeignDataError(DataDirectoryError):
-    """A data directory is sound, but of another replica, cluster or version: no file may be thrown away."""
+    """Raised when a data directory is intact but belongs to another replica, cluster or version.
+
+    None of its files may be discarded.
+    """
 
 
 class DivergedError(BftError):
-    """The replica's state differs from the certified state, and a repair does not help."""
+    """Raised when the replica's state differs from the certified state, and replacing the state does not help."""
 
     exit_code = ExitCode.DIVERGED
 
 
 class ServiceError(BftError):
-    """The service's code stopped the replica, or would change what the replica has acknowledged."""
+    """Raised when the service's code stops the replica, or would change results that the replica has acknowledged."""
 
     exit_code = ExitCode.SERVICE
 
 
 class Outdated(BftError):
-    """The replica's code does not know the cluster's execution version; newer code resumes at the same point."""
+    """Raised when the replica's code does not support the cluster's execution version.
+
+    Once the replica has been upgraded, it resumes from the same point.
+    """
 
     exit_code = ExitCode.OUTDATED
 
 
 class Removed(BftError):
-    """The replica was replaced or removed while the cluster worked."""
+    """Raised when the replica has been replaced or removed from the running cluster."""
 
     exit_code = ExitCode.REMOVED
 
 
 class NoQuorum(BftError):
-    """Too few replicas (`replies`) could be reached; the operation was not sent and did not execute."""
+    """Raised when too few replicas can be reached.  The operation was not sent and did not execute.
+
+    `replies` is the number of replicas that were reached.
+    """
 
     exit_code = ExitCode.UNAVAILABLE
 
@@ -161,10 +181,10 @@ class NoQuorum(BftError):
 
 
 class Timeout(BftError, TimeoutError):
-    """No result in time; also a builtin TimeoutError, and therefore an OSError.
+    """Raised when no result arrives in time.  This is also a built-in TimeoutError, and therefore an OSError.
 
-    With `ambiguous` the operation was sent, and may have executed or may execute later, at most once.  Otherwise it
-    did not execute and never will.
+    If `ambiguous` is true, the operation was sent, and may have executed or may execute later, but at most once.
+    Otherwise, it did not execute and never will.
     """
 
     exit_code = ExitCode.UNAVAILABLE
@@ -176,9 +196,9 @@ class Timeout(BftError, TimeoutError):
 
 
 class Overloaded(BftError):
-    """The client, or more replicas than can be faulty, had no capacity: the operation did not execute.
+    """Raised when the client, or more replicas than can be faulty, has no capacity.  The operation did not execute.
 
-    Trying again is of no use for the next `retry_after` seconds.
+    Wait at least `retry_after` seconds before trying again.
     """
 
     exit_code = ExitCode.UNAVAILABLE
@@ -189,13 +209,13 @@ class Overloaded(BftError):
 
 
 class ApplicationError(BftError):
-    """The service refused the operation, and its writes are rolled back.
+    """Raised when the service refuses an operation.  The operation's writes are rolled back.
 
-    A service raises the error, and clients and `bft.testing.ServiceHarness` raise it again.  `code` is 1..32
-    printable ASCII characters.  A replica cuts `message` after 256 characters.
+    A service raises this error, and clients and `bft.testing.ServiceHarness` re-raise it.  `code` must consist of 1 to
+    32 printable ASCII characters.  Replicas truncate `message` to 256 characters.
     """
 
-    _bft_refusal: Any = None  # the kind, the fields and the text, if `bft.rules.refusals` made the error
+    _bft_refusal: Any = None  # the kind, the fields and the text, if `bft.rules.refusals` created the error
 
     def __init__(self, code: str, message: str = "") -> None:
         super().__init__(message or code)
@@ -204,9 +224,9 @@ class ApplicationError(BftError):
 
 
 class UnreadableResult(BftError):
-    """The operation was executed, but its result does not fit the client's class.  Do not repeat the call.
+    """Raised when an operation was executed, but its result does not match the type in the client's service class.
 
-    `value` is the result as the replicas sent it, in JSON.
+    Do not repeat the call.  `value` is the JSON result that the replicas sent.
     """
 
     executed = "yes"
@@ -219,9 +239,9 @@ class UnreadableResult(BftError):
 
 
 class Compacted(BftError):
-    """The history no longer reaches back that far: all events are known only from `revision` on.
+    """Raised when the requested history has been discarded.  Events are complete only from `revision` onwards.
 
-    Read the current state, and watch from the revision of that read.
+    To recover, read the current state and watch from the revision of that read.
     """
 
     def __init__(self, revision: int) -> None:
@@ -232,35 +252,36 @@ class Compacted(BftError):
 
 
 class SessionLost(BftError):
-    """The replicas evicted the session: whether operations in flight executed can no longer be known.
+    """Raised when the replicas have evicted the session, so it is unknown whether the operations in flight executed.
 
     The client opens a new session automatically; only the caller can decide whether to submit the operations again.
     """
 
-    ambiguous = True  #: the operations in flight may have executed
+    ambiguous = True  #: Always true, because the operations in flight may have executed.
     executed = "maybe"
 
 
 class VerificationFailed(BftError):
-    """A receipt, a proof or a piece of evidence failed verification."""
+    """Raised when a receipt, a proof or a piece of evidence fails verification."""
 
     exit_code = ExitCode.VERIFICATION
 
 
 class RolledBack(BftError):
-    """A quorum of replicas is behind a batch that this client or archive has seen, so acknowledged writes are lost.
+    """Raised when a quorum of replicas is behind a batch that this client or archive has already seen.
 
-    That happens if the replicas' disks were put back from a snapshot.  A client then refuses every call.  With
-    `ambiguous` the operation was sent, and may have executed on the older state.
+    This means that acknowledged writes have been lost, which happens if the replicas' disks were restored from a
+    snapshot.  The client then refuses every call.  If `ambiguous` is true, the operation was sent and may have executed
+    on the older state.
     """
 
     exit_code = ExitCode.VERIFICATION
 
     def __init__(self, *, seen: int, found: int, ambiguous: bool = False) -> None:
         super().__init__(
-            f"the cluster was rolled back: it had reached batch {seen}, and is now at batch {found}, so acknowledged "
-            "writes are lost; stop the replicas, and make a new cluster with `bft restore` from the latest backups "
-            "and archive"
+            f"the cluster was rolled back: it had reached batch {seen} but is now at batch {found}, so acknowledged "
+            "writes have been lost; stop the replicas and create a new cluster from the latest backups and archive "
+            "with `bft restore`"
         )
         self.seen = seen
         self.found = found
@@ -269,7 +290,7 @@ class RolledBack(BftError):
 
 
 class OtherFormat(VerificationFailed):
-    """A proof or a backup has a format version that this code does not read: no verdict on the content."""
+    """Raised when a proof or a backup has an unsupported format version.  Its content may or may not be valid."""
 
     def __init__(self, origin: object, found: int, readable: int) -> None:
         advice = "install a newer bft" if found > readable else "use the bft that wrote the file"

@@ -1,10 +1,10 @@
-"""Bugs in the product: a broken invariant stops the replica, also under ``python -O``."""
+"""Checks for bugs in bft itself.  A violated invariant stops the replica, even under ``python -O``."""
 
 from __future__ import annotations
 
 
 class InvariantViolated(Exception):
-    """The replica's own logic is wrong, or more than f replicas are faulty. The replica must stop."""
+    """Raised when the replica has a bug or more than f replicas are faulty.  The replica must stop."""
 
 
 def invariant(condition: object, message: str) -> None:

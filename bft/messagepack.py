@@ -1,11 +1,11 @@
-"""The only module that knows the two MessagePack libraries, and the task of each library.
+"""Encodes and decodes MessagePack.  No other module uses the two underlying libraries directly.
 
-msgspec   is fast: writes messages (`pack`), and reads a value together with its types (`typed_reader`)
-    msgpack   is strict: refuses to write unknown types (`pack_strict`), and bounds every length while reading
+msgspec is fast.  It writes messages (`pack`), and decodes a value while checking its types (`typed_reader`).  msgpack
+is strict.  It refuses to write unknown types (`pack_strict`), and limits every length while reading.
 
-Both libraries write the shortest form, and so the same bytes.  Every reader raises ValueError for input that is
-malformed or beyond a limit.  No reader checks that the input is canonical; `bft.codec` does that.  All functions are
-pure and thread-safe.
+Both libraries write the shortest form, so they produce the same bytes.  Every reader raises ValueError if the input is
+malformed or exceeds a limit.  The readers do not check that the input is canonical; `bft.codec` does that.  All
+functions are pure and thread-safe.
 """
 
 from collections.abc import Callable
@@ -23,21 +23,22 @@ _AS_LONG_AS_THE_INPUT: Final = -1  # msgpack's default for each limit
 
 
 def is_compiled() -> bool:
-    """Whether msgpack runs with its compiled part.  msgspec has no other part."""
+    """Return whether msgpack is using its C extension.  msgspec has no pure-Python fallback."""
     return bool(msgpack.Packer.__module__ != "msgpack.fallback")
 
 
 # --- writing
 
-# The encoding of a value made of tuples, lists, structs, ints, bytes, str, bool and None; all else is the caller's bug.
+# Encodes a value that consists of tuples, lists, structs, ints, bytes, str, bool and None.  Passing anything else is a
+# bug in the caller.
 pack: Final[Callable[[tuple[Any, ...] | msgspec.Struct | int], bytes]] = msgspec.msgpack.encode
 
 
 def pack_strict(value: object) -> bytes:
-    """The encoding of a record of the replicated state, an operation or a result.
+    """Encode an operation, a result, or a value that is stored in the replicated state.
 
-    Raises TypeError for a type that MessagePack does not have, and OverflowError for a number beyond 64 bits.  `pack`
-    would write a set, for example, in an order that differs between replicas.
+    Raises TypeError for a type that MessagePack does not support, and OverflowError for an integer that exceeds 64
+    bits.  In contrast, `pack` would encode a set, for example, in an order that differs between replicas.
     """
     encoded: bytes = msgpack.packb(value)
     return encoded
@@ -47,15 +48,15 @@ def pack_strict(value: object) -> bytes:
 
 
 def typed_reader(kind: type[T]) -> Callable[[bytes], T]:
-    """A function that reads a value of the type `kind`, which may have `msgspec.Meta` constraints, in one call."""
+    """Return a function that decodes and validates a value of type `kind`, including any `msgspec.Meta` constraints."""
     return msgspec.msgpack.Decoder(kind).decode
 
 
 def unpack(data: bytes, *, containers_max: int | None = None) -> Any:
-    """The value that `data` encodes, with lists for arrays.
+    """Decode `data`, returning arrays as lists.
 
-    `containers_max` bounds the number of arrays, maps and extensions together.  Use `unpack_bounded` for input whose
-    form is known and whose writer may be hostile.
+    `containers_max` limits the total number of arrays, maps and extensions.  Use `unpack_bounded` for input that has a
+    known structure and may come from an attacker.
     """
     count = None if containers_max is None else _counter(containers_max)
     try:
@@ -75,13 +76,14 @@ def unpack_bounded(
     bytes_max: int = _AS_LONG_AS_THE_INPUT,
     tuples: bool = False,
 ) -> Any:
-    """The value that a hostile writer encoded, with lists or `tuples` for arrays.  Maps and extensions must be empty.
+    """Decode untrusted `data`, returning arrays as lists, or as tuples if `tuples` is true.
 
-    An array has at most `array_max` items, a text `text_max` bytes, and a byte string `bytes_max` bytes.  Each length
-    is checked before anything is allocated.
+    Maps and extensions must be empty.  An array may have at most `array_max` items, a string at most `text_max` bytes,
+    and a byte string at most `bytes_max` bytes.  Each length is checked before anything is allocated.
 
-    There are at most `arrays_max` arrays.  A nested array costs its writer a byte, and its reader about seventy bytes
-    and half a microsecond.  Without this limit, one operation of 1.5 MB would keep a replica busy for half a second.
+    `arrays_max` limits the number of arrays.  A nested array costs the sender one byte, but costs the reader about
+    seventy bytes and half a microsecond.  Without this limit, a single operation of 1.5 MB would keep a replica busy
+    for half a second.
     """
     try:
         return msgpack.unpackb(
@@ -99,12 +101,12 @@ def unpack_bounded(
 
 
 def array_length(data: bytes) -> int:
-    """The number of items that the array at the start of `data` claims to have.  No item is read."""
+    """Return the declared length of the array at the start of `data`, without reading any of its items."""
     return _array_header(data)[0]
 
 
 def unpack_flat(data: bytes, *, text_max: int) -> tuple[Any, ...]:
-    """The items of the array at the start of `data`.  Arrays, maps and extensions among the items must be empty."""
+    """Decode the array at the start of `data`.  Any arrays, maps and extensions among its items must be empty."""
     length, header_bytes = _array_header(data)
     unpacker = _unpacker(array_max=0, text_max=text_max, buffer_bytes_max=len(data))
     try:
@@ -115,8 +117,8 @@ def unpack_flat(data: bytes, *, text_max: int) -> tuple[Any, ...]:
 
 
 def _array_header(data: bytes) -> tuple[int, int]:
-    """The length of the array at the start of `data`, and the size of its header in bytes."""
-    # Without its compiled part, msgpack applies `array_max` to this header too.
+    """Return the length of the array at the start of `data`, and the size of its header in bytes."""
+    # Without its C extension, msgpack applies `array_max` to this header too.
     unpacker = _unpacker(array_max=_ARRAY_LENGTH_MAX, text_max=0, buffer_bytes_max=_ARRAY_HEADER_BYTES_MAX)
     try:
         unpacker.feed(data[:_ARRAY_HEADER_BYTES_MAX])
@@ -126,7 +128,7 @@ def _array_header(data: bytes) -> tuple[int, int]:
 
 
 def _unpacker(*, array_max: int, text_max: int, buffer_bytes_max: int) -> Any:
-    """A reader of one value after another.  A `buffer_bytes_max` of 0 means the most that msgpack can hold."""
+    """Return a streaming decoder.  A `buffer_bytes_max` of 0 selects the largest buffer that msgpack supports."""
     return msgpack.Unpacker(
         use_list=False,
         max_buffer_size=buffer_bytes_max,
@@ -138,7 +140,7 @@ def _unpacker(*, array_max: int, text_max: int, buffer_bytes_max: int) -> Any:
 
 
 def _counter(calls_max: int) -> Callable[..., object]:
-    """A hook for one call of `msgpack.unpackb`, which raises ValueError after so many calls."""
+    """Return a hook for a single `msgpack.unpackb` that raises ValueError if called more than `calls_max` times."""
     left = calls_max
 
     def count(container: object, _extension_data: object = None) -> object:
@@ -152,5 +154,5 @@ def _counter(calls_max: int) -> Callable[..., object]:
 
 
 def bytes_of(number: int) -> bytes:
-    """A number of more than 64 bits, as MessagePack has none."""
+    """Encode a non-negative integer as big-endian bytes, because MessagePack integers are limited to 64 bits."""
     return number.to_bytes((number.bit_length() + 7) // 8, "big")

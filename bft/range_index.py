@@ -1,4 +1,4 @@
-"""Finds the ranges that hold a key, among many ranges that may overlap in any way."""
+"""An index that finds the ranges containing a key, among many ranges that may overlap arbitrarily."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Hashable, Iterator
@@ -8,14 +8,14 @@ from typing import Final, Generic, TypeVar
 
 T = TypeVar("T", bound=Hashable)
 
-_BLOCK_MAX: Final = 128  # ranges; a block that has neighbours has at least a quarter as many
+_BLOCK_MAX: Final = 128  # ranges per block; unless it is the only one, a block has at least a quarter of this
 _NO_END: Final = b"\xff" * 4097  # above every key
 _start: Final = itemgetter(0)
 _end: Final = itemgetter(1)
 
 
 class _Block(Generic[T]):
-    """Neighbouring ranges, each as start, end, a number that breaks ties, and item."""
+    """A run of adjacent ranges.  Each is a tuple of start, end, a number that breaks ties, and the item."""
 
     __slots__ = ("ranges", "reach")
 
@@ -25,18 +25,19 @@ class _Block(Generic[T]):
 
 
 class RangeIndex(Generic[T]):
-    """Items, each with a range start <= key < end of keys of at most 4096 bytes.
+    """A set of items, each of which covers the keys with start <= key < end.  Keys are at most 4096 bytes long.
 
-    The ranges are sorted by their start.  A key is in one of them exactly if the highest end among the ranges that
-    start at or before the key is above the key.  So a key that is in no range costs two binary searches, whatever the
-    ranges are.  The ranges are kept in blocks, so that a change of the index touches only one block's highest ends.
+    The ranges are sorted by their start.  A key is in some range if and only if the highest end among the ranges that
+    start at or before the key is greater than the key.  Looking up a key that is not in any range therefore costs two
+    binary searches, regardless of the ranges.  The ranges are stored in blocks, so that adding or removing one only
+    requires recomputing the highest ends of a single block.
     """
 
     def __init__(self) -> None:
         self._ranges: dict[T, tuple[bytes, bytes, int, T]] = {}
         self._numbers = count()
         self._blocks: list[_Block[T]] = []
-        self._firsts: list[tuple[bytes, bytes, int, T]] = []  # of each block
+        self._firsts: list[tuple[bytes, bytes, int, T]] = []  # the first range of each block
         self._reach: list[bytes] = []  # the highest end up to each block; empty after a change
 
     def __len__(self) -> int:
@@ -49,8 +50,11 @@ class RangeIndex(Generic[T]):
         return item in self._ranges
 
     def add(self, item: T, start: bytes, end: bytes | None) -> None:
-        """Add an item that is not in the index; `end=None`: to the last key."""
-        self._ranges[item] = added = start, _NO_END if end is None else end, next(self._numbers), item
+        """Add an item that is not yet in the index.  If `end` is None, the range has no upper bound."""
+        if end is None:
+            end = _NO_END
+        added = (start, end, next(self._numbers), item)
+        self._ranges[item] = added
         if not self._blocks:
             self._blocks = [_Block([])]
             self._firsts = [added]
@@ -59,7 +63,7 @@ class RangeIndex(Generic[T]):
         self._on_changed(at)
 
     def remove(self, item: T) -> None:
-        """Raises KeyError if the item is not in the index."""
+        """Remove an item.  Raises KeyError if it is not in the index."""
         removed = self._ranges.pop(item)
         at = bisect_right(self._firsts, removed) - 1
         ranges = self._blocks[at].ranges
@@ -67,7 +71,7 @@ class RangeIndex(Generic[T]):
         self._on_changed(at)
 
     def holding(self, key: bytes) -> list[T]:
-        """The items whose range holds the key."""
+        """Return the items whose range contains `key`."""
         last = bisect_right(self._firsts, key, key=_start) - 1
         if last < 0:
             return []
@@ -90,7 +94,7 @@ class RangeIndex(Generic[T]):
         return self._reach
 
     def _on_changed(self, at: int) -> None:
-        """Replace the block, after joining a small block with a neighbour, and dividing a large block."""
+        """Rebuild a changed block, merging it with a neighbour if it is too small and splitting it if too large."""
         ranges = self._blocks[at].ranges
         stop = at + 1
         if len(ranges) < _BLOCK_MAX // 4 and len(self._blocks) > 1:
@@ -98,7 +102,12 @@ class RangeIndex(Generic[T]):
             ranges = self._blocks[at].ranges + self._blocks[at + 1].ranges
             stop = at + 2
         half = len(ranges) // 2
-        parts = [ranges[:half], ranges[half:]] if len(ranges) > _BLOCK_MAX else [ranges] if ranges else []
+        if len(ranges) > _BLOCK_MAX:
+            parts = [ranges[:half], ranges[half:]]
+        elif ranges:
+            parts = [ranges]
+        else:
+            parts = []
         self._blocks[at:stop] = map(_Block, parts)
         self._firsts[at:stop] = [part[0] for part in parts]
         self._reach = []

@@ -1,4 +1,4 @@
-"""Seals a value so that only the named members can open it.  The service declares the `bft.service.Seal`.
+"""Encrypts a value so that only chosen members can read it.  The service declares a `bft.service.Seal` for the value.
 
 >>> from bft.service import Seal
 >>> price, key = Seal("price", int), SealingKey.generate()
@@ -22,19 +22,21 @@ __all__ = ["SealingKey", "seal", "unseal"]
 T = TypeVar("T")
 
 _SALT_BYTES: Final = 32
-_BLOCK_BYTES: Final = 256  # the JSON is padded to a multiple, so that a box does not show how many digits a price has
+_BLOCK_BYTES: Final = (
+    256  # the JSON is padded to a multiple of this, to hide details such as a price's number of digits
+)
 _INFO: Final = b"bft-sealed-v1"
 
 
 def seal(kind: Seal[T], value: T, place: Place, readers: Mapping[str, bytes]) -> tuple[Sealed, Opening]:
-    """Return the sealed value for the service, and the opening, which stays secret until the value is revealed.
+    """Seal a value.  Return the sealed value to send to the service, and the opening to keep until it is revealed.
 
-    `readers` has the public key of each member that may open the value.  Raises TypeError for a value of another type,
-    and InvalidArgument for a value of more than 4 KiB or an unusable key.
+    The opening must be kept secret until then.  `readers` maps each member that may open the value to its public key.
+    Raises TypeError if the value has the wrong type, and InvalidArgument if it exceeds 4 KiB or a key is unusable.
     """
     json = kind._values.canonical(value)
     if len(json) > SEALED_BYTES_MAX:
-        raise InvalidArgument(f"a sealed value has at most {SEALED_BYTES_MAX} bytes as JSON, and this has {len(json)}")
+        raise InvalidArgument(f"a sealed value must be at most {SEALED_BYTES_MAX} bytes as JSON, got {len(json)}")
     opening = Opening(secrets.token_bytes(_SALT_BYTES), json.decode())
     blocks = math.ceil(len(json) / _BLOCK_BYTES)
     plaintext = opening.salt + json.ljust(blocks * _BLOCK_BYTES)
@@ -45,16 +47,17 @@ def seal(kind: Seal[T], value: T, place: Place, readers: Mapping[str, bytes]) ->
             boxes[member] = encrypt(plaintext, public, info)
         except (TypeError, ValueError):
             raise InvalidArgument(
-                f"the sealing key of {member} is missing or unusable: leave that member out"
+                f"the sealing key of {member} is missing or unusable: remove that member from the readers"
             ) from None
     return Sealed(kind._commitment(opening, place), boxes), opening
 
 
 def unseal(kind: Seal[T], sealed: Sealed, place: Place, *keys: SealingKey) -> tuple[T, Opening]:
-    """Return the value, and the opening with which the reader can reveal it.  Pass earlier keys too.
+    """Decrypt a sealed value.  Return the value, and the opening with which the reader can reveal it.
 
-    Every reader that succeeds gets the value that `Seal.reveal` accepts.  Raises VerificationFailed if the value was
-    sealed for other keys or another place, or if its author has cheated.
+    Pass your earlier keys as well as the current one.  Every reader that succeeds gets the same value that
+    `Seal.reveal` accepts.  Raises VerificationFailed if the value was sealed for different keys or a different place,
+    or if its author has cheated.
     """
     for key in keys:
         for box in sealed.boxes.values():
@@ -67,7 +70,7 @@ def unseal(kind: Seal[T], sealed: Sealed, place: Place, *keys: SealingKey) -> tu
 def _checked(kind: Seal[T], sealed: Sealed, place: Place, plaintext: bytes) -> tuple[T, Opening]:
     opening = Opening(plaintext[:_SALT_BYTES], plaintext[_SALT_BYTES:].rstrip(b" ").decode(errors="replace"))
     if kind._commitment(opening, place) != sealed.commitment or len(opening.json) > SEALED_BYTES_MAX:
-        raise VerificationFailed(f"the {kind.name} is forged: its box has another value than its commitment")
+        raise VerificationFailed(f"the {kind.name} is forged: the encrypted value does not match its commitment")
     try:
         return kind._value_in(opening), opening
     except ApplicationError as error:

@@ -1,4 +1,4 @@
-"""The check that a replica makes when it starts with a new release, without a cluster."""
+"""Runs the compatibility check that a replica performs when it starts with a new release, without a cluster."""
 
 from pathlib import Path
 
@@ -10,17 +10,17 @@ from bft.service.typed import declarations_of, objections_to
 
 
 class DeclarationsDiffer(AssertionError):
-    """A cluster would refuse the new class; the text has a line for each reason, with the way to write the change."""
+    """Raised when a cluster would reject the new class.  Each line of the message gives a reason and how to fix it."""
 
 
 def check_declarations(service: type[StateMachine], in_force: type[StateMachine] | str | Path) -> None:
-    """Check that `service` can follow the release in force, which is its class or the path of that release.
+    """Check that `service` can replace the release in force, which is specified by its class or by its path.
 
-    The path is a zip file from `bft release --out` or from the directory `releases` of a cluster, or a folder that
-    contains the package.  The release is executed, and has to contain a class with the same module and name.
+    The path is either a zip file, from `bft release --out` or from a cluster's `releases` directory, or a directory
+    that contains the package.  The release is executed, and must contain a class with the same module and name.
 
-    Raises DeclarationsDiffer if `service` declares the version in force differently: for example, if a field was
-    renamed, or a value was added without `since`.  Raises ValueError if the path contains no such release.
+    Raises DeclarationsDiffer if `service` declares the version in force differently, for example because a field was
+    renamed or a value was added without `since`.  Raises ValueError if the path contains no such release.
 
     >>> from bft.kv import KeyValue
     >>> check_declarations(KeyValue, KeyValue)
@@ -28,7 +28,7 @@ def check_declarations(service: type[StateMachine], in_force: type[StateMachine]
     version, declared = _declared_by(in_force, f"{service.__module__}:{service.__qualname__}")
     reasons = objections_to(service)
     if service.version < version:
-        reasons.append(f"it has `version = {service.version}`: a change is undone with a new version")
+        reasons.append(f"it has the older `version = {service.version}`: to undo a change, add a new version")
     else:
         reasons += conflicts_between(declared, declarations_of(service, version), version)
     if reasons:

@@ -1,6 +1,6 @@
-"""Whether a service is deterministic: the same operations, under conditions that must not matter, give the same states.
+"""Checks that a service is deterministic, by running the same operations under conditions that must not matter.
 
-A replica with a nondeterministic service stops at the next checkpoint.  The check finds the bug before deployment.
+A replica with a nondeterministic service stops at the next checkpoint.  This check finds such bugs before deployment.
 """
 
 from __future__ import annotations
@@ -36,27 +36,27 @@ _CLIENTS = ("client-0", "client-1", "client-2")
 _Senders = dict[str, list[str]]  # the roles of each client
 _EPOCH_NS = 1_800_000_000 * 10**9
 _BATCH = 4  # operations at one sequence number and agreed time
-_WAITS = 30  # batches after the last operation; each waits twice as long, so the last comes after 17 years
+_WAITS = 30  # empty batches after the last operation; the delay doubles each time, and reaches 17 years
 _SHOWN_BYTES = 80
 
 
 class NotDeterministic(AssertionError):
-    """Two executions differed; the text names the operation and the difference."""
+    """Raised when two executions differ.  The message identifies the operation and describes the difference."""
 
 
 class _Step(NamedTuple):
-    action: bytes | int  # an operation, or a batch without one, that many seconds after the last operation
+    action: bytes | int  # an operation, or an empty batch this many seconds after the last operation
     version: int | None = None  # of the service; None for the newest
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A way to execute the operations; no condition may make a difference."""
+    """An environment in which the operations are executed.  All conditions must produce the same results."""
 
     name: str
     hash_seed: str
     time_zone: str = "UTC"
-    restart_every: int = 0  # operations; 0: never
+    restart_every: int = 0  # number of operations between restarts, or 0 for no restarts
     python: str = sys.executable
     is_cached: bool = False  # Python orders a set literal differently once the module has been through a `.pyc` file
 
@@ -80,19 +80,22 @@ def check_determinism(
     pythons: Sequence[str | Path] = (),
     earlier: Mapping[int, Sequence[bytes]] | None = None,
 ) -> bytes:
-    """The state's Merkle root after ``operations``, if the root and every result are the same under all conditions.
+    """Check that ``operations`` produce the same results and state under all conditions, and return the Merkle root.
 
-    The conditions differ in the hash seed, the time zone, fresh or cached byte code, and restarts of the service
-    between operations.  After the last operation, years pass in 30 batches, so that the timers run.
+    The conditions differ in the hash seed, the time zone, whether byte code is cached, and whether the service is
+    restarted between operations.  Each condition runs in a separate process and an empty directory.  After the last
+    operation, 30 empty batches advance the clock by several years so that the timers run.
 
-    To check migrations, give ``earlier`` the operations that run first, under each earlier version of the service.
+    ``service`` is an importable class, or its name in the form "package.module:Class".  For a typed service, create
+    each operation with a call such as ``Ledger.pay.encode(...)``.  The ``clients`` take turns sending the operations,
+    and have the given ``roles``.
 
-    Each condition runs in a separate process and empty directory.  ``service`` is a class that can be imported, or the
-    name "package.module:Class".  The ``clients`` send the operations in turn, and have the given ``roles``; for a typed
-    service an operation is ``Ledger.pay.encode(...)``.  Each of ``pythons`` is one more condition: the
-    command or path of another interpreter, in whose environment bft is installed.  Raises NotDeterministic.  Raises
-    ValueError when the check would prove nothing: the service cannot be found or run, an operation or a timer raises
-    an exception, or every operation is refused.
+    To check migrations, pass ``earlier``, which maps each earlier version of the service to the operations that are run
+    first under that version.  Each entry of ``pythons`` adds a condition.  It is the command or path of another
+    interpreter that has bft installed.
+
+    Raises NotDeterministic if two executions differ.  Raises ValueError if the check would prove nothing, because the
+    service cannot be found or run, an operation or a timer raises an exception, or every operation is refused.
 
     >>> from bft.kv import KeyValue, encode_put
     >>> len(check_determinism(KeyValue, [encode_put(b"key", b"value")]))
@@ -100,7 +103,8 @@ def check_determinism(
     """
     name = service if isinstance(service, str) else _name_of(service)
     senders = {client: list(roles) for client in clients}
-    reference, *others = (*CONDITIONS, *map(_under, pythons))
+    reference = CONDITIONS[0]
+    others = [*CONDITIONS[1:], *map(_under, pythons)]
     calls = [_Step(each, version) for version, before in sorted((earlier or {}).items()) for each in before]
     calls += [_Step(each) for each in operations]
     steps = [*calls, *[_Step(1 << wait) for wait in range(_WAITS)]]
@@ -108,12 +112,12 @@ def check_determinism(
     refusals = [refusal for _, _, refusal, _ in expected[: len(calls)]]
     if all(refusals):
         why = f"every operation is refused, the first with {refusals[0]}" if refusals else "there is no operation"
-        raise ValueError(f"nothing of {name} was checked: {why}; if the operations need roles, name them in `roles`")
+        raise ValueError(f"nothing of {name} was checked: {why}; if the operations require roles, pass them in `roles`")
     for condition in others:
         found = _execute(name, steps, senders, condition)
         if found[0][3] != expected[0][3]:
             raise NotDeterministic(
-                f"{name} declares something else with {condition.name} than with {reference.name}: a default or a "
+                f"{name} has different declarations with {condition.name} than with {reference.name}: a default or a "
                 "bound is computed when the module is imported"
             )
         for number, (first, second) in enumerate(zip(expected, found, strict=True)):
@@ -123,15 +127,15 @@ def check_determinism(
 
 
 def _under(python: str | Path) -> Condition:
-    """The first condition, with another interpreter."""
+    """Return a copy of the first condition that uses the interpreter `python`."""
     found = shutil.which(python)
     if found is None:
-        raise ValueError(f"{python} is no program: name a Python by its command or path")
+        raise ValueError(f"could not find the interpreter {python}: expected the command or path of a Python")
     return replace(CONDITIONS[0], name=str(python), python=str(Path(found).absolute()))
 
 
 def _import_path(python: str) -> list[Path]:
-    """Where this process finds modules.  Another interpreter has its own library and installed packages."""
+    """Return this process's import path.  For another interpreter, omit the standard library and installed packages."""
     entries = [Path(entry).absolute() for entry in sys.path]
     if python == sys.executable:
         return entries
@@ -141,18 +145,18 @@ def _import_path(python: str) -> list[Path]:
 
 def _name_of(service: object) -> str:
     if not (isinstance(service, type) and issubclass(service, StateMachine)):
-        raise TypeError(f"this takes the class of a service, as in check_determinism(Counter, ...), not {service!r}")
+        raise TypeError(f"expected the class of a service, as in check_determinism(Counter, ...), got {service!r}")
     if service.__module__ == "__main__":
-        raise ValueError(f"{service.__qualname__} is in the script that runs: import it from a module of its own")
+        raise ValueError(f"{service.__qualname__} is defined in the main script: move it to a module and import it")
     if "." in service.__qualname__:
         raise ValueError(f"{service.__qualname__} cannot be imported by name: put it at the top level of a module")
     return f"{service.__module__}:{service.__qualname__}"
 
 
 def _execute(name: str, steps: Sequence[_Step], senders: _Senders, condition: Condition, *, items: bool = False) -> Any:
-    """One (result's hash, root, refusal, declarations' hash) a step.
+    """Execute the steps in a new process, and return (result hash, root, refusal, declarations hash) for each step.
 
-    Or, with `items` the last result and the whole state instead.
+    If `items` is true, return the last result and the entire state instead.
     """
     task = pack_strict(
         [name, [list(step) for step in steps], senders, condition.restart_every, condition.is_cached, items]
@@ -172,15 +176,17 @@ def _execute(name: str, steps: Sequence[_Step], senders: _Senders, condition: Co
             check=False,
         )
     if done.returncode != 0:
-        raise ValueError(f"{name} under {condition.name}: {done.stderr.decode(errors='replace').strip()}")
+        raise ValueError(f"{name} failed under {condition.name}: {done.stderr.decode(errors='replace').strip()}")
     return unpack(done.stdout)
 
 
 def _difference(name: str, steps: Sequence[_Step], senders: _Senders, first: Condition, second: Condition) -> str:
-    """Describe the difference after the last step; executes again, for a small report instead of all states."""
-    (result, state), (other_result, other_state) = (
-        _execute(name, steps, senders, condition, items=True) for condition in (first, second)
-    )
+    """Describe how the two conditions differ after the last step.
+
+    The steps are executed again, so that the first execution does not have to return every intermediate state.
+    """
+    result, state = _execute(name, steps, senders, first, items=True)
+    other_result, other_state = _execute(name, steps, senders, second, items=True)
     where = f"{name} is not deterministic: {_named(len(steps) - 1, steps[-1])},"
     if result != other_result:
         return f"{where} gives {_short(result)} with {first.name} and {_short(other_result)} with {second.name}"
@@ -194,7 +200,10 @@ def _difference(name: str, steps: Sequence[_Step], senders: _Senders, first: Con
                 for value in (mine.get(key), theirs.get(key))
             )
             return f"{where} leaves {what} as {one} with {first.name} and as {other} with {second.name}"
-    return f"{where} gave another result or state with {second.name} than with {first.name}, and not when repeated"
+    return (
+        f"{where} produced a different result or state with {second.name} than with {first.name}, "
+        "but not when it was repeated"
+    )
 
 
 def _named(number: int, step: _Step) -> str:
@@ -224,7 +233,7 @@ def _run(name: str, steps: Sequence[_Step], senders: _Senders, restart_every: in
 
 
 def _in_a_process(*task: Any) -> Any:
-    """Return the result of `_run_incarnation` from a fork, so that state in the service's module or class is lost."""
+    """Call `_run_incarnation` in a forked process, so that any state in the service's module or class is discarded."""
     forking = multiprocessing.get_context("fork")
     receiving, sending = forking.Pipe(duplex=False)
     process = forking.Process(target=lambda: sending.send(_run_incarnation(*task)))
@@ -233,7 +242,7 @@ def _in_a_process(*task: Any) -> Any:
     try:
         return receiving.recv()
     except EOFError:
-        sys.exit(1)  # the process has said why
+        sys.exit(1)  # the child process has already printed the error
     finally:
         process.join()
 
@@ -241,7 +250,10 @@ def _in_a_process(*task: Any) -> Any:
 def _run_incarnation(
     name: str, steps: Sequence[tuple[int, _Step]], senders: _Senders, operations: int, held: list[Any] | None
 ) -> tuple[list[Any], bytes, list[bytes], list[Any]]:
-    """Run a replica from start to stop, with nothing but the store's blocks; return trail, result, blocks, records."""
+    """Simulate a replica from start to stop, starting from only the store's blocks.
+
+    Return the trail, the last result, the blocks and the items of the state.
+    """
     state = ReplicatedState(load_service(name))
     bugs: list[BaseException] = []
     state.calls.on_bug = bugs.append
@@ -271,12 +283,12 @@ def _run_incarnation(
             key = sha256(client.encode()).digest()
             time_ns = _EPOCH_NS + seq * 10**9
             result = state.apply(step.action, client=key, client_name=client, seq=seq, time_ns=time_ns)
-            refusal = "" if isinstance(told := decode_result(result), Ok) else f"{told.code}: {told.message}"
+            told = decode_result(result)
+            refusal = "" if isinstance(told, Ok) else f"{told.code}: {told.message}"
         if bugs:
             sys.exit(f"{_named(number, step)}, fails with `internal`:\n{''.join(format_exception(bugs[0]))}")
-        trail.append(
-            (sha256(result).digest(), state.checkpoints.take(0), refusal, sha256(declared).digest())
-        )  # any step may be the last before a restart
+        root = state.checkpoints.take(0)  # any step may be the last before a restart
+        trail.append((sha256(result).digest(), root, refusal, sha256(declared).digest()))
     snapshot = state.checkpoints.snapshot_at(0)
     if snapshot is None:
         return trail, result, [], []
@@ -284,11 +296,11 @@ def _run_incarnation(
 
 
 def main() -> None:
-    """Execute the task on standard input; the answer goes to standard output, whatever the service prints."""
+    """Execute the task on stdin and write the answer to stdout.  The service's own output is redirected to stderr."""
     answer = sys.stdout.buffer
     sys.stdout = sys.stderr
     name, steps, senders, restart_every, is_cached, items = unpack(sys.stdin.buffer.read())
-    # Once, so that each incarnation begins with the freshly imported module.
+    # Import the service only once, so that each fork starts with the freshly imported module.
     with closing(LoadedService(name, as_cached=is_cached)) as code:
         if objections := objections_to(code.cls):
             sys.exit(objections[0])

@@ -1,4 +1,4 @@
-"""Executes a service's operations as a replica does, without a cluster."""
+"""Executes a service's operations in the same way as a replica, but without a cluster."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _IDLE_BATCH_GAP_NS: Final = SECOND // 40  # as in an idle cluster
 
 
 class ServiceHarness:
-    """Runs a service without a cluster: one operation after another, each in a batch of its own.
+    """Runs a service without a cluster.  Operations are executed one after another, each in its own batch.
 
     >>> from bft.kv import KeyValue, decode_get, encode_get, encode_put
     >>> harness = ServiceHarness(KeyValue())
@@ -40,9 +40,7 @@ class ServiceHarness:
     def __init__(self, service: StateMachine) -> None:
         given: object = service
         if not isinstance(given, StateMachine):
-            raise TypeError(
-                f"the harness takes an instance of a service, as in ServiceHarness(Counter()), not {given!r}"
-            )
+            raise TypeError(f"expected an instance of a service, as in ServiceHarness(Counter()), got {given!r}")
         objections = objections_to(service)
         if objections:
             raise TypeError(objections[0])
@@ -51,22 +49,23 @@ class ServiceHarness:
         self._state.calls.on_bug = self._bugs.append
         self._state.calls.interrupts = (KeyboardInterrupt,)
         self._seq = 0
-        self.time_ns = 1_800_000_000 * SECOND  # the agreed time; an increase shows with the next call, see also `wait`
+        self.time_ns = 1_800_000_000 * SECOND  # the agreed time; an increase takes effect at the next call (see `wait`)
         self._outage_ns = _EARLIER_OUTAGES_NS  # how far the calendar is ahead of the agreed time
         self._state.position.now_ns = self._now_ns
 
     @property
     def now(self) -> datetime:
-        """The date and time that the service sees; it begins on 2027-02-01.
+        """The date and time that the service sees.  It starts on 2027-02-01.
 
-        Setting it to a later time is an outage: the agreed clock does not count it, and the timers that are due run.
+        Setting it to a later time simulates an outage.  The agreed clock does not count the skipped time, and any
+        timers that have become due are run.
         """
         return moment_at(self._now_ns)
 
     @now.setter
     def now(self, moment: datetime) -> None:
         if in_utc(moment) < self.now:
-            raise ValueError(f"the date never steps back: expected {self.now} or later, got {moment}")
+            raise ValueError(f"the date cannot move backwards: expected {self.now} or later, got {moment}")
         self._outage_ns += max(0, nanoseconds_of(moment) - self._now_ns - 1)
         self._execute_empty_batch(self.time_ns + 1)
 
@@ -76,7 +75,7 @@ class ServiceHarness:
 
     @property
     def version(self) -> int:
-        """The version of the service's rules in force; set an earlier version to test the earlier behaviour."""
+        """The version of the service that is in force.  Set it to an earlier version to test the earlier behaviour."""
         return self._state.in_force.versions.service
 
     @version.setter
@@ -84,9 +83,10 @@ class ServiceHarness:
         set_version(self._state, version)
 
     def service(self, service: type[S], *, client: str = "alice", user: str | None = None) -> type[S]:
-        """The typed service as `client` sees it, like `bft.sync`'s.  A subscription ends with the last event so far.
+        """Return a blocking proxy that calls the typed service as `client`, like the one from `bft.sync`.
 
-        To act for a `user`, the client needs the role `ACT_FOR_USERS`: see `grant`.
+        A subscription ends after the last event that has been emitted so far.  To act on behalf of a `user`, the client
+        needs the role `ACT_FOR_USERS` (see `grant`).
         """
 
         def subscribe(topic: Topic[Any], key: str | None = None, *, offset: int = 1) -> Iterator[object]:
@@ -100,9 +100,10 @@ class ServiceHarness:
         return typed
 
     def call(self, operation: bytes, *, client: str = "alice") -> bytes:
-        """The result of an ordered operation.
+        """Execute an ordered operation and return its result.
 
-        Raises ApplicationError with the code that a client gets; for `internal` the service's exception is the cause.
+        Raises ApplicationError with the code that a client would receive.  If the code is `internal`, the service's
+        exception is attached as the cause.
         """
         self._seq += 1
         self.time_ns += 1
@@ -114,13 +115,16 @@ class ServiceHarness:
         )
 
     def query(self, operation: bytes, *, client: str = "alice") -> bytes:
-        """The answer to a read that is not ordered.  Raises as `call` does."""
+        """Execute a read without ordering it and return the answer.  Raises ApplicationError like `call`."""
         return self._result(self._state.reads.query(operation, client=_key(client), client_name=client))
 
     def subscribe(
         self, topic_prefix: bytes | str = b"", *, offset: int = 1, client: str = "alice"
     ) -> list[ServiceEvent]:
-        """The events so far that `Client.subscribe` gives this client.  Raises as `call` does, and `bft.EventsGone`."""
+        """Return the events that `Client.subscribe` would have delivered to this client so far.
+
+        Raises ApplicationError like `call`, and `bft.EventsGone` if the events at `offset` are no longer kept.
+        """
         events: list[ServiceEvent] = []
         asked = Subscription(offset, offset, as_bytes(topic_prefix))
         while True:
@@ -134,7 +138,10 @@ class ServiceHarness:
             asked = asked._replace(since=page.next)
 
     def wait(self, seconds: float | timedelta) -> None:
-        """Let time pass as in an idle cluster: `on_due` is called whenever something is due.  Raises as `call` does."""
+        """Advance time as in an idle cluster, calling `on_due` whenever something is due.
+
+        Raises ApplicationError like `call`.
+        """
         if isinstance(seconds, timedelta):
             seconds = seconds.total_seconds()
         until_ns = self.time_ns + round(seconds * SECOND)
@@ -151,16 +158,16 @@ class ServiceHarness:
         self._raise_bug()
 
     def grant(self, client: str, role: str) -> None:
-        """Give a client a role, and enable access control."""
+        """Grant a role to a client and enable access control."""
         grant(self._state, client, role)
 
     def suspend(self, *names: str) -> None:
-        """Suspend exactly these operations, queries and timers, as the policy's `suspended` does."""
+        """Suspend exactly these operations, queries and timers, like the policy's `suspended` setting."""
         rules = [rule for rule in self._state.in_force.policy.rules if rule[0] != "suspend"]
         self._state.set_policy(Policy([*rules, *[("suspend", name) for name in names]]))
 
     def _raise_bug(self) -> None:
-        if self._bugs:  # also in `on_due`, before an operation that succeeded
+        if self._bugs:  # possibly raised in `on_due`, before an operation that then succeeded
             bug = self._bugs[0]
             self._bugs.clear()
             raise _refusal("internal", type(bug).__name__) from bug
@@ -174,7 +181,7 @@ class ServiceHarness:
 
 
 class _Operation:
-    """See `bft.service.typed.BlockingOperation`."""
+    """The harness's implementation of `bft.service.typed.BlockingOperation`."""
 
     def __init__(self, operation: Operation[Any, ..., Any], send: Callable[[bytes], bytes], user: str | None) -> None:
         self._user = user
@@ -190,7 +197,7 @@ class _Operation:
 
 
 def _no_receipt(*_: Any, **__: Any) -> NoReturn:
-    raise TypeError("a receipt takes a cluster: the harness has no replicas that could sign it")
+    raise TypeError("a receipt requires a cluster: the harness has no replicas that could sign it")
 
 
 def _refusal(code: str, message: str) -> ApplicationError:
@@ -200,17 +207,19 @@ def _refusal(code: str, message: str) -> ApplicationError:
 
 
 def grant(state: ReplicatedState, client: str, role: str) -> None:
-    """Give a client a role, and enable access control."""
-    rules: list[Rule] = [("access-control",), ("grant", client, role), *([("role", role)] if role != ROOT else [])]
+    """Grant a role to a client and enable access control."""
+    rules: list[Rule] = [("access-control",), ("grant", client, role)]
+    if role != ROOT:
+        rules.append(("role", role))
     state.set_policy(Policy([*state.in_force.policy.rules, *rules]))
 
 
 def set_version(state: ReplicatedState, version: int) -> None:
-    """Put a version of the service in force."""
+    """Switch the state to the given version of the service."""
     state.in_force.versions = state.in_force.versions._replace(service=version)
     state.timers.on_state_changed()
 
 
 def _key(client: str) -> bytes:
-    """A public key for each name."""
+    """Derive a fake public key from a client's name."""
     return client.encode().ljust(32, b"\0")[:32]

@@ -21,7 +21,7 @@ def test_a_result_from_a_batch_that_the_client_has_seen_fails_this_call_and_all_
     for waiter in (call, later):
         assert isinstance(waiter.error, RolledBack)
         assert waiter.error.exit_code == ExitCode.VERIFICATION
-        assert "had reached batch 20, and is now at batch 19" in str(waiter.error)
+        assert "had reached batch 20 but is now at batch 19" in str(waiter.error)
 
 
 def test_one_replica_that_names_an_old_batch_changes_nothing():

@@ -240,7 +240,7 @@ def test_a_value_of_another_python_type_is_refused_although_its_json_fits(declar
         ("def coin(self, ctx: Context) -> int: return next(each for each in {200, 8, 16, 104})", "cached byte code"),
         (
             "def coin(self, ctx: Context, at: int = __import__('os').getpid()) -> int: return 1",
-            "declares something else",
+            "has different declarations",
         ),
     ],
     ids=["a set literal", "a default that is computed at import"],

@@ -175,7 +175,9 @@ def test_a_directory_that_cannot_be_written_is_a_storage_failure(tmp_path):
         opened(tmp_path / "gone")
 
 
-@pytest.mark.parametrize(("number", "said"), [(errno.EACCES, "let its user read"), (errno.EMFILE, "more open files")])
+@pytest.mark.parametrize(
+    ("number", "said"), [(errno.EACCES, "write permission"), (errno.EMFILE, "limit on open files")]
+)
 def test_a_state_that_may_not_be_opened_is_not_taken_for_a_damaged_one(store, tmp_path, monkeypatch, number, said):
     save(store, 4, FIRST)
     store.close()

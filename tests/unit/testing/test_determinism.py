@@ -141,7 +141,7 @@ def test_an_operation_that_fails_alike_everywhere_is_reported_with_its_line(serv
 
 
 def test_an_instance_in_place_of_the_class_is_a_type_error():
-    with pytest.raises(TypeError, match="takes the class"):
+    with pytest.raises(TypeError, match="expected the class"):
         check_determinism(KeyValue(), [b"x"])  # type: ignore[arg-type]
 
 
@@ -155,7 +155,7 @@ def test_another_python_that_gives_another_result_is_named(services, tmp_path):
 
 
 def test_a_python_that_does_not_exist_is_the_callers_mistake():
-    with pytest.raises(ValueError, match="python2000 is no program"):
+    with pytest.raises(ValueError, match="could not find the interpreter python2000"):
         check_determinism(KeyValue, [b"x"], pythons=["python2000"])
 
 
@@ -176,7 +176,7 @@ def test_a_service_that_no_other_process_can_import_is_refused():
     with pytest.raises(ValueError, match="top level of a module"):
         check_determinism(Local, [b"x"])
     Local.__module__, Local.__qualname__ = "__main__", "Local"
-    with pytest.raises(ValueError, match="a module of its own"):
+    with pytest.raises(ValueError, match="defined in the main script"):
         check_determinism(Local, [b"x"])
 
 

@@ -88,7 +88,7 @@ def test_a_role_opens_what_a_service_protects_by_it():
 
 
 def test_the_class_in_place_of_an_instance_is_a_type_error():
-    with pytest.raises(TypeError, match="takes an instance"):
+    with pytest.raises(TypeError, match="expected an instance"):
         ServiceHarness(Halves)  # type: ignore[arg-type]
 
 

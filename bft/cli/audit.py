@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.calls import admin_options
+from bft.cli.calls import Target, admin_options
 from bft.cli.options import PATH
 from bft.cli.output import examples, print_json, print_table, warn_of_retired
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     "--check", metavar="DIR", type=PATH, help="Verify the lines saved in DIR, without contacting the cluster."
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as_json: bool, **where: Any) -> None:
+def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as_json: bool, target: Target) -> None:
     """List every change to the policy and the members, with its time, author and approvals.
 
     Requires a member's admin certificate. With --check, the command needs only cluster.toml, and exits with 8 if a line
@@ -47,9 +47,9 @@ def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as
     if save is not None and check is not None:
         raise click.UsageError("--save and --check cannot be used together")
     if check is None:
-        found, summary = fetch_trail(where["cluster"], save, identity=where["identity"], timeout_s=where["timeout"])
+        found, summary = fetch_trail(target.cluster, save, identity=target.identity, timeout_s=target.timeout)
     else:
-        found, summary, retired = verify_trail(check, where["cluster"])
+        found, summary, retired = verify_trail(check, target.cluster)
         warn_of_retired(retired)
     rows = [line for line in found if since is None or _is_since(line, since)]
     if as_json:

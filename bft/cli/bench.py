@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from bft.cli.options import PATH, Real, require_linux
+from bft.cli.options import PATH, Real, cluster_option, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import EnvironmentFailure, ExitCode
 
@@ -49,9 +49,7 @@ _OPTIONS: Final = (
         show_default=True,
         help="Number of replicas, all on this machine.",
     ),
-    click.option(
-        "--cluster", metavar="DIR", type=PATH, help="Measure a cluster that is already running, locally or elsewhere."
-    ),
+    cluster_option("Measure a cluster that is already running, locally or elsewhere.", metavar="DIR", envvar=None),
     click.option("--clients", type=click.IntRange(1, 256), help="Number of sessions.  [default: 4, or --identities]"),
     click.option(
         "--identities",

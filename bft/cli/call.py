@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import F, as_bytes, as_line, client_options, operation_options, operation_result
+from bft.cli.calls import Callback, Target, as_bytes, as_line, client_options, operation_options, operation_result
 from bft.cli.options import OperandCommand
 from bft.cli.output import examples, print_json
 from bft.ops.escaping import field, plain
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _ONE_OPERATION: Final = "specify exactly one of OPERATION, --hex DIGITS and --file FILE"
 
 
-def _bytes_options(command: F) -> F:
+def _bytes_options(command: Callback) -> Callback:
     """Add the options that specify an operation and the format of its result."""
     options = (
         click.argument("words", metavar="[OPERATION] [NAME=VALUE]...", nargs=-1),
@@ -82,7 +82,8 @@ def _execute(
     is_query: bool,
     print_hex: bool,
     as_json: bool,
-    **where: Any,
+    target: Target,
+    receipt: Path | None,
 ) -> None:
     operation = _given_bytes(words, hexadecimal, path)
     is_typed = False
@@ -106,7 +107,7 @@ def _execute(
             return await client.query(operation or b"")
         return await client.call(operation or b"")
 
-    with operation_result(where, send, is_read=is_query, prepare=prepare) as result:
+    with operation_result(target, send, receipt=receipt, is_read=is_query, prepare=prepare) as (result, _):
         if as_json:
             typed = {"result": json.loads(result.value)} if is_typed else {}
             print_json(typed | {"result_base64": base64.b64encode(result.value).decode(), "seq": result.seq})
@@ -159,7 +160,7 @@ def _printable_json(value: bytes) -> str:
 @click.option("--count", type=click.IntRange(1), help="Stop after this many events.")
 @client_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per event.")
-def subscribe(prefix: str, *, offset: int | None, count: int | None, as_json: bool, **where: Any) -> None:
+def subscribe(prefix: str, *, offset: int | None, count: int | None, as_json: bool, target: Target) -> None:
     """Print every event whose topic begins with PREFIX, as soon as at least one correct replica vouches for it.
 
     Runs until you press Ctrl-C. Each event is printed as one line with its offset, topic and data, separated by tabs.
@@ -172,7 +173,7 @@ def subscribe(prefix: str, *, offset: int | None, count: int | None, as_json: bo
 
     from bft.sync import connect
 
-    with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
+    with connect(target.cluster, identity=target.identity, timeout=target.timeout) as client:
         try:
             for at, topic, data in islice(client.subscribe(as_bytes(prefix), offset=offset), count):
                 if as_json:

@@ -2,13 +2,15 @@
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import click
 
-from bft.cli.hints import CLUSTER_VARIABLE, current_hints
-from bft.cli.options import PATH, Real, check_output_path
+from bft.cli.hints import current_hints
+from bft.cli.options import PATH, Real, check_output_path, cluster_option
 from bft.errors import BftError
 from bft.ops.escaping import field, plain
 
@@ -18,9 +20,26 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
+Callback: TypeAlias = Callable[..., Any]  # the function of a command
 _REASON_BYTES_MAX: Final = 500  # duplicated from `bft.governance.pending_commands`, which is slow to import
 _OUTCOMES: Final = {"no": "not executed", "maybe": "outcome unknown", "yes": "executed"}  # appended to an error message
 _DAY_NS: Final = 86_400 * 10**9
+_TIMEOUT_S: Final = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The cluster that a command calls, the identity that it uses, and how long it waits."""
+
+    cluster: Path  #: The cluster's directory, or its cluster.toml.
+    identity: str  #: A name in the cluster's clients/ directory, or the path of an identity's directory.
+    timeout: float = _TIMEOUT_S  #: In seconds.
+
+    def connect(self, *, session: bool = True) -> "Client":
+        """Return a client for the cluster, to be opened with `async with`."""
+        from bft.client import connect
+
+        return connect(self.cluster, identity=self.identity, timeout=self.timeout, session=session)
 
 
 def _identity_option(default: str | None) -> Callable[[F], F]:
@@ -34,27 +53,6 @@ def _identity_option(default: str | None) -> Callable[[F], F]:
         envvar="BFT_AS",
         help="The identity to act as: a name in the cluster's clients/ directory, or a directory.  [env: BFT_AS]",
     )
-
-
-def _note_cluster(_ctx: click.Context, _parameter: click.Parameter, path: Path) -> Path:
-    current_hints().cluster = path.parent if path.is_file() else path
-    return path
-
-
-_CLUSTER = click.option(
-    "--cluster",
-    metavar="PATH",
-    type=PATH,
-    envvar=CLUSTER_VARIABLE,
-    required=True,
-    callback=_note_cluster,
-    help="The cluster's directory, or its cluster.toml.  [env: BFT_CLUSTER]",
-)
-
-
-def cluster_option(command: F) -> F:
-    """Add `--cluster` to a command that defines its own `--timeout`."""
-    return _CLUSTER(command)
 
 
 def as_client(command: F) -> F:
@@ -72,50 +70,62 @@ def as_observer(command: F) -> F:
     return _identity_option(None)(command)
 
 
-_TIMEOUT = click.option(
-    "--timeout",
-    type=Real(0.01),
-    default=30.0,
-    show_default=True,
-    help="Seconds to wait for the cluster.",
-)
-_OPTIONS = (
-    _CLUSTER,
-    as_client,
-    _TIMEOUT,
-    click.option(
+def timeout_option(default_s: float = _TIMEOUT_S) -> Callable[[F], F]:
+    """Return the --timeout option."""
+    return click.option(
+        "--timeout", type=Real(0.01), default=default_s, show_default=True, help="Seconds to wait for the cluster."
+    )
+
+
+def _note_cluster(_ctx: click.Context, _parameter: click.Parameter, path: Path) -> Path:
+    current_hints().cluster = path.parent if path.is_file() else path
+    return path
+
+
+def target_options(*, default_identity: str, timeout_s: float = _TIMEOUT_S) -> Callable[[Callback], Callback]:
+    """Return a decorator that adds --cluster, --as and --timeout, and passes them to the command as one `target`."""
+    options = (
+        cluster_option("The cluster's directory, or its cluster.toml.", required=True, callback=_note_cluster),
+        _identity_option(default_identity),
+        timeout_option(timeout_s),
+    )
+
+    def add(command: Callback) -> Callback:
+        @wraps(command)  # this also keeps the options that the command already has
+        def with_target(*, cluster: Path, identity: str, timeout: float, **others: Any) -> Any:
+            return command(target=Target(cluster, identity, timeout), **others)
+
+        decorated: Callback = with_target
+        for option in reversed(options):
+            decorated = option(decorated)
+        return decorated
+
+    return add
+
+
+def client_options(command: Callback) -> Callback:
+    """Add the `target_options` to a command that any client may run."""
+    return target_options(default_identity="default")(command)
+
+
+def admin_options(command: Callback) -> Callback:
+    """Add the `target_options` to a command for administrators."""
+    return target_options(default_identity="admin")(command)
+
+
+def operation_options(command: Callback) -> Callback:
+    """Add the `client_options`, --receipt and --json to a command that executes a single operation on the cluster."""
+    receipt = click.option(
         "--receipt",
         metavar="FILE",
         type=PATH,
         help="Save a proof of the request and the result, for `bft receipt verify`.",
-    ),
-    click.option("--json", "as_json", is_flag=True, help="Print JSON."),
-)
+    )
+    as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+    return client_options(receipt(as_json(command)))
 
 
-def operation_options(command: F) -> F:
-    """Add the options of a command that executes a single operation on the cluster."""
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
-
-
-def client_options(command: F) -> F:
-    """Add --cluster, --as and --timeout to a command that manages the connection without `operation_result`."""
-    return _CLUSTER(as_client(_TIMEOUT(command)))
-
-
-def timeout_option(command: F) -> F:
-    """Add only the --timeout option."""
-    return _TIMEOUT(command)
-
-
-def admin_options(command: F) -> F:
-    """Add --cluster, --as and --timeout to a command for administrators."""
-    return _CLUSTER(as_administrator(_TIMEOUT(command)))
-
-
-def proposal_options(command: F) -> F:
+def proposal_options(command: Callback) -> Callback:
     """Add --reason and --days to the `admin_options`.  The command receives --days in nanoseconds, as `valid_ns`."""
     days = click.option(
         "--days",
@@ -142,69 +152,70 @@ reason_option = click.option(
 
 @contextmanager
 def operation_result(
-    where: dict[str, Any],
+    target: Target,
     call_with: "Callable[[KeyValueClient], Awaitable[T]]",
     *,
+    receipt: Path | None,
     is_read: bool = False,
     prepare: "Callable[[Client], Awaitable[None]] | None" = None,
-) -> Iterator[T]:
-    """Connect, `prepare`, run the operation and close; yields the result, and notes its `seq` in `where`.
+) -> Iterator[tuple[T, int]]:
+    """Connect, call `prepare`, run the operation and disconnect.  Yield the result and its sequence number.
 
-    A read opens no session unless it has to be ordered, as for a receipt.
-    A receipt that cannot be obtained or saved is an error, but only after the caller has printed the result.
+    The sequence number is 0 if nothing was ordered.  A read does not open a session unless it has to be ordered, for
+    example to get a receipt.  If the `receipt` cannot be obtained or saved, the error is raised only when the block
+    exits, so that the caller can print the result first.
     """
+    session = not is_read or receipt is not None
     try:
-        answer, failure = _run_operation(where, call_with, prepare, session=not is_read or where["receipt"] is not None)
+        answer, seq, failure = _run_operation(target, call_with, prepare, receipt, session=session)
     except BftError as error:
         if not is_read:
             error.add_note(_OUTCOMES[error.executed])
         raise
-    yield answer
+    yield answer, seq
     if failure is not None:
         failure.add_note(_OUTCOMES["yes"])
         raise failure
 
 
 def _run_operation(
-    where: dict[str, Any],
+    target: Target,
     call_with: "Callable[[KeyValueClient], Awaitable[T]]",
     prepare: "Callable[[Client], Awaitable[None]] | None",
+    receipt: Path | None,
     *,
     session: bool,
-) -> tuple[T, BftError | OSError | None]:
+) -> tuple[T, int, BftError | OSError | None]:
+    """Return the result, its sequence number, and the error that prevented the receipt from being saved, if any."""
     import asyncio
 
-    from bft.client import NoReceipt, ProvenRefusal, connect
+    from bft.client import NoReceipt, ProvenRefusal
 
-    receipt: Path | None = where["receipt"]
     if receipt is not None:  # before the operation is executed
         check_output_path(receipt)
 
-    async def ask() -> tuple[T, BftError | OSError | None]:
-        path = where["cluster"]
-        identity = where["identity"]
-        timeout = where["timeout"]
-        async with connect(path, identity=identity, timeout=timeout, session=session) as client:
+    async def ask() -> tuple[T, int, BftError | OSError | None]:
+        async with target.connect(session=session) as client:
             if prepare is not None:
                 await prepare(client)
             try:
                 if receipt is None:
-                    return await call_with(client), None
+                    answer = await call_with(client)
+                    return answer, client.status().last_seq, None
                 answer, proof = await client.with_receipt.last(call_with)
-            except ValueError as error:  # the SDK refuses the operation, for example as too large
+            except ValueError as error:  # the SDK rejected the operation, for example because it is too large
                 raise click.UsageError(str(error)) from error
             except NoReceipt as error:
-                return error.result, error
+                return error.result, client.status().last_seq, error
             except ProvenRefusal as refusal:
                 _save_refusal(refusal, receipt)
                 raise
-            finally:
-                where["seq"] = client.status().last_seq
+            seq = client.status().last_seq
         try:
             proof.save(receipt)
         except OSError as error:
-            return answer, error
-        return answer, None
+            return answer, seq, error
+        return answer, seq, None
 
     return asyncio.run(ask())
 
@@ -252,19 +263,18 @@ def entry_document(key: bytes, entry: "Entry") -> dict[str, Any]:
 # --- governance
 
 
-def as_member(where: dict[str, Any], act: "Callable[[Administrator], Awaitable[T]]") -> T:
-    """Connect for the member whose directory `where` names, act, and close."""
+def as_member(target: Target, act: "Callable[[Administrator], Awaitable[T]]", *, reason: str = "") -> T:
+    """Connect as the administrator of the target's member, and return the result of `act`.
+
+    `reason` is attached to any proposal that `act` makes.
+    """
     import asyncio
 
     from bft.ops.governance.approvals import Administrator
 
     async def run() -> T:
-        path = where["cluster"]
-        identity = where["identity"]
-        timeout = where.get("timeout", 30.0)
-        reason = where.get("reason", "")
         async with Administrator.open(
-            path, identity=identity, timeout_s=timeout, report=click.echo, reason=reason
+            target.cluster, identity=target.identity, timeout_s=target.timeout, report=click.echo, reason=reason
         ) as own:
             return await act(own)
 

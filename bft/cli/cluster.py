@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_administrator, as_member, as_observer, reason_option
+from bft.cli.calls import Target, as_administrator, as_member, as_observer, reason_option
 from bft.cli.hints import current_hints
 from bft.cli.kubernetes import kubernetes
 from bft.cli.options import (
@@ -621,7 +621,7 @@ def reconfigure(
         else:
             click.echo("no replica is being added")
 
-    as_member({"cluster": directory, "identity": identity, "reason": reason}, change)
+    as_member(Target(directory, identity), change, reason=reason)
 
 
 @cluster.command(epilog=examples("bft cluster upgrade mycluster", "bft cluster upgrade mycluster --without 3"))

@@ -1,7 +1,6 @@
 """`bft journal`: maintains and verifies an archive of everything that the cluster has executed."""
 
 import time
-from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -12,7 +11,7 @@ from bft.cli.calls import as_administrator, timeout_option
 from bft.cli.gateways import needing_extra
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.journal_reading import export, releases, replay, show
-from bft.cli.options import PATH, check_output_path
+from bft.cli.options import PATH, check_output_path, cluster_option
 from bft.cli.output import Group, clear_progress, examples, on_trust, print_json, showing_progress
 from bft.errors import BftError, ExitCode, VerificationFailed
 from bft.ops.escaping import plain
@@ -26,12 +25,6 @@ if TYPE_CHECKING:
 
 _STALE_NS: Final = 120 * 10**9
 _archive = click.argument("archive", metavar="DIR", type=PATH)
-
-
-def _cluster(text: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
-    return click.option(
-        "--cluster", metavar="PATH", type=PATH, envvar=CLUSTER_VARIABLE, help=f"{text}  [env: BFT_CLUSTER]"
-    )
 
 
 @click.group(
@@ -55,7 +48,7 @@ for _command in (show, export, releases, replay):
     )
 )
 @_archive
-@_cluster("The cluster's directory, or its cluster.toml.")
+@cluster_option("The cluster's directory, or its cluster.toml.")
 @as_administrator
 @click.option(
     "--from", "replica", metavar="REPLICA", type=PATH, help="Read from a replica's directory instead of the cluster."
@@ -77,7 +70,7 @@ for _command in (show, export, releases, replay):
     help="Ask this witness to cosign each checkpoint.",
 )
 @click.option("--metrics", metavar="FILE", type=PATH, help="Write metrics for Prometheus after each successful sync.")
-@timeout_option
+@timeout_option()
 def sync(
     *,
     archive: Path,
@@ -255,7 +248,7 @@ class _Follower:
     )
 )
 @_archive
-@_cluster("The cluster's first cluster.toml. Default: the archive's own copy.")
+@cluster_option("The cluster's first cluster.toml. Default: the archive's own copy.")
 @click.option("--witness", "witnesses", metavar="KEY", multiple=True, help="Require this witness's cosignature.")
 @click.option(
     "--checkpoint",

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.options import PATH, check_output_path, moment_option
+from bft.cli.options import PATH, check_output_path, cluster_option, moment_option
 from bft.cli.output import examples, on_trust, print_json, showing_progress, warn_of_retired
 from bft.errors import ExitCode, ServiceError
 
@@ -20,13 +20,8 @@ if TYPE_CHECKING:
     from bft.storage.archive import Archive
 
 _directory = click.argument("directory", metavar="DIR", type=PATH)
-archive_keys_option = click.option(
-    "--cluster",
-    metavar="PATH",
-    type=PATH,
-    envvar="BFT_CLUSTER",
-    help="The cluster's original cluster.toml, or a directory that contains it. Default: the archive's own copy.  "
-    "[env: BFT_CLUSTER]",
+archive_keys_option = cluster_option(
+    "The cluster's original cluster.toml, or a directory that contains it. Default: the archive's own copy."
 )
 _until = moment_option("--until", help="Stop after this batch, or before this time (UTC).")
 

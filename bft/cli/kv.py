@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_bytes, as_line, client_options, entry_document, operation_options, operation_result
+from bft.cli.calls import Target, as_bytes, as_line, client_options, entry_document, operation_options, operation_result
 from bft.cli.options import PATH, OperandCommand, Real, check_output_path, require_linux
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ApplicationError, ExitCode
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     import asyncio
 
     from bft.client import (
+        CasResult,
         Change,
         Compare,
         Consistency,
@@ -33,8 +34,11 @@ if TYPE_CHECKING:
         KeyValueClient,
         Lock,
         RangeResult,
+        Read,
+        Result,
         Txn,
         TxnOperation,
+        TxnResult,
     )
     from bft.kv import RevokeResult
 
@@ -90,12 +94,18 @@ kv.command_class = OperandCommand
 @_TTL
 @click.option("--lease", type=_LEASE, metavar="LEASE", default=None, help="Remove the key when this lease ends.")
 @operation_options
-def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: bool, **where: Any) -> None:
+def put(
+    key: str, value: str, *, ttl: float | None, lease: int | None, as_json: bool, target: Target, receipt: Path | None
+) -> None:
     """Set KEY to VALUE. If VALUE is -, read the value from stdin."""
     data = sys.stdin.buffer.read() if value == "-" else as_bytes(value)
-    with operation_result(where, lambda client: client.put(as_bytes(key), data, ttl=ttl, lease=lease or 0)) as revision:
+
+    async def ask(client: "KeyValueClient") -> int:
+        return await client.put(as_bytes(key), data, ttl=ttl, lease=lease or 0)
+
+    with operation_result(target, ask, receipt=receipt) as (revision, seq):
         if as_json:
-            print_json({**field("key", as_bytes(key)), "revision": revision, "seq": where["seq"]})
+            print_json({**field("key", as_bytes(key)), "revision": revision, "seq": seq})
         else:
             click.echo(f"revision {revision}")
 
@@ -135,7 +145,8 @@ def get(
     max_age: float | None,
     proof: Path | None,
     as_json: bool,
-    **where: Any,
+    target: Target,
+    receipt: Path | None,
 ) -> int:
     """Print the value of KEY. Exits with 1 if the key does not exist.
 
@@ -144,7 +155,7 @@ def get(
     """
     if consistency != "stale" and (max_age is not None or proof is not None):
         raise click.UsageError("--max-age and --proof require --consistency stale")
-    if consistency == "stale" and where["receipt"] is not None:
+    if consistency == "stale" and receipt is not None:
         raise click.UsageError("--receipt cannot be used with a stale read: use --proof instead")
     if consistency == "stale" and revision is not None:
         raise click.UsageError("--revision requires --consistency linearizable")
@@ -164,7 +175,7 @@ def get(
             entry = dict(page.items).get(as_bytes(key))
         return entry, ""
 
-    with operation_result(where, ask, is_read=True) as (entry, how):
+    with operation_result(target, ask, receipt=receipt, is_read=True) as ((entry, how), _):
         if as_json:
             print_json(None if entry is None else entry_document(as_bytes(key), entry))
         elif entry is not None:
@@ -181,13 +192,13 @@ def get(
 @click.argument("key")
 @click.option("--prefix", is_flag=True, help="Remove all keys that begin with KEY.")
 @operation_options
-def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
+def delete(key: str, *, prefix: bool, as_json: bool, target: Target, receipt: Path | None) -> int:
     """Remove KEY. Exits with 1 if the key does not exist."""
     if prefix:
-        return _delete_all(as_bytes(key), where, as_json=as_json)
-    with operation_result(where, lambda client: client.delete(as_bytes(key))) as result:
+        return _delete_all(as_bytes(key), target, receipt=receipt, as_json=as_json)
+    with operation_result(target, lambda client: client.delete(as_bytes(key)), receipt=receipt) as (result, seq):
         if as_json:
-            facts = {"deleted": result.deleted, "revision": result.revision, "seq": where["seq"]}
+            facts = {"deleted": result.deleted, "revision": result.revision, "seq": seq}
             print_json(field("key", as_bytes(key)) | facts)
         elif result.deleted:
             click.echo(f"deleted, revision {result.revision}")
@@ -226,7 +237,8 @@ def range_(
     keys_only: bool,
     count: bool,
     as_json: bool,
-    **where: Any,
+    target: Target,
+    receipt: Path | None,
 ) -> None:
     """List the entries from START up to but excluding END, in key order. Without END, list up to the last key.
 
@@ -242,7 +254,7 @@ def range_(
             as_bytes(start), last, prefix=stem, limit=most, revision=at, count=count, keys_only=keys_only
         )
 
-    with operation_result(where, ask, is_read=True) as result:
+    with operation_result(target, ask, receipt=receipt, is_read=True) as (result, _):
         if count and as_json:
             print_json({"count": result.count, "revision": result.revision})
         elif count:
@@ -303,7 +315,8 @@ def cas(
     delete_: bool,
     ttl: float | None,
     as_json: bool,
-    **where: Any,
+    target: Target,
+    receipt: Path | None,
 ) -> int:
     """Atomically compare the value of KEY and replace it. Exits with 1 if KEY does not have the expected value."""
     if (expect is None) != expect_absent:
@@ -314,7 +327,11 @@ def cas(
         raise click.UsageError("--ttl requires --new")
     expected = None if expect is None else as_bytes(expect)
     replacement = None if new is None else as_bytes(new)
-    with operation_result(where, lambda client: client.cas(as_bytes(key), expected, replacement, ttl=ttl)) as result:
+
+    async def ask(client: "KeyValueClient") -> "CasResult":
+        return await client.cas(as_bytes(key), expected, replacement, ttl=ttl)
+
+    with operation_result(target, ask, receipt=receipt) as (result, seq):
         if as_json:
             before = None if result.previous is None else entry_document(as_bytes(key), result.previous)
             print_json(
@@ -323,7 +340,7 @@ def cas(
                     "swapped": result.swapped,
                     "revision": result.revision,
                     "previous": before,
-                    "seq": where["seq"],
+                    "seq": seq,
                 }
             )
         elif result.swapped:
@@ -337,13 +354,13 @@ def cas(
 @kv.command(short_help="Discard the history before REVISION.", epilog=examples("bft kv compact 17 --cluster mycluster"))
 @click.argument("revision", type=_REVISION)
 @operation_options
-def compact(revision: int, *, as_json: bool, **where: Any) -> None:
+def compact(revision: int, *, as_json: bool, target: Target, receipt: Path | None) -> None:
     """Discard the history before REVISION. Reads at an earlier revision will then fail.
 
     This affects only the clients of your own tenant, unless you are allowed to write all keys. The cluster also removes
     old history automatically.
     """
-    with operation_result(where, lambda client: client.compact(revision)):
+    with operation_result(target, lambda client: client.compact(revision), receipt=receipt):
         if as_json:
             print_json({"compacted": revision})
         else:
@@ -354,13 +371,13 @@ def compact(revision: int, *, as_json: bool, **where: Any) -> None:
     short_help="Print the store's revisions, size and alarms.", epilog=examples("bft kv status --cluster mycluster")
 )
 @operation_options
-def status(*, as_json: bool, **where: Any) -> None:
+def status(*, as_json: bool, target: Target, receipt: Path | None) -> None:
     """Print the store's revision, the oldest revision with a complete history, the number and size of keys, and alarms.
 
     The size is the number of bytes that count towards the store's limit. While an alarm is set, the store refuses puts
     and new leases.
     """
-    with operation_result(where, lambda client: client.store_status(), is_read=True) as found:
+    with operation_result(target, lambda client: client.store_status(), receipt=receipt, is_read=True) as (found, _):
         if as_json:
             names = ("revision", "oldest", "keys", "size", "expiring", "is_full", "alarms")
             print_json({name: getattr(found, name) for name in names})
@@ -373,7 +390,7 @@ def status(*, as_json: bool, **where: Any) -> None:
             click.echo(f"alarms: {', '.join(map(str, found.alarms))}; clear them with `etcdctl alarm disarm`")
 
 
-def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
+def _delete_all(prefix: bytes, target: Target, *, receipt: Path | None, as_json: bool) -> int:
     async def ask(client: "KeyValueClient") -> int:
         removed = await client.delete_range(prefix=prefix)
         deleted = removed.deleted
@@ -382,9 +399,9 @@ def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
             deleted += removed.deleted
         return deleted
 
-    with operation_result(where, ask) as deleted:
+    with operation_result(target, ask, receipt=receipt) as (deleted, seq):
         if as_json:
-            print_json({**field("prefix", prefix), "deleted": deleted, "seq": where["seq"]})
+            print_json({**field("prefix", prefix), "deleted": deleted, "seq": seq})
         else:
             click.echo(f"deleted keys: {deleted}")
         return ExitCode.OK if deleted else ExitCode.FAILED
@@ -415,11 +432,11 @@ lease.command_class = OperandCommand
 @lease.command(epilog=examples("bft kv lease grant 60 --cluster mycluster"))
 @click.argument("ttl", metavar="SECONDS", type=Real(1e-9, 1e9))
 @operation_options
-def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
+def grant(ttl: float, *, as_json: bool, target: Target, receipt: Path | None) -> None:
     """Grant a lease that lasts for SECONDS and print its number."""
     from bft import kv
 
-    with operation_result(where, lambda client: client.call(kv.encode_lease_new(ttl))) as result:
+    with operation_result(target, lambda client: client.call(kv.encode_lease_new(ttl)), receipt=receipt) as (result, _):
         number = kv.decode_lease_new(result.value).lease
         if as_json:
             print_json({"lease": number, "ttl": ttl})
@@ -430,11 +447,14 @@ def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
 @lease.command(epilog=examples("bft kv lease renew 4711 --cluster mycluster"))
 @click.argument("number", metavar="LEASE", type=_LEASE)
 @operation_options
-def renew(number: int, *, as_json: bool, **where: Any) -> None:
+def renew(number: int, *, as_json: bool, target: Target, receipt: Path | None) -> None:
     """Renew LEASE for its full time to live."""
     from bft import kv
 
-    with operation_result(where, lambda client: client.call(kv.encode_lease_keep_alive(number))) as result:
+    async def ask(client: "KeyValueClient") -> "Result":
+        return await client.call(kv.encode_lease_keep_alive(number))
+
+    with operation_result(target, ask, receipt=receipt) as (result, _):
         ttl = kv.decode_lease_keep_alive(result.value).ttl
         if as_json:
             print_json({"lease": number, "ttl": ttl})
@@ -445,7 +465,7 @@ def renew(number: int, *, as_json: bool, **where: Any) -> None:
 @lease.command(epilog=examples("bft kv lease revoke 4711 --cluster mycluster"))
 @click.argument("number", metavar="LEASE", type=_LEASE)
 @operation_options
-def revoke(number: int, *, as_json: bool, **where: Any) -> None:
+def revoke(number: int, *, as_json: bool, target: Target, receipt: Path | None) -> None:
     """End LEASE and wait until all attached keys have been removed.
 
     Removing thousands of keys requires several operations. The reported count does not include keys that the cluster
@@ -469,7 +489,7 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
             deleted += removed.deleted
         return deleted, removed.revision
 
-    with operation_result(where, ask) as (deleted, revision):
+    with operation_result(target, ask, receipt=receipt) as ((deleted, revision), _):
         if as_json:
             print_json({"lease": number, "deleted": deleted, "revision": revision})
         else:
@@ -479,13 +499,16 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
 @lease.command("status", epilog=examples("bft kv lease status 4711 --cluster mycluster"))
 @click.argument("number", metavar="LEASE", type=_LEASE)
 @operation_options
-def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
+def lease_status(number: int, *, as_json: bool, target: Target, receipt: Path | None) -> None:
     """Print the minimum remaining time of LEASE and the first 1000 keys attached to it."""
     from bft import kv
 
     # The query is ordered because only a batch advances the agreed clock.  On an idle cluster, a fast read would
     # overstate the remaining time.
-    with operation_result(where, lambda client: client.query(kv.encode_lease_status(number), ordered=True)) as result:
+    async def ask(client: "KeyValueClient") -> "Read":
+        return await client.query(kv.encode_lease_status(number), ordered=True)
+
+    with operation_result(target, ask, receipt=receipt) as (result, _):
         found = kv.decode_lease_status(result.value)
         if as_json:
             keys = [field("key", key) for key in found.keys]
@@ -498,11 +521,14 @@ def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
 
 @lease.command("list", epilog=examples("bft kv lease list --cluster mycluster"))
 @operation_options
-def list_(*, as_json: bool, **where: Any) -> None:
+def list_(*, as_json: bool, target: Target, receipt: Path | None) -> None:
     """Print the numbers of the first 1000 leases."""
     from bft import kv
 
-    with operation_result(where, lambda client: client.query(kv.encode_leases()), is_read=True) as result:
+    async def ask(client: "KeyValueClient") -> "Read":
+        return await client.query(kv.encode_leases())
+
+    with operation_result(target, ask, receipt=receipt, is_read=True) as (result, _):
         found = kv.decode_leases(result.value)
         if as_json:
             print_json({"leases": found.leases})
@@ -536,7 +562,7 @@ def list_(*, as_json: bool, **where: Any) -> None:
     help="Seconds after which the lock is lost if it has not been renewed.",
 )
 @client_options
-def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None, ttl: float, **where: Any) -> int:
+def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None, ttl: float, target: Target) -> int:
     """Run COMMAND while holding the lock NAME. Waiting clients acquire the lock in order of arrival.
 
     The exit code is that of COMMAND. If the cluster is unreachable for too long, or if `bft kv lock` is killed or
@@ -550,7 +576,6 @@ def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None,
     import asyncio
 
     from bft.cli.lock_guard import SIGNAL_BASE
-    from bft.client import connect
 
     received: list[int] = []
 
@@ -566,7 +591,7 @@ def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None,
             for ending in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
                 loop.add_signal_handler(ending, end, task, ending)
         async with (
-            connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client,
+            target.connect() as client,
             client.lock(as_bytes(name), value=as_bytes(value), ttl=ttl, wait=wait) as held,
         ):
             return await _run_guarded(command, held)
@@ -602,16 +627,12 @@ async def _run_guarded(command: Sequence[str], held: "Lock") -> int:
 @click.command(epilog=examples("bft kv holder scheduler --cluster mycluster"))
 @click.argument("name")
 @client_options
-def holder(name: str, **where: Any) -> int:
+def holder(name: str, *, target: Target) -> int:
     """Print the --value of the client that holds the lock NAME. Exits with 1 if the lock is free."""
     import asyncio
 
-    from bft.client import connect
-
     async def ask() -> int:
-        async with connect(
-            where["cluster"], identity=where["identity"], timeout=where["timeout"], session=False
-        ) as client:
+        async with target.connect(session=False) as client:
             found = await client.holder(as_bytes(name))
         if found is None:
             click.echo(f"error: nobody holds the lock {name}", err=True)
@@ -647,7 +668,13 @@ def holder(name: str, **where: Any) -> int:
 )
 @operation_options
 def txn(
-    *, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str], as_json: bool, **where: Any
+    *,
+    conditions: Sequence[str],
+    then: Sequence[str],
+    otherwise: Sequence[str],
+    as_json: bool,
+    target: Target,
+    receipt: Path | None,
 ) -> int:
     """Atomically check the conditions and execute either the --then or the --else operations.
 
@@ -662,10 +689,14 @@ def txn(
     ones, are evaluated before the first write.
     """
     asked = _transaction(conditions, then, otherwise)
-    with operation_result(where, lambda client: client.txn(asked.compare, asked.then, asked.otherwise)) as result:
+
+    async def ask(client: "KeyValueClient") -> "TxnResult":
+        return await client.txn(asked.compare, asked.then, asked.otherwise)
+
+    with operation_result(target, ask, receipt=receipt) as (result, seq):
         texts = then if result.succeeded else otherwise
         if as_json:
-            print_json(_document(result) | {"seq": where["seq"]})
+            print_json(_document(result) | {"seq": seq})
         else:
             rows = [(text, _shown(part)) for text, part in zip(texts, result.results, strict=True)]
             if sys.stdout.isatty():
@@ -825,7 +856,7 @@ def _shown(part: Any) -> str:
 @click.option("--count", type=click.IntRange(1), help="Stop after this many revisions.")
 @client_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per revision.")
-def watch(prefix: str, *, key: str | None, since: int | None, count: int | None, as_json: bool, **where: Any) -> None:
+def watch(prefix: str, *, key: str | None, since: int | None, count: int | None, as_json: bool, target: Target) -> None:
     """Print every change to the keys that begin with PREFIX, as soon as at least one correct replica vouches for it.
 
     Runs until you press Ctrl-C. Each event is printed as one line with its revision, kind, key and value, separated by
@@ -836,13 +867,11 @@ def watch(prefix: str, *, key: str | None, since: int | None, count: int | None,
     """
     import asyncio
 
-    from bft.client import connect
-
     if key is not None and prefix:
         raise click.UsageError("PREFIX and --key cannot be used together")
 
     async def print_changes() -> None:
-        async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
+        async with target.connect() as client:
             one = None if key is None else as_bytes(key)
             left = count
             async for change in client.watch(as_bytes(prefix), key=one, since=since):

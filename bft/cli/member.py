@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.calls import admin_options, as_member, proposal_options, reason_option
+from bft.cli.calls import Target, admin_options, as_member, proposal_options, reason_option
 from bft.cli.options import (
     PATH,
     IntoDirectory,
@@ -199,7 +199,7 @@ def threshold(**options: Any) -> None:
 @click.option("--finish", is_flag=True, help="Retire the old CA, once all certificates from the new CA are in place.")
 @reason_option
 @admin_options
-def rotate(key: str, *, finish: bool, **where: Any) -> None:
+def rotate(key: str, *, finish: bool, reason: str, target: Target) -> None:
     """Replace your administrator's key or your CA, and wait for the other members' approval.
 
     A CA is replaced in two steps so that clients keep working. After the first step, both CAs are valid, and the new CA
@@ -211,13 +211,13 @@ def rotate(key: str, *, finish: bool, **where: Any) -> None:
     if finish and key != "ca":
         raise click.UsageError("--finish can only be used when rotating the CA")
     if key == "administrator":
-        as_member(where, membership.rotate_administrator)
+        as_member(target, membership.rotate_administrator, reason=reason)
         click.echo("the new administrator's key is in force")
     elif finish:
-        as_member(where, membership.finish_ca_rotation)
+        as_member(target, membership.finish_ca_rotation, reason=reason)
         click.echo("the old CA is no longer valid")
     else:
-        elsewhere = as_member(where, membership.begin_ca_rotation)
+        elsewhere = as_member(target, membership.begin_ca_rotation, reason=reason)
         click.echo("both CAs are valid, and the replicas and clients in this directory have their new certificates")
         for step in elsewhere:
             click.echo(step)
@@ -253,9 +253,7 @@ def passphrase(directory: Path, *, is_removed: bool) -> None:
 
 def _propose(
     *,
-    cluster: Path,
-    identity: str,
-    timeout: float,
+    target: Target,
     valid_ns: int,
     reason: str,
     policy_file: Path | None = None,
@@ -271,4 +269,4 @@ def _propose(
         if (await own.propose(CommandKind.MEMBERS, change.encode(), valid_ns=valid_ns, policy=policy)).outcome:
             show_members(own.cluster)
 
-    as_member({"cluster": cluster, "identity": identity, "timeout": timeout, "reason": reason}, propose)
+    as_member(target, propose, reason=reason)

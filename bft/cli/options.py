@@ -28,14 +28,23 @@ _NEGATIVE: Final = re.compile(r"-\.?[0-9]")
 _WHOLE: Final = re.compile(r"-?[0-9]{1,18}")
 F = TypeVar("F", bound=Callable[..., Any])
 file_argument = click.argument("file", type=PATH)
-keys_option = click.option(
-    "--cluster",
-    metavar="PATH",
-    type=PATH,
-    envvar="BFT_CLUSTER",
-    required=True,
-    help="The cluster's cluster.toml, or a directory that contains it.  [env: BFT_CLUSTER]",
-)
+
+
+def cluster_option(
+    description: str,
+    *,
+    name: str = "cluster",
+    metavar: str = "PATH",
+    envvar: str | None = CLUSTER_VARIABLE,
+    **attributes: Any,
+) -> Callable[[F], F]:
+    """Return a --cluster option with the given help text.  Any other `attributes` are passed to `click.option`."""
+    if envvar is not None:
+        description += f"  [env: {envvar}]"
+    return click.option("--cluster", name, metavar=metavar, type=PATH, envvar=envvar, help=description, **attributes)
+
+
+keys_option = cluster_option("The cluster's cluster.toml, or a directory that contains it.", required=True)
 
 
 def check_output_path(file: Path) -> None:
@@ -122,14 +131,18 @@ class _Replicas(click.IntRange):
 
 
 REPLICAS: Final = _Replicas(4, 64)
-_cluster_option = partial(
-    click.option, "--cluster", _OPTION, metavar="DIR", type=PATH, is_eager=True, expose_value=False, callback=_remember
-)
+
+
+def _directory_option(description: str) -> Callable[[F], F]:
+    """Return the --cluster that is an alternative to DIR.  The argument reads BFT_CLUSTER, so the option does not."""
+    return cluster_option(
+        description, name=_OPTION, metavar="DIR", envvar=None, is_eager=True, expose_value=False, callback=_remember
+    )
 
 
 def cluster_directory(command: F) -> F:
     """Add the parameter `directory`, which the user specifies with DIR, --cluster or BFT_CLUSTER."""
-    option = _cluster_option(help=f"The cluster's directory, as an alternative to DIR.  [env: {CLUSTER_VARIABLE}]")
+    option = _directory_option(f"The cluster's directory, as an alternative to DIR.  [env: {CLUSTER_VARIABLE}]")
     argument = click.argument(
         "directory",
         cls=_Directory,
@@ -147,7 +160,7 @@ def new_directory(command: F) -> F:
 
     BFT_CLUSTER is ignored, because it refers to a cluster that already exists.
     """
-    option = _cluster_option(help="The directory to write to, as an alternative to DIR.")
+    option = _directory_option("The directory to write to, as an alternative to DIR.")
     return click.argument("directory", metavar="DIR", type=PATH)(option(command))
 
 

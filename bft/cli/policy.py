@@ -1,11 +1,11 @@
 """`bft policy`: shows and changes roles, grants, quotas and the store limit, which are edited as one TOML file."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from bft.cli.calls import admin_options, as_member, proposal_options
+from bft.cli.calls import Target, admin_options, as_member, proposal_options
 from bft.cli.options import file_argument
 from bft.cli.output import Group, examples, print_json
 
@@ -41,13 +41,13 @@ def policy() -> None:
 @policy.command(epilog=examples("bft policy show --cluster mycluster > policy.toml", "bft policy show --as alice"))
 @admin_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def show(*, as_json: bool, **where: Any) -> None:
+def show(*, as_json: bool, target: Target) -> None:
     """Print the current policy in the format that `apply` reads. An ordinary client sees only its own rights."""
     import tomli_w
 
     from bft.config.policy import policy_document
 
-    found = as_member(where, lambda own: own.admin.policy())
+    found = as_member(target, lambda own: own.admin.policy())
     document = {"revision": found.revision} | policy_document(found)
     if as_json:
         print_json(document)
@@ -59,7 +59,7 @@ def show(*, as_json: bool, **where: Any) -> None:
 @file_argument
 @click.option("--dry-run", is_flag=True, help="Show the changes and their effects without proposing them.")
 @proposal_options
-def apply(file: Path, *, dry_run: bool, valid_ns: int, **where: Any) -> None:
+def apply(file: Path, *, dry_run: bool, valid_ns: int, reason: str, target: Target) -> None:
     """Show how FILE differs from the current policy, and propose the changes.
 
     The cluster applies all changes atomically as soon as enough members have approved them. Any rule that is missing
@@ -87,4 +87,4 @@ def apply(file: Path, *, dry_run: bool, valid_ns: int, **where: Any) -> None:
         if not dry_run and (await own.propose(CommandKind.POLICY, change.encode(), valid_ns=valid_ns)).outcome:
             click.echo(f"revision {change.revision + 1} is in force")
 
-    as_member(where, propose)
+    as_member(target, propose, reason=reason)

@@ -1,10 +1,10 @@
 """`bft proposals`, `bft approve`, `bft reject` and `bft withdraw`: for admin commands that are awaiting approval."""
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from bft.cli.calls import admin_options, as_member
+from bft.cli.calls import Target, admin_options, as_member
 from bft.cli.output import examples, print_json
 from bft.errors import BftError
 
@@ -19,7 +19,7 @@ _ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
 @admin_options
 @click.option("--all", "with_closed", is_flag=True, help="Also show recently closed proposals.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
+def proposals(*, with_closed: bool, as_json: bool, target: Target) -> None:
     """Show the members' open proposals, including everything that you would sign by approving them."""
     from bft.governance.pending_commands import CommandKind
     from bft.ops.descriptions import describe_command, effects_of, identifier, reason_of, state, summary
@@ -51,7 +51,7 @@ def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
             ]
         )
 
-    as_member(where, show)
+    as_member(target, show)
 
 
 @click.command(epilog=examples("bft approve --cluster south", f"bft approve {_ID} --yes"))
@@ -60,7 +60,7 @@ def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
     "--yes", is_flag=True, help="Do not ask for confirmation. Intended for scripts that have already checked PROPOSAL."
 )
 @admin_options
-def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
+def approve(identifiers: tuple[str, ...], *, yes: bool, target: Target) -> None:
     """Review another member's proposal and sign it with the administrator's key.
 
     Without PROPOSAL, the command goes through all proposals that are awaiting your vote. You sign exactly what is
@@ -91,34 +91,34 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
             if yes or click.confirm("approve it?"):
                 await own.approve(each)
 
-    as_member(where, review)
+    as_member(target, review)
 
 
 @click.command(epilog=examples(f"bft reject {_ID} --cluster west"))
 @click.argument("identifier", metavar="PROPOSAL")
 @admin_options
-def reject(identifier: str, **where: Any) -> None:
+def reject(identifier: str, *, target: Target) -> None:
     """Vote against a proposal, using the administrator's key.
 
     The vote is final, and cancels your approval if you had given one. It is not a veto: the proposal is closed only if
     too few members remain to approve it. An approved membership change that is still waiting for its replicas is closed
     when the number of votes against it reaches the threshold.
     """
-    _vote_against(identifier, where, is_own=False)
+    _vote_against(identifier, target, is_own=False)
 
 
 @click.command(epilog=examples(f"bft withdraw {_ID} --cluster north"))
 @click.argument("identifier", metavar="PROPOSAL")
 @admin_options
-def withdraw(identifier: str, **where: Any) -> None:
+def withdraw(identifier: str, *, target: Target) -> None:
     """Withdraw one of your member's proposals, using the administrator's key.
 
     If it has already been approved, or if another member has made the same proposal, this counts as a vote against it.
     """
-    _vote_against(identifier, where, is_own=True)
+    _vote_against(identifier, target, is_own=True)
 
 
-def _vote_against(identifier: str, where: dict[str, Any], *, is_own: bool) -> None:
+def _vote_against(identifier: str, target: Target, *, is_own: bool) -> None:
     async def vote(own: "Administrator") -> None:
         time_ns, found = await own.admin.proposals()
         proposal = _find(identifier, found, time_ns)
@@ -136,7 +136,7 @@ def _vote_against(identifier: str, where: dict[str, Any], *, is_own: bool) -> No
                 f"proposal {identifier} is approved and stays open: {more} more must run `bft reject` to close it"
             )
 
-    as_member(where, vote)
+    as_member(target, vote)
 
 
 def _find(text: str, found: "list[PendingCommand]", time_ns: int) -> "PendingCommand":

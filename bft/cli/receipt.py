@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_bytes, as_client, as_text, cluster_option
+from bft.cli.calls import Target, as_bytes, as_text, target_options
 from bft.cli.journal_reading import archive_keys_option, open_for_reading
-from bft.cli.options import PATH, Real, check_output_path, offline
+from bft.cli.options import PATH, check_output_path, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.errors import OtherFormat, VerificationFailed
 from bft.ops.escaping import field
@@ -56,9 +56,7 @@ def receipt() -> None:
 @click.option("--prefix", default="", help="The topic prefix that you subscribe to, if the service requires one.")
 @click.option("--fresh", is_flag=True, help="Advance the cluster to its next checkpoint instead of waiting for it.")
 @click.option("--out", type=PATH, required=True, help="The file to write.")
-@cluster_option
-@as_client
-@click.option("--timeout", type=Real(0.01), default=90.0, show_default=True, help="Seconds to wait for the cluster.")
+@target_options(default_identity="default", timeout_s=90.0)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def get(
     *,
@@ -69,7 +67,7 @@ def get(
     fresh: bool,
     out: Path,
     as_json: bool,
-    **where: Any,
+    target: Target,
 ) -> None:
     """Save a receipt for a past call that was made under your name, or for an event that you may subscribe to.
 
@@ -81,7 +79,6 @@ def get(
     """
     import asyncio
 
-    from bft.client import connect
     from bft.proofs.epochs import load_epochs
 
     if (seq is None) == (offset is None) or (prefix and seq) or (choose and offset):
@@ -90,7 +87,7 @@ def get(
             "(optionally with --prefix)"
         )
     check_output_path(out)
-    epochs = load_epochs(where["cluster"])
+    epochs = load_epochs(target.cluster)
 
     async def ask(client: "Client") -> "Receipt | EventReceipt":
         async with client:
@@ -101,9 +98,7 @@ def get(
             except ValueError as error:  # the SDK rejected the prefix
                 raise click.UsageError(str(error)) from error
 
-    found = asyncio.run(
-        ask(connect(where["cluster"], identity=where["identity"], timeout=where["timeout"], session=False))
-    )
+    found = asyncio.run(ask(target.connect(session=False)))
     _save(found, out, epochs, as_json=as_json)
 
 

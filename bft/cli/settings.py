@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.calls import admin_options, as_member, proposal_options
+from bft.cli.calls import Target, admin_options, as_member, proposal_options
 from bft.cli.options import assignments
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.ops.escaping import plain
@@ -29,14 +29,14 @@ def settings() -> None:
 @settings.command(epilog=examples("bft settings show --cluster mycluster"))
 @admin_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def show(*, as_json: bool, **where: Any) -> None:
+def show(*, as_json: bool, target: Target) -> None:
     """Print the current settings and the allowed range of each."""
     from bft.ops.settings import settings_in_force
 
     async def ask(own: "Administrator") -> "list[Setting]":
         return settings_in_force(own.cluster, await own.admin.settings())
 
-    found = as_member(where, ask)
+    found = as_member(target, ask)
     if as_json:
         print_json({each.key: each.value for each in found})
     else:
@@ -47,7 +47,7 @@ def show(*, as_json: bool, **where: Any) -> None:
 @settings.command(name="set", epilog=examples("bft settings set history_seconds=3600 --cluster mycluster"))
 @click.argument("values", metavar="KEY=NUMBER...", nargs=-1, required=True, callback=assignments)
 @proposal_options
-def set_(values: dict[str, Any], *, valid_ns: int, **where: Any) -> None:
+def set_(values: dict[str, Any], *, valid_ns: int, reason: str, target: Target) -> None:
     """Propose new values, which take effect together as soon as enough members have approved.
 
     Lowering the history limit permanently removes old history. Lowering the lease limit does not end existing leases.
@@ -63,4 +63,4 @@ def set_(values: dict[str, Any], *, valid_ns: int, **where: Any) -> None:
         if (await own.propose(CommandKind.SETTINGS, encode_settings(values), valid_ns=valid_ns)).outcome:
             click.echo(f"in force: {encode_settings(values).decode()}")
 
-    as_member(where, propose)
+    as_member(target, propose, reason=reason)

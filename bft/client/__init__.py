@@ -1,7 +1,9 @@
-"""The SDK: `connect` gives a `Client`; `bft.sync` has the blocking client, `bft.client.admin` the admin calls.
+"""The Python SDK: call `connect` to get a `Client`.
 
-`__all__` is the public API, which applications reach as `bft.NAME`: everything that an application meets in a signature
-or must catch.  A module with a leading underscore is private to this package.
+The blocking client is in `bft.sync`, and the admin calls are in `bft.client.admin`.
+
+`__all__` is the public API, which applications access as `bft.NAME`. It includes every type that appears in a signature
+and every error that an application may need to catch. Modules with a leading underscore are private to this package.
 """
 
 from bft.client._client import Client, connect

@@ -1,4 +1,4 @@
-"""An administrator's requests to a single replica, at the replica's client port."""
+"""Admin requests to a single replica, sent to its client port."""
 
 import asyncio
 import json
@@ -18,40 +18,44 @@ from bft_crypto.certificates import Role
 
 ANSWER_S: Final = 10.0
 _LATER_EPOCH: Final = "is in a later epoch"
-_TOO_OLD: Final = "runs an older release of bft, which cannot answer this request: upgrade the replica"
+_TOO_OLD: Final = "runs an older release of bft that does not support this request: upgrade the replica"
 _DENIALS: Final = (Rejection.REVOKED, Rejection.NO_RIGHT, Rejection.NO_JOURNAL_RIGHT)
-_NOT_ACCEPTED: Final = "certificate not accepted: its CA is not that of a present member, or a clock is wrong"
+_NOT_ACCEPTED: Final = (
+    "certificate not accepted: either its CA does not belong to a current member, or a clock is wrong"
+)
 
 
 class BadResponse(Exception):
-    """A replica did not answer the request; the text says how the replica responded instead."""
+    """A replica did not answer the request. The message describes what it did instead."""
 
 
 class AccessDenied(BadResponse):
-    """A replica refuses this identity, and would answer another one."""
+    """A replica denied the request because of the client's identity."""
 
 
 class TooOld(BadResponse):
-    """A replica runs a release that does not know the request."""
+    """A replica runs an older release that does not support the request."""
 
 
 class AdminConnection:
-    """A connection whose requests are answered in their order; also the handler of the connection.
+    """A connection to one replica, which answers requests in the order they were sent.
 
-    Several requests may be outstanding if the replica answers them at once, as it does those about the journal.
+    This object is also the connection's event handler. Several requests may be outstanding as long as the replica
+    answers them immediately, as it does for journal requests.
     """
 
     def __init__(self, config: ClusterConfig, identity: ClientIdentity) -> None:
         self._identity = identity
-        self._replica: ReplicaEntry | None = None  # until the first question
+        self._replica: ReplicaEntry | None = None  # cleared by the first request
         self._limits = limits = Limits.of(config.parameters)
         self.settings: Final = ConnectionSettings(
             config, identity.subject, limits, limits.sdk, follow=_refuse_later_epoch
         )
         self.connection: TlsConnection  # set by `dial`
         self._greeting = asyncio.Lock()
-        self.unanswered: Final[deque[asyncio.Future[tuple[int, bytes]]]] = deque()  # also if the caller has left
-        self._unasked: tuple[int, bytes] | None = None  # such as a refusal of the whole connection
+        # One future for each outstanding request, even if its caller has stopped waiting.
+        self.unanswered: Final[deque[asyncio.Future[tuple[int, bytes]]]] = deque()
+        self._unasked: tuple[int, bytes] | None = None  # an unsolicited frame, such as a refusal of the connection
 
     async def dial(self, replica: ReplicaEntry) -> None:
         self.connection = await TlsConnection.dial(
@@ -60,7 +64,7 @@ class AdminConnection:
         self._replica = replica
 
     async def _greeted(self) -> TlsConnection:
-        """Dial once more if the replica has hung up without a word: at an epoch's end it does that to everybody."""
+        """Wait for the greeting, redialling once if the replica hangs up silently, as it does when an epoch ends."""
         await asyncio.shield(self.connection.begun)
         if self._replica is not None and not (self.connection.was_open or self.connection.reason):
             await self.dial(self._replica)
@@ -69,7 +73,10 @@ class AdminConnection:
         return self.connection
 
     async def ask(self, question: FrameMessage) -> tuple[int, bytes]:
-        """Type and body of the answer.  Raises BadResponse, InvalidMessage, TimeoutError or OSError."""
+        """Send a request and return the type and body of the answer.
+
+        Raises BadResponse, InvalidMessage, TimeoutError or OSError.
+        """
         async with asyncio.timeout(ANSWER_S):
             async with self._greeting:
                 connection = await self._greeted()
@@ -99,11 +106,11 @@ class AdminConnection:
         if not self.connection.was_open:  # a replica sends HELLO as soon as TLS has accepted the certificate
             return AccessDenied(_NOT_ACCEPTED)
         if self._identity.subject.role is not Role.ADMIN:
-            return AccessDenied("the certificate is a client's, and not an administrator's")
+            return AccessDenied("this request requires an admin certificate, but a client certificate was used")
         return BadResponse("closed the connection")
 
     def on_readable(self, connection: TlsConnection) -> None:
-        """Read a piece at a time, so that a flood does not keep the timeouts from running."""
+        """Read one piece per loop iteration, so that a flood of data cannot keep timeouts from firing."""
         for frame in connection.read():
             if self.unanswered:
                 self.unanswered.popleft().set_result(frame)
@@ -124,9 +131,9 @@ def _refuse_later_epoch(_: bytes) -> None:
 
 @asynccontextmanager
 async def connected(config: ClusterConfig, replica: int, identity: ClientIdentity) -> AsyncIterator[AdminConnection]:
-    """A connection on which only this replica answers: the peer must have the key pinned in the configuration.
+    """Open a connection to one replica, which must hold the key that the configuration pins for it.
 
-    Raises OSError, or UnicodeError for a malformed host.
+    Raises OSError, or UnicodeError if the host name is malformed.
     """
     admin = AdminConnection(config, identity)
     await admin.dial(config.replicas[replica])
@@ -137,18 +144,21 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
 
 
 async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity) -> Any:
-    """The status of a replica, as parsed JSON. Raises BadResponse, InvalidMessage, ValueError or OSError."""
+    """Return the status of a replica as parsed JSON. Raises BadResponse, InvalidMessage, ValueError or OSError."""
     return await ask_for_json(config, replica, identity, Inspect(0))
 
 
 async def ask_for_json(config: ClusterConfig, replica: int, identity: ClientIdentity, question: FrameMessage) -> Any:
-    """The parsed answer to a question that an INSPECTION answers.  Raises as `inspect` does."""
+    """Send a request that is answered by an INSPECTION frame, and return the parsed JSON.
+
+    Raises BadResponse, InvalidMessage, ValueError or OSError.
+    """
     async with connected(config, replica, identity) as connection:
         kind, body = await connection.ask(question)
     if kind != MessageType.INSPECTION:
-        raise BadResponse("answered something else")
+        raise BadResponse("sent an unexpected response")
     document = decode_body(kind, body, Limits.of(config.parameters)).unverified.status
     try:
         return json.loads(document)
     except RecursionError:
-        raise InvalidMessage("a status nested too deeply") from None
+        raise InvalidMessage("the status document is nested too deeply") from None

@@ -1,4 +1,4 @@
-"""Group commit for callers: calls that wait together go out as one request under one signature."""
+"""Group commit on the client: concurrent calls are sent as a single request with a single signature."""
 
 import math
 from collections import deque
@@ -11,11 +11,11 @@ from bft.client._result import Result
 from bft.client._vouchers import Vouchers
 from bft.protocol.messages import RequestKind
 
-# MessagePack's share of an operation, and of the rest of a request's payload.
+# MessagePack overhead for each operation, and for the rest of a request's payload.
 OPERATION_OVERHEAD_BYTES: Final = 5
 REQUEST_OVERHEAD_BYTES: Final = 128
 _PRUNE_AT_MIN: Final = 1024
-_OPERATIONS_MIN: Final = 16  # operations that cost little to send again
+_OPERATIONS_MIN: Final = 16  # this many operations are cheap to resend
 
 
 class Waiter(Protocol):
@@ -32,28 +32,28 @@ class PendingCall(Struct, eq=False):
     """An operation, and the waiter that receives the result or the error."""
 
     operation: bytes
-    deadline: float  # seconds of the event loop's clock
+    deadline: float  # in seconds, on the event loop's clock
     waiter: Waiter
-    kind: RequestKind = RequestKind.APPLICATION  # a request holds operations of one kind
-    vouchers: Vouchers | None = None  # takes the replies, if the caller wants a receipt
-    goes_alone: bool = False  # the replicas refused a bundle with the call, perhaps for another call's sake
+    kind: RequestKind = RequestKind.APPLICATION  # all operations in a request must have the same kind
+    vouchers: Vouchers | None = None  # collects the replies if the caller wants a receipt
+    goes_alone: bool = False  # the replicas refused a bundle containing this call, possibly because of another call
 
 
 def _go_together(first: PendingCall, call: PendingCall) -> bool:
-    """A call with a receipt goes alone, because the receipt shows the whole request."""
+    """Check whether two calls may share a request. A receipt reveals the whole request, so its call is sent alone."""
     return call.kind is first.kind and not (first.goes_alone or call.goes_alone or first.vouchers or call.vouchers)
 
 
 class Bundler:
-    """Calls that wait to be sent, oldest first."""
+    """The queue of calls waiting to be sent, oldest first."""
 
     def __init__(self, *, operations_max: int, bundle_bytes_max: int) -> None:
         self._operations_max = operations_max
-        self._next_operations_max = operations_max  # for the next bundle; fewer after a bundle was too much work
+        self._next_operations_max = operations_max  # limit for the next bundle; reduced after one was too much work
         self._bytes_max = bundle_bytes_max
         self._queue: deque[PendingCall] = deque()
         self._prune_at = _PRUNE_AT_MIN  # at this length, drop the cancelled calls
-        self._has_singles = False  # some call in the queue may go alone
+        self._has_singles = False  # the queue may contain calls that must be sent alone
         self.earliest_deadline = math.inf  # a lower bound
 
     def __len__(self) -> int:
@@ -61,16 +61,17 @@ class Bundler:
 
     def add(self, call: PendingCall) -> None:
         if len(self._queue) >= self._prune_at:
-            # In an outage callers may cancel and try again long before a call's deadline.
+            # During an outage, callers may cancel and retry long before a call's deadline.
             self._queue = deque([waiting for waiting in self._queue if not waiting.waiter.done()])
             self._prune_at = max(_PRUNE_AT_MIN, 2 * len(self._queue))  # doubles, to amortise the search
         self._queue.append(call)
         self.earliest_deadline = min(self.earliest_deadline, call.deadline)
 
     def put_back(self, calls: Sequence[PendingCall], *, executed: int) -> None:
-        """Return a bundle's unexecuted calls to the front of the queue, in order; `executed` other calls did execute.
+        """Return the unexecuted calls of a bundle to the front of the queue, preserving their order.
 
-        The next bundles are smaller, so that the same calls are not sent again and again.
+        `executed` is the number of calls in the bundle that did execute. The following bundles are made smaller, so
+        that the same calls are not sent over and over.
         """
         if calls:
             self._next_operations_max = min(max(_OPERATIONS_MIN, executed), self._operations_max)
@@ -79,9 +80,10 @@ class Bundler:
             self.earliest_deadline = min(self.earliest_deadline, call.deadline)
 
     def put_back_singly(self, calls: Sequence[PendingCall]) -> None:
-        """Return the calls of a bundle that the replicas had no disk space for, to be sent one by one.
+        """Requeue the calls of a bundle that was refused for lack of disk space, to be sent one by one.
 
-        While such calls wait, the shortest call goes first, so that no renewal of a lease waits for a thousand puts.
+        While such calls are queued, the shortest call is sent first, so that a lease renewal does not have to wait
+        behind a thousand puts.
         """
         for call in calls:
             call.goes_alone = True
@@ -89,10 +91,11 @@ class Bundler:
         self.put_back(calls, executed=self._operations_max)
 
     def take(self) -> list[PendingCall]:
-        """The next bundle: the oldest awaited call and as many more as fit, or none.  A very large call goes alone.
+        """Remove and return the next bundle: the oldest call that is still awaited, plus as many others as fit.
 
-        Calls that cannot share the oldest call's request are passed over and keep their places.  Otherwise writes that
-        alternate with ordered reads would need a request each.
+        The bundle is empty if no call is waiting. A very large call is sent alone. Calls that cannot share a request
+        with the oldest call are skipped and keep their place in the queue. Otherwise, writes that alternate with
+        ordered reads would each need a separate request.
         """
         if self._has_singles:
             self._queue = deque(sorted(self._queue, key=lambda call: len(call.operation)))
@@ -119,7 +122,7 @@ class Bundler:
         return bundle
 
     def expired(self, now: float) -> Iterator[PendingCall]:
-        """Remove and yield the calls that are past the deadline. No such call was sent."""
+        """Remove and yield the calls whose deadline has passed. None of them has been sent."""
         if now < self.earliest_deadline:
             return
         calls = self._queue

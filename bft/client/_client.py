@@ -1,4 +1,4 @@
-"""The public client, over a `ClusterConnection` to the replicas."""
+"""The public asynchronous client, built on a `ClusterConnection`."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -55,20 +55,26 @@ def connect(
     settings: ClientSettings | None = None,
     session: bool = True,
 ) -> "Client":
-    """A client of the cluster at ``path`` (a cluster directory or a cluster.toml), to be opened with ``async with``.
+    """Create a client for the cluster at ``path``, which is a cluster directory or a cluster.toml file.
+
+    The client does not connect until you enter it with ``async with``.
 
     Example::
 
         async with bft.connect("demo") as client:
             await client.put(b"greeting", b"hello")
 
-    ``identity`` is a name in the cluster's ``clients`` directory, or a directory with client.crt and client.key.
-    ``timeout``, in seconds or a timedelta, is for opening, and is the default for every call.
+    ``identity`` is either the name of an identity in the cluster's ``clients`` directory, or the path of a directory
+    containing client.crt and client.key. ``timeout`` (in seconds, or a timedelta) limits how long opening the client
+    may take, and is also the default timeout for every call.
 
-    Opening waits for a session, which needs a working cluster.  With ``session=False`` opening waits for one replica
-    only, and the first operation that is ordered opens the session.  So a client that only reads has nothing ordered,
-    and gets stale reads and proofs even while the other replicas are down.  Raises ConfigurationError or
-    EnvironmentFailure.
+    By default, opening the client waits for a session, which requires a working cluster. If ``session`` is false, it
+    only waits for a connection to one replica, and the session is opened by the first operation that has to be ordered.
+    A read-only client then does not need to have anything ordered, and can get stale reads and proofs even while the
+    other replicas are down.
+
+    Raises ConfigurationError if the configuration or the identity is invalid, and EnvironmentFailure if a file cannot
+    be read.
     """
     place = Path(path)
     epochs = load_epochs(place)
@@ -78,10 +84,13 @@ def connect(
 
 
 class Client(KeyValueClient):
-    """A session with a cluster, for one event loop.
+    """An asynchronous client for a cluster. Use `connect` to create one.
 
-    Make many calls at once: calls that wait together go out as one signed request.  Each call executes at most once,
-    despite retransmissions.  You may cancel a call at any time; a call that was already sent still executes.
+    A client can only be used from the event loop that opened it. For the best throughput, make many calls concurrently:
+    calls that are waiting at the same time are sent together as one signed request.
+
+    Each call executes at most once, even if it is retransmitted. You can cancel a call at any time, but a call that has
+    already been sent will still execute.
     """
 
     def __init__(
@@ -94,7 +103,7 @@ class Client(KeyValueClient):
         session: bool = True,
         store: Path | None = None,
     ) -> None:
-        """`store`: the file in which to remember how the replicas changed; see `bft.proofs.epochs`."""
+        """Create a client. If `store` is given, epoch-change proofs are saved to that file; see `bft.proofs.epochs`."""
         epochs = cluster if isinstance(cluster, Epochs) else Epochs((cluster,))
         self._cluster = cluster = epochs.current
         self._identity = identity
@@ -103,7 +112,7 @@ class Client(KeyValueClient):
         self._operation_bytes_max = (
             cluster.parameters.request_bytes_max - REQUEST_OVERHEAD_BYTES - OPERATION_OVERHEAD_BYTES
         )
-        self._needs_session = session  # to be open
+        self._needs_session = session  # whether opening waits for a session
         self._connection = ClusterConnection(epochs, identity, self._settings, store=store)
         self._tracer = tracer() if self._settings.tracing else None
         self._has_spans = self._tracer is not None and has_provider()  # refreshed by `_flush`
@@ -114,13 +123,13 @@ class Client(KeyValueClient):
     # --- opening and closing
 
     async def __aenter__(self) -> Self:
-        """Connect and open a session; waits for replicas that are not up yet.
+        """Connect to the cluster and open a session, waiting for replicas that are not up yet.
 
-        Raises NoQuorum when too few replicas could be reached in time, Timeout when the replicas did not open a
-        session, NotAuthorised when the replicas refuse to.
+        Raises NoQuorum if too few replicas could be reached in time, Timeout if the replicas did not open a session in
+        time, and NotAuthorised if they refused to open one.
         """
         if self._loop is not None:
-            raise RuntimeError("a client is opened once")
+            raise RuntimeError("a client can only be opened once: create a new one with bft.connect()")
         self._loop = asyncio.get_running_loop()
         await self._connection.open(self._timeout, session=self._needs_session)
         return self
@@ -129,27 +138,30 @@ class Client(KeyValueClient):
         await self.close()
 
     async def close(self) -> None:
-        """Fail the outstanding calls with ClientClosed; idempotent."""
+        """Close the client, failing any outstanding calls with ClientClosed. Closing it again does nothing."""
         await self._connection.close()
 
     # --- calls
 
     async def call(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Result:
-        """Submit one operation of the cluster's service; return the result that at least f+1 replicas agree on.
+        """Submit an operation to the cluster's service, and return the result that at least f+1 replicas agree on.
 
         >>> from bft import kv
         >>> result = await client.call(kv.encode_put(b"greeting", b"hello"))
         >>> kv.decode_put(result.value) > 0, result.seq > 0
         (True, True)
 
-        Raises ApplicationError when the service refused the operation; Timeout, SessionLost or ClientClosed when the
-        result is not known (see `ambiguous`); Overloaded when the call was not sent; ResultLost or NotAuthorised.
+        Raises ApplicationError if the service refused the operation, and Overloaded if the call was not sent because
+        the replicas are overloaded. Raises Timeout, SessionLost or ClientClosed if no result was received; the error's
+        ``ambiguous`` attribute tells you whether the operation may have executed. Raises ResultLost if the operation
+        executed but its result is no longer available, and NotAuthorised if the replicas reject the client's
+        certificate.
         """
         return await self._order(RequestKind.APPLICATION, operation, timeout)
 
     @property
     def with_receipt(self) -> ReceiptClient:
-        """The calls and reads that return a receipt with the result, as a proof for third parties.
+        """Variants of the calls and reads that also return a receipt, which proves the result to third parties.
 
         >>> revision, receipt = await client.with_receipt.put(b"greeting", b"hello")
         >>> entry, receipt = await client.with_receipt.get(b"greeting")
@@ -161,13 +173,13 @@ class Client(KeyValueClient):
     async def receipts(
         self, seq: int, *, fresh: bool = False, timeout: float | timedelta | None = None
     ) -> list[Receipt]:
-        """Receipts afterwards: one for each operation that the batch ``seq`` executed for this client's name.
+        """Fetch receipts for past calls: one for each operation that batch ``seq`` executed under this client's name.
 
-        ``seq`` is that of a call's `Result`, or ``status().last_seq`` right after a call.  A receipt shows the whole
-        request, with all calls that went out together.
+        You can take ``seq`` from a call's `Result`, or from ``status().last_seq`` immediately after a call. A receipt
+        reveals the whole request, including all the calls that were sent together.
 
-        Replicas sign their journal at checkpoints, so this waits for the next one if need be.  With ``fresh`` the
-        client sends requests without effect until the checkpoint is due.
+        Replicas sign their journal at checkpoints, so this method may have to wait for the next checkpoint. If
+        ``fresh`` is true, the client speeds that up by sending no-op requests until the checkpoint is due.
 
         >>> from bft import kv
         >>> result = await client.call(kv.encode_put(b"greeting", b"hello"))
@@ -175,8 +187,10 @@ class Client(KeyValueClient):
         >>> receipt.verify(client.cluster).seq == result.seq
         True
 
-        Raises NotSignedYet, ReceiptGone, NoQuorum, or ApplicationError: `permission_denied` if the batch has no such
-        operation, `not_happened` if there is no such batch yet.  With ``fresh`` also raises the errors of `call`.
+        Raises NotSignedYet if the checkpoint was not reached in time, ReceiptGone if the replicas no longer keep the
+        batch, and NoQuorum if too few replicas answered. Raises ApplicationError with the code `permission_denied` if
+        the batch contains no such operation, or `not_happened` if the batch does not exist yet. If ``fresh`` is true,
+        it can also raise the same errors as `call`.
         """
         patience = self._patience(timeout, fresh=fresh)
         return await self._connection.receipts.of_calls(_natural(seq), self._identity.subject.name, patience)
@@ -189,15 +203,16 @@ class Client(KeyValueClient):
         fresh: bool = False,
         timeout: float | timedelta | None = None,
     ) -> EventReceipt:
-        """The receipt of the event at ``offset``, even long after subscriptions have lost it.
+        """Fetch a receipt for the event at ``offset``, even if the event is no longer available to subscriptions.
 
-        The service has to let this client subscribe now: to the event's whole topic, or to ``topic_prefix``, with which
-        the topic has to begin.
+        The service must currently allow this client to subscribe to the event's full topic or, if you pass
+        ``topic_prefix``, to that prefix. The event's topic must begin with ``topic_prefix``.
 
         >>> async def prove(event: bft.ServiceEvent) -> None:
         ...     (await client.event_receipt(event.offset, fresh=True)).save("event.receipt")
 
-        Waits and raises as `receipts` does.  The code is `permission_denied` also if no event has that offset.
+        This method waits for a checkpoint and raises errors in the same way as `receipts`. The error code is also
+        `permission_denied` if there is no event at that offset.
         """
         patience = self._patience(timeout, fresh=fresh)
         name = self._identity.subject.name
@@ -207,7 +222,7 @@ class Client(KeyValueClient):
         return Patience(self._checked(b"", timeout)[1], self._advance_to_checkpoint if fresh else None)
 
     async def _advance_to_checkpoint(self, deadline: float) -> None:
-        """Have requests without effect ordered, one after the other, until a checkpoint is due."""
+        """Send no-op requests, one at a time, until a checkpoint is due."""
         order = partial(self._call, self._own_loop(), b"", deadline, RequestKind.OFFSET)
         seq = (await order()).seq
         due = seq + -seq % self._cluster.parameters.checkpoint_interval
@@ -217,36 +232,43 @@ class Client(KeyValueClient):
     async def _order(
         self, kind: RequestKind, operation: bytes, timeout: float | timedelta | None, vouchers: Vouchers | None = None
     ) -> Result:
-        """As `call`, for any kind of request.  The replies go to `vouchers`, for a receipt."""
+        """Have a request of any kind ordered, and return its result. `vouchers` collects the replies for a receipt."""
         loop, deadline = self._checked(operation, timeout)
         call = partial(self._call, loop, operation, deadline, kind, vouchers)
-        if self._tracer is not None and self._has_spans and (name := _SPANS.get(kind)):
+        if self._tracer is not None and self._has_spans and kind in _SPANS:
+            name = _SPANS[kind]
             return await traced(self._tracer, name, call, cluster=self._cluster.cluster, operation=operation)
         return await call()
 
     def _checked(self, operation: bytes, timeout: float | timedelta | None) -> tuple[asyncio.AbstractEventLoop, float]:
-        """The event loop and the call's deadline.  Raises for arguments that cannot be sent."""
+        """Validate the arguments of a call, and return the event loop and the call's deadline."""
         loop = self._own_loop()
         if type(operation) is not bytes:
-            raise TypeError(f"an operation is bytes, not {type(operation).__name__}")
+            raise TypeError(f"operation must be bytes, not {type(operation).__name__}")
         if len(operation) > self._operation_bytes_max:
-            raise ValueError(
-                f"an operation has {len(operation)} bytes; at most {self._operation_bytes_max} are allowed"
-            )
+            raise ValueError(f"operation must be at most {self._operation_bytes_max} bytes long, got {len(operation)}")
         return loop, loop.time() + (self._timeout if timeout is None else _positive(timeout))
 
     def _own_loop(self) -> asyncio.AbstractEventLoop:
-        """The loop that opened the client. Raises on any other loop, which no result would reach, or if closed."""
+        """Return the loop that opened the client, checking that the client is open and that this loop is running.
+
+        A caller on any other loop would never receive its result.
+        """
         loop = self._loop
         if loop is None:
-            raise RuntimeError("open the client first: async with bft.connect(...) as client")
+            raise RuntimeError("the client is not open: use `async with bft.connect(...) as client`")
         if loop is not asyncio.get_running_loop():
-            raise RuntimeError("a client serves the event loop that opened it: open another, or use bft.sync.connect")
+            raise RuntimeError(
+                "a client can only be used from the event loop that opened it: open another client, or use "
+                "bft.sync.connect"
+            )
         self._connection.check_open()
         return loop
 
     def service(self, service: type[S], *, user: str | None = None, timeout: float | timedelta | None = None) -> S:
-        """The cluster's typed service: each of its operations is a coroutine, and each topic has `subscribe`.
+        """Return a proxy for the cluster's typed service.
+
+        Each operation of the service becomes an async method of the proxy, and each topic has a `subscribe` method.
 
         Example::
 
@@ -255,24 +277,29 @@ class Client(KeyValueClient):
             payment, receipt = await ledger.pay.with_receipt(to="south", amount=5, reference="invoice-18")
             receipt = await ledger.entries.receipt(event.offset)  # as `event_receipt`
 
-        ``timeout`` is for each call.  An operation raises the errors of `call`; ApplicationError has the code
-        ``bad_argument`` for an argument that does not have its declared type.  With ``user`` the calls are made for
-        that person of the client's member, which requires the role ``act-for-users``.
+        ``timeout`` applies to each call separately. If ``user`` is given, the calls are made on behalf of that user of
+        the client's member, which requires the ``act-for-users`` role.
+
+        Operations raise the same errors as `call`. If an argument does not match its declared type, they raise
+        ApplicationError with the code ``bad_argument``.
         """
         typed: S = stand_in(service, partial(RemoteOperation, self, timeout, user), partial(RemoteTopic, self, timeout))
         return typed
 
     @property
     def cluster(self) -> ClusterConfig:
-        """The latest configuration that the client knows: the cluster's epoch and replicas may change."""
+        """The latest cluster configuration known to the client. Its epoch and replicas can change over time."""
         return self._connection.cluster
 
     async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | timedelta | None = None) -> Read:
-        """Have the service's ``query`` answer a read, which shows every call that has returned and writes nothing.
+        """Run a read-only operation through the service's ``query`` method, and return the result.
 
-        This is a fast read: all replicas answer, and the read is ordered only if they do not agree in time.  Reads that
-        wait together go out in one message.  With ``ordered`` the read is ordered at once, and so sees the present time
-        on the agreed clock, which stands still on an idle cluster.
+        The read is linearizable: it reflects every call that has already returned. By default it is a fast read, which
+        is sent to all replicas and only ordered if they do not agree in time. Concurrent reads are sent together in one
+        message.
+
+        If ``ordered`` is true, the read is ordered immediately. It then sees the current time on the agreed clock,
+        which otherwise does not advance while the cluster is idle.
 
         >>> from bft import kv
         >>> revision = await client.put(b"greeting", b"hello")
@@ -280,7 +307,7 @@ class Client(KeyValueClient):
         >>> kv.decode_get(read.value).value
         b'hello'
 
-        Raises the errors of `call`.
+        Raises the same errors as `call`.
         """
         loop, deadline = self._checked(operation, timeout)
         self._flush_soon(loop)
@@ -292,12 +319,14 @@ class Client(KeyValueClient):
     async def _read(self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, *, ordered: bool) -> Read:
         if not ordered:
             await self._inflight.acquire(deadline)
-            try:  # half of the time is left for ordering the read
+            try:  # leave half of the time for ordering the read
                 agreed = await self._connection.fast_reads.read(operation, until=(loop.time() + deadline) / 2)
             finally:
                 self._inflight.release()
-            if agreed is not None and (value := _answered(agreed.result)) is not None:
-                return Read(value, agreed.seq)
+            if agreed is not None:
+                value = _answered(agreed.result)
+                if value is not None:
+                    return Read(value, agreed.seq)
         return Read(*await self._call(loop, operation, deadline, RequestKind.QUERY), was_ordered=True)
 
     async def prove_stored(
@@ -308,11 +337,11 @@ class Client(KeyValueClient):
         check: ProofCheck | None = None,
         timeout: float | timedelta | None = None,
     ) -> Stored:
-        """The value that the service stored under ``key`` at a stable checkpoint, with a proof.
+        """Return the value that the service had stored under ``key`` at a stable checkpoint, together with a proof.
 
-        One replica answers, and another one if the proof does not hold, is older than ``max_age`` seconds or does
-        not come, or if ``check`` raises VerificationFailed for the proof's content.  Raises NoProof when no replica
-        helps, as before the first checkpoint.
+        The client asks one replica at a time. It moves on to the next replica if no proof arrives, if the proof is
+        invalid or more than ``max_age`` seconds old, or if ``check`` raises VerificationFailed for its contents. Raises
+        NoProof if no replica provides an acceptable proof, for example before the first checkpoint.
 
         >>> from bft import kv
         >>> for _ in range(20):  # a checkpoint is taken every 4 batches here
@@ -361,15 +390,18 @@ class Client(KeyValueClient):
         previous: bool = False,
         progress: bool = False,
     ) -> AsyncGenerator[Change, None]:
-        """Every change of keys that begin with ``prefix`` (or of the single ``key``), in order, until you stop.
+        """Iterate over the changes to keys that begin with ``prefix``, or to a single ``key``, as they happen.
 
-        A change has all events of one revision, so you see a transaction as a whole.  The watch begins with revision
-        ``since``, or with the next change.  At least one correct replica vouches for each change, and none is
-        left out; the watch survives lost connections and view changes.  With ``previous`` each event has the entry
-        that it replaced, unless that entry was very large.  ``start`` and ``end`` narrow the keys as in `range`.
-        With ``progress``, about once a second a change without events tells how far only other keys have changed.
+        Changes are yielded in order until you stop iterating. Each change contains all the events of one revision, so
+        you see a transaction as a whole. Every change is confirmed by at least one correct replica and none is skipped,
+        even across lost connections and view changes.
 
-        To miss nothing and repeat nothing, resume after the revision that you read or handled last:
+        The watch starts at revision ``since``, or at the next change by default. ``start`` and ``end`` restrict the
+        keys in the same way as for `range`. If ``previous`` is true, each event includes the entry that it replaced,
+        unless that entry was very large. If ``progress`` is true and only other keys are changing, the watch yields a
+        change with no events about once a second to report the revision that it has reached.
+
+        To avoid missing or repeating changes, resume after the last revision that you read or handled:
 
         >>> page = await client.range(prefix=b"job/")
         >>> done = await client.txn(then=[bft.Put(b"job/1", b""), bft.Put(b"job/2", b"")])
@@ -378,13 +410,15 @@ class Client(KeyValueClient):
         ...     break
         True [b'job/1', b'job/2']
 
-        Raises Compacted when the replicas no longer know all events since then, Overloaded when this client or the
-        replicas have too many watches, ClientClosed; without ``since`` also the errors of `call`.
+        Raises Compacted if the replicas no longer have all the events since that revision, Overloaded if this client or
+        the replicas have too many watches, and ClientClosed if the client is closed. If ``since`` is omitted, it can
+        also raise the same errors as `call`.
         """
         self._own_loop()
         if isinstance(since, Offset):
             raise TypeError(
-                "a watch takes a revision of the store, as `store_status` gives; an offset is for `subscribe`"
+                "since must be a store revision, as returned by `store_status`, not an offset: use offsets with "
+                "`subscribe`"
             )
         if since is None:
             since = (await self.store_status()).revision + 1
@@ -407,21 +441,25 @@ class Client(KeyValueClient):
     async def subscribe(
         self, topic_prefix: bytes | str = b"", *, offset: int | None = None, progress: bool = False
     ) -> AsyncGenerator[ServiceEvent | Progress, None]:
-        """Every event of the service whose topic begins with ``topic_prefix``, once and in order, until you stop.
+        """Iterate over the service's events whose topic begins with ``topic_prefix``, as they happen.
 
-        The subscription begins at ``offset``, or with the next event after the iteration has begun.  At least
-        one correct replica vouches for each event, and none is left out; the subscription survives lost connections,
-        view changes and changes of the members.  To miss nothing and repeat nothing, resume at the offset after
-        the last event that you handled.  A subscription counts as a watch.  With ``progress``, about once a second a
-        `Progress` tells how far there were only events of other topics: resume after it, because old events go.
+        Events are yielded exactly once and in order until you stop iterating. Every event is confirmed by at least one
+        correct replica and none is skipped, even across lost connections, view changes and membership changes. A
+        subscription counts towards the limits on watches.
+
+        The subscription starts at ``offset``, or by default at the first event emitted after the iteration begins. If
+        ``progress`` is true and only other topics have events, it yields a `Progress` about once a second to report the
+        offset that it has reached. Record that offset too, because the replicas eventually discard old events.
+
+        To avoid missing or repeating events, resume after the last offset that you handled:
 
         >>> async def follow(handled: int) -> None:
         ...     async for event in client.subscribe(b"north/", offset=handled + 1):
         ...         print(event.offset, event.topic, event.data)
 
-        Raises EventsGone when the replicas no longer keep all events from there, ApplicationError when the service does
-        not let this client see the topics, Overloaded and ClientClosed as `watch` does; without ``offset`` also the
-        errors of `call`.
+        Raises EventsGone if the replicas no longer keep all the events since that offset, and ApplicationError if the
+        service does not allow this client to see the topics. Like `watch`, it can raise Overloaded or ClientClosed. If
+        ``offset`` is omitted, it can also raise the same errors as `call`.
         """
         self._own_loop()
         topic_prefix = _topic(topic_prefix)
@@ -432,29 +470,37 @@ class Client(KeyValueClient):
                 yield event
 
     async def next_offset(self, *, timeout: float | timedelta | None = None) -> Offset:
-        """The offset from which `subscribe` gives the events of all later calls, and of no call that has returned.
+        """Return the offset at which to `subscribe` in order to receive only future events.
+
+        A subscription from this offset includes the events of all later calls, and none from calls that have already
+        returned.
 
         >>> await client.next_offset() > 0
         True
 
-        Raises the errors of `call`.
+        Raises the same errors as `call`.
         """
         return Offset.from_bytes((await self._order(RequestKind.OFFSET, b"", timeout)).value)
 
     async def journal(self, *, since: int | None = None, follow: bool = False) -> AsyncGenerator[ExecutedBatch, None]:
-        """Every executed batch in order, with its operations, results and events, up to the latest journal checkpoint.
+        """Iterate over the executed batches in the journal, with their operations, results and events.
 
-        The iteration begins with sequence number ``since``, or with the oldest batch that a replica keeps.  f + 1
-        replicas have signed a checkpoint that proves each batch.  With ``follow`` the iteration waits for later
-        checkpoints until you stop, also through outages and changes of the members.  It needs no session, but the
-        policy must name the client in ``read_journal``; while access control is off, an admin certificate will do.
+        Batches are yielded in order, starting at sequence number ``since`` or, by default, at the oldest batch that any
+        replica still keeps. Each batch is verified against a journal checkpoint signed by f + 1 replicas. The iteration
+        ends at the latest journal checkpoint. If ``follow`` is true, it instead keeps waiting for new checkpoints until
+        you stop iterating, even across outages and membership changes.
+
+        Reading the journal does not require a session, but the policy must list the client under ``read_journal``.
+        While access control is disabled, an admin certificate is sufficient.
 
         >>> async def audit(handled: int) -> None:
         ...     async for batch in client.journal(since=handled + 1, follow=True):
         ...         print(batch.seq, [(each.client, each.result) for each in batch.operations])
 
-        Raises JournalGap when the replicas have dropped the next batch, NotAuthorised, VerificationFailed when they
-        signed two histories, RolledBack, ClientClosed; without ``follow`` also NoQuorum.
+        Raises JournalGap if the replicas have discarded the next batch, NotAuthorised if the client may not read the
+        journal, VerificationFailed if the replicas signed two conflicting histories, RolledBack if the cluster was
+        rolled back, and ClientClosed if the client is closed. Unless ``follow`` is true, it also raises NoQuorum if too
+        few replicas answer.
         """
         self._own_loop()
         connection = self._connection
@@ -467,10 +513,10 @@ class Client(KeyValueClient):
                 yield executed(batch)
 
     def lease(self, ttl: float | timedelta = 10) -> AbstractAsyncContextManager[Lease]:
-        """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.
+        """Return an async context manager that holds a lease of ``ttl`` seconds and renews it until the block exits.
 
-        Keys written with the lease are deleted when the block ends, or soon after the process ends.  If the cluster is
-        unreachable for so long that the lease may have expired, the block is cancelled and ends with LeaseLost.
+        Keys written with the lease are deleted when the block exits, or shortly after the process dies. If the cluster
+        is unreachable for so long that the lease may have expired, the block is cancelled and LeaseLost is raised.
 
         >>> async with client.lease() as lease:
         ...     revision = await client.put(b"worker/7", b"ready", lease=lease)
@@ -487,21 +533,23 @@ class Client(KeyValueClient):
         ttl: float | timedelta = 10,
         wait: float | timedelta | None = None,
     ) -> AbstractAsyncContextManager[Lock]:
-        """The lock ``name`` for an ``async with`` block; waiters get it first come, first served.
+        """Return an async context manager that acquires the lock ``name`` and holds it until the block exits.
 
-        Also an election: the holder leads, and `holder` returns the leader's ``value``.
+        Waiting clients acquire the lock in the order in which they asked for it. You can also use a lock for leader
+        election: the client holding the lock is the leader, and `holder` returns its ``value``.
 
-        The holder has a lease of ``ttl`` seconds.  If the lease may have expired, the block is cancelled and ends with
-        LeaseLost, before another client gets the lock.  But a process that is paused at the wrong moment notices late:
-        so put the lock's ``guard`` into transactions, and give the fencing ``token``, which grows from holder to
-        holder, to every other resource that the lock guards.
+        The lock is backed by a lease of ``ttl`` seconds. If the lease may have expired, the block is cancelled and
+        LeaseLost is raised before another client can acquire the lock. However, a process that is paused at the wrong
+        moment may notice this too late. To be safe, include the lock's ``guard`` in your transactions, and pass its
+        fencing ``token``, which increases with each new holder, to any other resource that the lock protects.
 
         >>> async with client.lock(b"cleaning", value=b"worker 7") as lock:
         ...     cleaned = await client.txn(compare=[lock.guard], then=[bft.Put(b"clean", b"yes")])
         ...     print(cleaned.succeeded, (await client.holder(b"cleaning")).value)
         True b'worker 7'
 
-        Raises LockHeld if the lock was not free within ``wait`` seconds, and the errors of `call` and `watch`.
+        Raises LockHeld if the lock did not become free within ``wait`` seconds. It can also raise the same errors as
+        `call` and `watch`.
         """
         return held_lock(
             self,
@@ -513,7 +561,9 @@ class Client(KeyValueClient):
         )
 
     async def holder(self, name: bytes | str) -> Entry | None:
-        """The entry that the holder of the lock ``name`` wrote, or None. ``create_revision`` is the fencing token.
+        """Return the entry written by the current holder of the lock ``name``, or None if the lock is free.
+
+        The entry's ``create_revision`` is the holder's fencing token.
 
         >>> await client.holder(b"cleaning") is None
         True
@@ -521,7 +571,7 @@ class Client(KeyValueClient):
         return await holder(self, as_bytes(name))
 
     def status(self) -> ClientStatus:
-        """The client's view of the session and of the replicas.
+        """Return the state of the session and of the replicas, as seen by this client.
 
         >>> status = client.status()
         >>> status.view, status.primary, len(status.replicas)
@@ -545,7 +595,7 @@ class Client(KeyValueClient):
         )
 
     def _flush_soon(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Later, so that all calls of the same turn of the loop go out in one request."""
+        """Schedule a flush, so that all calls made in this iteration of the event loop share one request."""
         if not self._flush_due:
             self._flush_due = True
             loop.call_soon(self._flush)
@@ -557,7 +607,7 @@ class Client(KeyValueClient):
 
 
 def _answered(result: bytes) -> bytes | None:
-    """The service's answer; None if the result is malformed.
+    """Return the service's answer, or None if the result is malformed.
 
     Raises ApplicationError if the service refused the read.
     """
@@ -573,26 +623,26 @@ def _answered(result: bytes) -> bytes | None:
 def _topic(topic_prefix: bytes | str) -> bytes:
     topic_prefix = as_bytes(topic_prefix)
     if type(topic_prefix) is not bytes:
-        raise TypeError(f"a topic is bytes or a string, not {type(topic_prefix).__name__}")
+        raise TypeError(f"topic must be bytes or str, not {type(topic_prefix).__name__}")
     if len(topic_prefix) > TOPIC_BYTES_MAX:
-        raise ValueError(f"a topic has at most {TOPIC_BYTES_MAX} bytes, not {len(topic_prefix)}")
+        raise ValueError(f"topic must be at most {TOPIC_BYTES_MAX} bytes long, got {len(topic_prefix)}")
     return topic_prefix
 
 
 def _natural(number: int) -> int:
     if not 0 < number <= _POSITION_MAX:
-        raise ValueError(f"a sequence number or offset is above 0 and has at most 64 bits, unlike {number}")
+        raise ValueError(f"a sequence number or offset must be between 1 and 2**64 - 1, got {number}")
     return int(number)
 
 
 def _position(since: int) -> int:
     if since > _POSITION_MAX:
-        raise ValueError(f"a revision or offset has at most 64 bits, not {since.bit_length()}")
+        raise ValueError(f"a revision or offset must fit in 64 bits, got a {since.bit_length()}-bit number")
     return max(int(since), 1)
 
 
 def _positive(timeout: float | timedelta) -> float:
     seconds = as_seconds(timeout)
     if not seconds > 0:
-        raise ValueError("timeout is a positive number of seconds")
+        raise ValueError(f"timeout must be a positive number of seconds, got {seconds}")
     return seconds

@@ -1,4 +1,4 @@
-"""The client's connections to the replicas, the event loop, and the components that use the connections."""
+"""Ties together the client's connections to the replicas, the components that use them, and the event loop."""
 
 import asyncio
 import logging
@@ -33,15 +33,15 @@ from bft.net.connection import ConnectionSettings
 from bft.proofs.epochs import Epochs
 from bft.service.declarations import DECLARATIONS
 
-# The reasons for which a replica turns a connection away for now, and advice for the user.
+# The reasons for which a replica temporarily rejects a connection, each with advice for the user.
 _NOT_NOW: Final[dict[str, str]] = {
-    Rejection.ADMISSION_UNKNOWN: "the replica is catching up, and admits no client yet",
-    Rejection.CLIENT_CONNECTIONS: "this identity has as many connections as one may have: close some, let threads "
-    "share one client, or use several identities (`bft ca issue`)",
+    Rejection.ADMISSION_UNKNOWN: "the replica is catching up and is not accepting clients yet",
+    Rejection.CLIENT_CONNECTIONS: "this identity has reached its connection limit: close some connections, share "
+    "one client between threads, or use several identities (`bft ca issue`)",
     Rejection.ALL_CONNECTIONS: "the replica is at its connection limit: try again later",
 }
 _CHECK_S: Final = 0.1  # how often `open` checks whether enough replicas can still be reached
-_SLOW_OPEN_S: Final = 3.0  # a cluster that can be reached and takes longer is slow
+_SLOW_OPEN_S: Final = 3.0  # if opening takes longer although the cluster is reachable, log why
 _log = logging.getLogger("bft.client")
 
 
@@ -51,13 +51,13 @@ class ClusterConnection:
     def __init__(
         self, epochs: Epochs, identity: ClientIdentity, settings: ClientSettings, *, store: Path | None = None
     ) -> None:
-        """`store`: the file in which to remember later epochs for other clients."""
+        """If `store` is given, the proofs of later epochs are saved to that file for other clients to use."""
         self._epochs = epochs
         self._store = store
         self._saving_epochs: asyncio.Task[None] | None = None
         self._cluster = cluster = epochs.current
         self._renewal = Renewal(identity)
-        self._renewed: ClientIdentity | None = None  # taken as soon as the outstanding requests have ended
+        self._renewed: ClientIdentity | None = None  # adopted as soon as the outstanding requests have finished
         self._poll_timer: asyncio.TimerHandle | None = None
         self._limits = Limits.of(cluster.parameters)
         self._authenticator = Authenticator(cluster.domain, cluster.replica_keys, self._limits)
@@ -88,13 +88,13 @@ class ClusterConnection:
         self._running: asyncio.Task[None] | None = None
         self._when_connected: asyncio.Future[Result] | None = None  # waits for the first connection
         self._send_due = False
-        self._has_lost = False  # a connection, since the last answer to `_check_for_rollback`
+        self._has_lost = False  # whether a connection was lost since `_check_for_rollback` last got an answer
         self._timer = DeadlineTimer(self._on_timeout)
 
     # --- opening and closing
 
     async def open(self, timeout: float, *, session: bool) -> None:
-        """Dial the replicas; wait until a session is open, or only for the first connection.
+        """Dial the replicas and wait for a session or, if `session` is false, only for the first connection.
 
         Raises NoQuorum, Timeout or NotAuthorised.
         """
@@ -121,7 +121,7 @@ class ClusterConnection:
             raise
 
     async def _log_if_slow(self, opened: asyncio.Future[Result], timeout: float, *, session: bool) -> None:
-        """Log once why the client waits: as soon as too many replicas failed, or when opening takes long."""
+        """Log once why the client is waiting, as soon as too many replicas have failed or opening is slow."""
         slow_at = self._now() + _SLOW_OPEN_S
         while True:
             await asyncio.wait((opened,), timeout=_CHECK_S)
@@ -165,7 +165,7 @@ class ClusterConnection:
         self._running.add_done_callback(self._on_stopped)
 
     async def close(self) -> None:
-        """Fail the outstanding calls with ClientClosed, close the connections, and finish saving; idempotent."""
+        """Fail outstanding calls with ClientClosed, close the connections and finish saving epochs. Idempotent."""
         if self._poll_timer is not None:
             self._poll_timer.cancel()
         self._renewed = None
@@ -190,11 +190,11 @@ class ClusterConnection:
 
     @property
     def identity(self) -> ClientIdentity:
-        """With the latest certificate."""
+        """The client's identity, with the certificate that is currently in use."""
         return self._renewal.identity
 
     def check_open(self) -> None:
-        """Raise the reason if the connections have ended, because no answer would come."""
+        """Raise an error explaining why the connections are closed, if they are, since no answer could arrive."""
         failure = self.dispatcher.failure
         if failure is not None:
             raise failure
@@ -203,7 +203,7 @@ class ClusterConnection:
 
     @property
     def replicas(self) -> tuple[ReplicaStatus, ...]:
-        """By id; none before `open`."""
+        """The status of each replica, ordered by id. Empty until `open` is called."""
         return tuple(
             ReplicaStatus(entry.id, str(entry.client), connection.is_up, connection.last_error)
             for entry, connection in zip(self._cluster.replicas, self._connections, strict=False)
@@ -216,7 +216,7 @@ class ClusterConnection:
             return
         self._connections[replica].send(frame)
         if not self._send_due and self._loop is not None:
-            # Later, so that all frames of the same turn of the loop go out in one write for each connection.
+            # Defer the write, so that all frames from this loop iteration go out in one write per connection.
             self._send_due = True
             self._loop.call_soon(self._send_queued)
 
@@ -236,33 +236,41 @@ class ClusterConnection:
         return self._connections[replica].is_answering
 
     def describe_errors(self) -> str:
-        errors = {at: error for at, connection in enumerate(self._connections) if (error := connection.last_error)}
+        errors = {}
+        for replica, connection in enumerate(self._connections):
+            error = connection.last_error
+            if error:
+                errors[replica] = error
         return self._with_doubt(by_reason(errors))
 
-    # --- a replaced certificate
+    # --- certificate renewal
 
     def _poll(self) -> None:
-        """Look at the files.  Goes on after a refusal, which a new certificate ends."""
+        """Check the identity files. Polling continues after a refusal, because a new certificate can resolve it."""
         self._poll_timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)
         self._look_at_files()
-        # Connections and sessions outlast a certificate, but no new connection opens.
+        # Existing connections and sessions outlive the certificate, but new connections cannot be opened.
         is_cut_off = not self.dispatcher.has_enough_connections() and self.dispatcher.failure is None
-        if is_cut_off and (
-            reason := self._renewal.doubt(self._cluster) if self._renewed else self._renewal.identity.expiry
-        ):
-            self.dispatcher.refuse(reason)
+        if is_cut_off:
+            reason = self._renewal.doubt(self._cluster) if self._renewed else self._renewal.identity.expiry
+            if reason:
+                self.dispatcher.refuse(reason)
         self._check_for_rollback()
         self._after_event()
 
     def _check_for_rollback(self) -> None:
-        """Read once after an outage.  A client that only watches would otherwise wait, and then skip new events."""
+        """Issue one read after an outage, to detect a rollback.
+
+        Otherwise a client that only watches would keep waiting, and then skip new events.
+        """
         connected = sum([connection.is_up for connection in self._connections])
         if self._has_lost and len(self.watches) and connected >= Quorums.of(len(self._connections)).quorum:
             self._has_lost = False
             self.fast_reads.read(DECLARATIONS, until=math.inf).add_done_callback(self._on_checked)
 
     def _on_checked(self, read: "asyncio.Future[Agreed | None]") -> None:
-        self._has_lost |= read.result() is None
+        if read.result() is None:
+            self._has_lost = True
 
     def _look_at_files(self) -> None:
         if self.dispatcher.session is not None:
@@ -272,7 +280,7 @@ class ClusterConnection:
             self.dispatcher.drain()
 
     def _on_refused(self, reason: str) -> bool:
-        """Whether the client goes on with another certificate."""
+        """Switch to another certificate if one is available, and return whether the client can continue."""
         if self.dispatcher.failure is not None:  # closed or refused already
             return False
         self._look_at_files()
@@ -282,7 +290,7 @@ class ClusterConnection:
         return True
 
     def _change_identity(self) -> None:
-        """New connections and a new session, because both end when the old certificate or the old CA is given up."""
+        """Open new connections and a new session, because the old ones end when their certificate or CA is retired."""
         if self._renewed is not None:
             self._renewal.take(self._renewed)
             self._renewed = None
@@ -308,19 +316,20 @@ class ClusterConnection:
         self.watches.on_answer(replica, answer)
 
     def on_down(self, replica: int) -> None:
-        self._has_lost |= self.dispatcher.seen.seq > 0
+        if self.dispatcher.seen.seq > 0:
+            self._has_lost = True
         self.dispatcher.on_disconnected(replica, self._now())
         self.fast_reads.on_disconnected(replica)
         self._arm()
 
     def follow(self, proofs: bytes) -> None:
-        """Follow a replica to a later epoch. Raises InvalidMessage if the epoch-change proofs do not lead there."""
+        """Follow a replica to a later epoch. Raises InvalidMessage if its epoch-change proofs are invalid."""
         epochs = self._epochs.follow(proofs)
         if self._loop is not None:
             self._loop.call_soon(self._enter_epoch, epochs)  # not inside a callback of an old connection
 
     def _enter_epoch(self, epochs: Epochs) -> None:
-        """Continue with the replicas of the new epoch; no call fails."""
+        """Switch to the replicas of the new epoch without failing any calls."""
         running = self._running
         if epochs.current.epoch <= self._cluster.epoch or running is None or running.done() or running.cancelling():
             return
@@ -335,13 +344,13 @@ class ClusterConnection:
         self.fast_reads.enter_epoch(quorums)
         self.stale_reads.enter_epoch(epochs)
         self._dial()
-        self._look_at_files()  # the epoch may have brought the CA of a new certificate, or ended the old CA
+        self._look_at_files()  # the new epoch may have added the CA of a new certificate, or removed the old CA
         self._after_event()
         if self._store is not None:
             self._saving_epochs = asyncio.create_task(_save_epochs(epochs, self._store, after=self._saving_epochs))
 
     def on_frames(self, replica: int, frames: list[tuple[int, bytes]]) -> None:
-        """Raises InvalidMessage."""
+        """Route each frame to the component that handles it. Raises InvalidMessage."""
         now = self._now()
         try:
             for frame_type, body in frames:
@@ -363,10 +372,12 @@ class ClusterConnection:
             self._after_event()
 
     def _after_event(self) -> None:
-        if self._poll_timer is not None and isinstance(failure := self.dispatcher.failure, RolledBack):
-            _log.error("%s", failure)
-            self._poll_timer.cancel()  # no new certificate brings this client back
-            self._poll_timer = self._renewed = None
+        if self._poll_timer is not None:
+            failure = self.dispatcher.failure
+            if isinstance(failure, RolledBack):
+                _log.error("%s", failure)
+                self._poll_timer.cancel()  # a new certificate cannot revive this client
+                self._poll_timer = self._renewed = None
         if self._renewed is not None and self.dispatcher.is_drained:
             self._change_identity()
         self._arm()
@@ -376,7 +387,7 @@ class ClusterConnection:
     # --- the event loop
 
     def flush(self) -> None:
-        """Send the calls that wait, in this turn of the loop."""
+        """Send the queued calls in this iteration of the event loop."""
         self._send_due = True
         try:
             self.dispatcher.flush(self._now())
@@ -408,11 +419,14 @@ class ClusterConnection:
                 group.create_task(connection.run())
 
     def _on_stopped(self, running: asyncio.Task[None]) -> None:
-        """Fail everything that waits, because no answer comes without connections."""
+        """Fail everything that is still waiting, because no answer can arrive without connections."""
         if running is not self._running:  # connections that were replaced
             return
         self._fail_all()
-        if not running.cancelled() and (failure := running.exception()) is not None and self._loop is not None:
+        if running.cancelled():
+            return
+        failure = running.exception()
+        if failure is not None and self._loop is not None:
             self._loop.call_exception_handler({"message": "a client's connections failed", "exception": failure})
 
     def _fail_all(self) -> None:
@@ -425,17 +439,17 @@ class ClusterConnection:
         up = sum(connection.is_up for connection in self._connections)
         needed = self._replicas_needed(session=session)
         if up < needed:
-            wanted = f", needs {needed}" if session else ""  # otherwise that depends on the kind of read
+            wanted = f", needs {needed}" if session else ""  # without a session, it depends on the kind of read
             text = f"connected to {up} of {len(self._connections)} replicas{wanted}: {errors}"
             return NoQuorum(text, replies=up)
-        text = "no session was opened in time"
+        text = "timed out waiting for the replicas to open a session"
         return Timeout(f"{text}: {errors}" if errors else text, ambiguous=False)
 
 
 async def _save_epochs(epochs: Epochs, store: Path, *, after: asyncio.Task[None] | None) -> None:
-    """Save the epoch-change proofs for other clients, unless the user may not write the file.
+    """Save the epoch-change proofs for other clients, unless the file is not writable.
 
-    Waits for the save before, which would otherwise replace the file with fewer proofs.
+    Waits for the previous save first, which could otherwise overwrite the file with fewer proofs.
     """
     if after is not None:
         await after
@@ -444,9 +458,8 @@ async def _save_epochs(epochs: Epochs, store: Path, *, after: asyncio.Task[None]
 
 
 def _closed(ambiguous: bool) -> ClientClosed:  # noqa: FBT001 (what `Dispatcher.close` calls)
-    text = (
-        "the client was closed before the result came; the operation may execute"
-        if ambiguous
-        else "the client is closed"
-    )
+    if ambiguous:
+        text = "the client was closed before the result arrived; the operation may still execute"
+    else:
+        text = "the client is closed"
     return ClientClosed(text, ambiguous=ambiguous)

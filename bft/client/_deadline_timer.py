@@ -1,4 +1,4 @@
-"""A single timer for a moving deadline, because most deadlines are postponed before expiry."""
+"""A single timer for a moving deadline, optimised for deadlines that are usually postponed before they expire."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from typing import Final
 
 
 class DeadlineTimer:
-    """Calls `callback` at the earliest deadline that was set. The timer may fire too early, which does no harm."""
+    """A timer that calls `callback` at the earliest deadline that was set. It may fire early, which is harmless."""
 
     def __init__(self, callback: Callable[[], None]) -> None:
         self._callback: Final = callback
@@ -14,7 +14,7 @@ class DeadlineTimer:
         self._at = 0.0  # loop time; kept here because a uvloop handle that is due cannot report the time
 
     def set(self, deadline: float, loop: asyncio.AbstractEventLoop) -> None:
-        """Fire at ``deadline``, in the loop's time, or before; infinity means never."""
+        """Arrange to fire no later than ``deadline``, on the loop's clock. Infinity means never."""
         if self._timer is not None:
             if self._at <= deadline:
                 return

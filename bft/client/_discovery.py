@@ -1,4 +1,4 @@
-"""Finds the present epoch for a command that has no session: asks the replicas of each known epoch for later ones."""
+"""Discovers the current epoch without a session, by asking the replicas of each known epoch for later ones."""
 
 import asyncio
 from contextlib import suppress
@@ -15,14 +15,17 @@ _WAIT_S: Final = 2.0  # for each step
 
 
 async def discover(epochs: Epochs, identity: ClientIdentity) -> Epochs:
-    """The latest epochs that a replica proves; `epochs` if a quorum is still there, or if no replica answers."""
+    """Return `epochs`, extended by any later epochs that a replica can prove.
+
+    The result is unchanged if a quorum is still in the last known epoch, or if no replica answers.
+    """
     while later := await _Inquiry(epochs, identity).run():
         epochs = later
     return epochs
 
 
 class _Inquiry:
-    """A connection to each replica of an epoch, and the handler of these connections."""
+    """A query to all replicas of one epoch. Also the event handler for its connections."""
 
     def __init__(self, epochs: Epochs, identity: ClientIdentity) -> None:
         self._epochs = epochs

@@ -1,7 +1,8 @@
-"""The client's protocol without sockets and clocks: opens a session, bundles calls, sends, retries, accepts results.
+"""The client's protocol logic, without sockets or clocks.
 
-Time is an argument, in seconds of any monotonic clock.  After every method that takes ``now``, ``next_deadline`` says
-when to call ``on_deadline``.
+The dispatcher opens a session, bundles calls into requests, sends and retransmits them, and accepts their results.
+The current time is passed in as an argument, in seconds on any monotonic clock. After calling a method that has a
+``now`` parameter, check ``next_deadline`` to find out when to call ``on_deadline``.
 """
 
 import math
@@ -49,14 +50,14 @@ from bft.service.results import Ok, decode_result
 
 _SESSION_ID_BYTES: Final = 8
 _TO_ALL: Final = 2  # the second transmission goes to every replica
-IDLE_S: Final = 60.0  # after this time without an outcome, ask whether the session is still there
+IDLE_S: Final = 60.0  # after this long without an outcome, check that the session still exists
 
 
 class Dispatcher:
-    """A client's requests, from submission to outcome.
+    """Tracks a client's requests from submission to outcome.
 
-    The dispatcher sends nothing while fewer replicas are connected than must report an outcome.  So a call that times
-    out in an outage was never sent, and the caller learns that the operation did not execute.
+    The dispatcher sends nothing while too few replicas are connected to confirm an outcome. A call that times out
+    during such an outage was therefore never sent, and the caller can be told that the operation did not execute.
     """
 
     def __init__(
@@ -69,15 +70,15 @@ class Dispatcher:
         signer: Signer,
         connections: ReplicaConnections,
         nonce: Callable[[], int],  # the wall clock in ns
-        on_refused: Callable[[str], bool] = lambda _: False,  # whether the owner changed the identity
-        jitter: Jitter | None = None,  # None: the settings'
-        chance: Callable[[], float] | None = None,  # None: the system's
+        on_refused: Callable[[str], bool] = lambda _: False,  # returns whether the owner switched identities
+        jitter: Jitter | None = None,  # defaults to the jitter in the settings
+        chance: Callable[[], float] | None = None,  # defaults to the system's random generator
     ) -> None:
         parameters = epochs.current.parameters
         self._epochs = epochs
         self._quorums = Quorums.of(parameters.n)
         self._session_window = parameters.session_window
-        # The bound on delay: with the most jitter, backups hear of a small request within a quarter of the timeout.
+        # Bounds the delay: even with maximum jitter, backups see a small request within a quarter of the timeout.
         self._small_first_s = parameters.request_timeout_ns / SECOND / 4 / (1 + settings.retry.jitter)
         self._bundles_max = settings.bundles_max
         self._client = client
@@ -101,15 +102,15 @@ class Dispatcher:
         self._session_fresh_until = 0.0  # until then the replicas will not have evicted the session as idle
         self._registration: Exchange | None = None
         self._exchanges: dict[int, Exchange] = {}  # of the current session, by number: at most `bundles_max`
-        self._due = math.inf  # no exchange is due earlier; replies do not move the time, so it may be early
-        # By session and number, for answered requests while a caller waits for the receipt: late replies are added.
+        self._due = math.inf  # no exchange is due before this; replies do not update it, so it may be too early
+        # Collects late replies to answered requests whose caller is waiting for a receipt; by session and number.
         self._vouchers: WeakValueDictionary[tuple[int, int], Vouchers] = WeakValueDictionary()
-        # Makes the error for every call from now on: a new instance each time, because an error keeps its traceback.
+        # Creates the error for all further calls. Each gets a new instance, because an exception keeps its traceback.
         self._failure: Callable[[bool], BftError] | None = None
         self._on_registered: list[Waiter] = []
         self._revoked_by: set[ReplicaId] = set()
         self._is_draining = False
-        self.is_lazy = False  # whether a session is opened only for a call
+        self.is_lazy = False  # whether opening a session is deferred until there is a call
 
     # --- observable state
 
@@ -127,38 +128,38 @@ class Dispatcher:
 
     @property
     def failure(self) -> BftError | None:
-        """The error that every call gets from now on."""
+        """The error with which all further calls fail, or None if the client is still usable."""
         return None if self._failure is None else self._failure(False)
 
     @property
     def round_trip_s(self) -> float | None:
-        """Smoothed time from a request to its accepted outcome."""
+        """The smoothed time between sending a request and accepting its outcome."""
         return self._round_trip.smoothed
 
     @property
     def queued(self) -> int:
-        """Calls that wait to be sent."""
+        """The number of calls waiting to be sent."""
         return len(self._bundler)
 
     @property
     def in_flight(self) -> int:
-        """Bundles sent and not yet answered."""
+        """The number of bundles that have been sent but not yet answered."""
         return len(self._exchanges)
 
     @property
     def is_drained(self) -> bool:
-        """Whether no caller waits for a request of the present session any more."""
+        """Whether all callers have stopped waiting for requests in the current session."""
         return all(call.waiter.done() for each in self._exchanges.values() for call in each.calls)
 
     @property
     def next_deadline(self) -> float:
-        """When to call ``on_deadline`` at the latest; infinity means never."""
+        """The latest time at which ``on_deadline`` must be called. Infinity means never."""
         return min(self._bundler.earliest_deadline, self._due)
 
     # --- from the caller
 
     def when_registered(self, waiter: Waiter) -> None:
-        """Tell ``waiter`` that a session is open, or why none will be."""
+        """Notify ``waiter`` once a session is open, or fail it if no session can be opened."""
         if self._failure is not None:
             waiter.set_exception(self._failure(False))
         elif self._window is not None:
@@ -174,8 +175,8 @@ class Dispatcher:
             self._bundler.add(call)
 
     def flush(self, now: float) -> None:
-        """Send the waiting calls in as few requests as possible, as far as the limits allow."""
-        # First, because a busy event loop may come here late, when a call must not be sent any more.
+        """Send the queued calls in as few requests as the limits allow."""
+        # Expire calls first: a busy event loop may get here late, and a call must not be sent after its deadline.
         self._expire_unsent(now)
         if self._failure is not None or self._is_draining or not self.has_enough_connections():
             return
@@ -185,19 +186,22 @@ class Dispatcher:
                 self._register(now)
             return
         if now > self._session_fresh_until:
-            # The replicas may have evicted the idle session.  A no-op request finds out, so that no call fails with
-            # "may have executed".
+            # The replicas may have evicted the idle session. Probe it with a no-op request, so that no real call has
+            # to fail with "may have executed".
             if len(self._bundler) and not self._exchanges:
                 self._send_first(self._begin(window, *NO_OP, []), now)
             return
         begun = []
         while len(self._exchanges) < self._bundles_max and window.is_open and (calls := self._bundler.take()):
             begun.append(self._begin(window, calls[0].kind, tuple([call.operation for call in calls]), calls))
-        for exchange in begun:  # only now: `PrimaryProbe` has to know how many requests are outstanding
+        for exchange in begun:  # a separate loop, because `PrimaryProbe` needs the number of outstanding requests
             self._send_first(exchange, now)
 
     def enter_epoch(self, epochs: Epochs, signer: Signer) -> None:
-        """New replicas took over the sessions: sign the outstanding requests for the new epoch, to be sent later."""
+        """Re-sign the outstanding requests for a new epoch, whose replicas have taken over the sessions.
+
+        The requests are sent later, as the new replicas connect.
+        """
         self._epochs = epochs
         self._signer = signer
         cluster = epochs.current
@@ -214,21 +218,23 @@ class Dispatcher:
             exchange.sign_again(signed, encode_frame(signed), collector)
 
     def drain(self) -> None:
-        """Begin no further request until `change_identity`; the calls wait."""
+        """Stop starting new requests until `change_identity` is called. Calls are queued in the meantime."""
         self._is_draining = True
 
     def change_identity(self, client: ClientKey, certificate: bytes, signer: Signer) -> None:
-        """Leave the session, and open the next session with another certificate.  Ends a refusal of the client."""
+        """Leave the current session and use another certificate for the next one, clearing any earlier refusal."""
         self._client = client
         self._certificate = certificate
         self._signer = signer
-        self._leave_session("the client's certificate ended before the result came; the operation may have executed")
+        self._leave_session(
+            "the client's certificate became invalid before the result arrived; the operation may have executed"
+        )
         self._registration = self._failure = None
         self._is_draining = self.is_lazy = False  # a session shows whether the replicas accept the certificate
         self._revoked_by.clear()
 
     def refuse(self, reason: str) -> None:
-        """The certificate admits the client no more: fail all calls, unless the owner has another certificate."""
+        """Fail all calls because the certificate is no longer accepted, unless the owner can switch to another one."""
         if not self._on_refused(reason):
             self.close(_not_authorised(reason))
 
@@ -237,7 +243,7 @@ class Dispatcher:
         self.close(lambda ambiguous: RolledBack(seen=seen, found=found, ambiguous=ambiguous))
 
     def close(self, error: Callable[[bool], BftError]) -> None:
-        """Fail every call, also future calls, with ``error(whether the call was sent)``."""
+        """Fail all current and future calls with ``error(was_sent)``."""
         if self._failure is None:
             self._failure = error
         for call in self._bundler.drain():
@@ -260,22 +266,24 @@ class Dispatcher:
         self.flush(now)
 
     def on_disconnected(self, replica: ReplicaId, now: float) -> None:
-        """If the primary disconnected, send to the backups at once, because a request starts a backup's timer."""
+        """Resend to the backups immediately if the primary disconnected, since a request starts a backup's timer."""
         if replica == self.primary:
             for exchange in self._outstanding():
                 if exchange.attempts == 1:  # only once, so that a flapping connection does not flood the backups
                     self._send_again(exchange, now)
 
     def on_replies(self, sender: ReplicaId, replies: Sequence[Reply], now: float) -> None:
-        """Take the replies of one frame, at least one."""
+        """Process the replies in one frame. There must be at least one."""
         is_news = False
         for reply in replies:
             outcome = reply.outcome
             exchange = self._find(outcome.session, outcome.number)
-            if exchange is not None:
-                is_news |= self._on_reply(sender, reply, exchange, now)
-            elif (vouchers := self._vouchers.get((outcome.session, outcome.number))) is not None:
-                vouchers.add(sender, reply)
+            if exchange is None:
+                vouchers = self._vouchers.get((outcome.session, outcome.number))
+                if vouchers is not None:
+                    vouchers.add(sender, reply)
+            elif self._on_reply(sender, reply, exchange, now):
+                is_news = True
         if self._views.report(sender, replies[0].result.message.view):
             for exchange in self._outstanding():
                 self._connections.send(self.primary, exchange.frame)
@@ -283,7 +291,7 @@ class Dispatcher:
             self.flush(now)
 
     def on_early_reply(self, sender: ReplicaId, reply: EarlyReply, now: float) -> None:
-        """Take an early reply, unless the caller wants a receipt, which takes signed replies."""
+        """Process an early reply, unless the caller wants a receipt, which requires signed replies."""
         exchange = self._find(reply.outcome.session, reply.outcome.number)
         if exchange is None or exchange is self._registration or exchange.vouchers is not None:
             return
@@ -294,7 +302,7 @@ class Dispatcher:
                 self.flush(now)
 
     def _on_reply(self, sender: ReplicaId, reply: Reply, answered: Exchange, now: float) -> bool:
-        """Whether the reply completes the votes for an outcome."""
+        """Count a reply, and return whether it caused an outcome to be accepted."""
         accepted = answered.collector.add(sender, reply)
         if accepted is None and answered.in_place_of is not None:
             answered = answered.in_place_of
@@ -308,7 +316,7 @@ class Dispatcher:
         return True
 
     def _follows_seen(self, exchange: Exchange, outcome: Outcome) -> bool:
-        """Whether the request was ordered after all that the client had seen; otherwise every call fails."""
+        """Check that the request was ordered after everything the client had seen. If it was not, fail all calls."""
         if 0 < outcome.seq <= exchange.after:
             self.on_rolled_back(exchange.after, outcome.seq - 1)
             return False
@@ -316,15 +324,16 @@ class Dispatcher:
         return True
 
     def on_refusal(self, sender: ReplicaId, refusal: Refusal, now: float) -> None:
-        """Act on refusals by f+1 replicas: no capacity, a request that cannot be ordered, or a revoked client.
+        """Count a refusal, and act once f+1 replicas have refused.
 
-        If there is no capacity, the client backs off.  A replica counts once for each transmission, so a faulty replica
-        that keeps refusing does not postpone the retransmission for ever.
+        The reason may be a lack of capacity (in which case the client backs off), a request that cannot be ordered, or
+        a revoked certificate. Each replica is counted once per transmission, so a faulty replica that keeps refusing
+        cannot postpone the retransmission forever.
         """
         if refusal.reason == Rejection.REVOKED:
             self._revoked_by.add(sender)
             if len(self._revoked_by) == self._quorums.weak:
-                self.refuse("this client's certificate is revoked")
+                self.refuse("this client's certificate has been revoked")
             return
         exchange = self._find(refusal.session, refusal.number)
         if exchange is None or sender in exchange.refused_by:
@@ -343,7 +352,7 @@ class Dispatcher:
             exchange.resend_at = max(exchange.resend_at, now + exchange.backoff.next())
 
     def on_deadline(self, now: float) -> None:
-        """Fail the late calls; send the unanswered requests again."""
+        """Fail the calls that have timed out, and retransmit the unanswered requests that are due."""
         for exchange in self._outstanding():
             for call in exchange.expired(now):
                 _fail(call.waiter, self._unanswered(exchange))
@@ -359,7 +368,7 @@ class Dispatcher:
         return exchanges if self._registration is None else [self._registration, *exchanges]
 
     def has_enough_connections(self) -> bool:
-        """Whether as many replicas are connected as must report an outcome."""
+        """Return whether enough replicas are connected to confirm an outcome."""
         return sum(map(self._connections.is_up, range(self._quorums.n))) >= self._quorums.weak
 
     def _expire_unsent(self, now: float) -> None:
@@ -385,7 +394,7 @@ class Dispatcher:
         return Exchange(signed, encode_frame(signed), calls, collector, backoff, self.seen.seq)
 
     def _send_first(self, exchange: Exchange, now: float) -> None:
-        """Send to the primary, or to all if `PrimaryProbe` says so.  OSDI'99 §4.1"""
+        """Send a new request to the primary, or to all replicas if `PrimaryProbe` selects it.  OSDI'99 §4.1"""
         exchange.attempts = 1
         exchange.sent_at = now
         exchange.resend_at = now + exchange.backoff.next()
@@ -393,14 +402,17 @@ class Dispatcher:
         exchange.to_all = not self._connections.is_up(self.primary) or self._probe.chooses(
             outstanding=max(1, len(self._exchanges))
         )
-        for replica in range(self._quorums.n) if exchange.to_all else (self.primary,):
-            self._connections.send(replica, exchange.frame)
+        if exchange.to_all:
+            for replica in range(self._quorums.n):
+                self._connections.send(replica, exchange.frame)
+        else:
+            self._connections.send(self.primary, exchange.frame)
 
     def _send_again(self, exchange: Exchange, now: float) -> None:
-        """Send to all, so that the backups relay the request and watch the primary. OSDI'99 §4.1
+        """Retransmit to all replicas, so that the backups relay the request and monitor the primary. OSDI'99 §4.1
 
-        From the third transmission on, skip a replica while an answer from that replica is arriving, unless the replica
-        refused the request.  Otherwise a large result on a slow connection would begin again each time.
+        From the third transmission on, a replica is skipped while an answer from it is still arriving, unless it
+        refused the request. Otherwise a large result on a slow connection would start over each time.
         """
         exchange.attempts += 1
         exchange.resend_at = now + exchange.backoff.next()
@@ -431,7 +443,7 @@ class Dispatcher:
             self.last_seq = outcome.seq
             _answer(exchange.calls, outcome)
             executed = len(outcome.results)
-            # The remaining operations were too much work for one request, and go out again.
+            # The remaining operations were too much work for one request, so they are sent again.
             self._bundler.put_back(exchange.calls[executed:], executed=executed)
         elif outcome.status is ReplyStatus.EXECUTED:
             self._finish(exchange, now)
@@ -439,20 +451,20 @@ class Dispatcher:
         elif outcome.status is ReplyStatus.UNKNOWN_SESSION:
             self._lose_session(now)
         elif outcome.status is ReplyStatus.RESULT_DISCARDED and exchange.calls[0].kind is RequestKind.QUERY:
-            self._finish(exchange, now)  # a query changes nothing, so it can be asked again
+            self._finish(exchange, now)  # a query changes nothing, so it is safe to repeat
             self._bundler.put_back(exchange.calls, executed=len(exchange.calls))
         elif outcome.status is ReplyStatus.RESULT_DISCARDED:
-            # Only the first operation surely executed: how many more did was part of the lost result.  Not even that is
-            # sure after a no-op with the same number, because the answer is the same whichever of the two executed.
+            # Only the first operation is known to have executed, because the count was part of the lost result. After a
+            # no-op with the same number even that is unknown, since the answer is the same whichever of the two ran.
             surely = 1 if self._exchanges[exchange.number].in_place_of is None else 0
             self._finish(exchange, now)
             for call in exchange.calls[:surely]:
-                _fail(call.waiter, ResultLost("the operation executed, but its result is no longer held"))
-            text = "the result is no longer held; the operation was sent and may have executed"
+                _fail(call.waiter, ResultLost("the operation executed, but the replicas no longer have its result"))
+            text = "the replicas no longer have the result; the operation was sent and may have executed"
             for call in exchange.calls[surely:]:
                 _fail(call.waiter, Timeout(text, ambiguous=True))
-        # REFUSED answers only a registration.
-        # OUTSIDE_WINDOW does not happen, because `SessionWindow` keeps to the window.
+        # REFUSED is only sent in response to a registration.
+        # OUTSIDE_WINDOW cannot happen, because `SessionWindow` stays within the window.
 
     def _finish(self, exchange: Exchange, now: float) -> None:
         self._probe.observe(now - exchange.sent_at, to_all=exchange.to_all, retried=exchange.attempts > 1)
@@ -466,8 +478,8 @@ class Dispatcher:
     def _withdraw(self, exchange: Exchange, reason: str, now: float) -> None:
         """Send a no-op in place of a request that the replicas cannot order yet.
 
-        The replicas that refused may only be behind, and the other replicas may order the request.  Either the request
-        or the no-op executes, because both have the same number.  Only then is it certain whether the calls executed.
+        The replicas that refused may simply be lagging, and the others may still order the request. Because the request
+        and the no-op have the same number, only one of them executes. Only then is it known whether the calls executed.
         """
         nothing = replace(exchange.request.message, kind=NO_OP[0], operations=NO_OP[1])
         instead = self._exchanges[exchange.number] = self._exchange(nothing, exchange.calls)
@@ -477,18 +489,20 @@ class Dispatcher:
 
     def _on_withdrawn(self, calls: list[PendingCall], reason: str) -> None:
         """The no-op has executed, so the calls never will."""
-        if reason == Rejection.NO_SESSION:  # the replicas that refused were only behind
+        if reason == Rejection.NO_SESSION:  # the replicas that refused were merely lagging
             self._bundler.put_back(calls, executed=len(calls))
-        elif reason == Rejection.DISK_FULL and len(calls) > 1:  # a delete or a renewal must not fail with a put
+        elif reason == Rejection.DISK_FULL and len(calls) > 1:  # a delete or renewal must not fail because of a put
             self._bundler.put_back_singly(calls)
-        else:
-            is_disk = reason == Rejection.DISK_FULL
+        elif reason == Rejection.DISK_FULL:
             for call in calls:
-                _fail(call.waiter, ApplicationError(DISK_FULL, _DISK_ADVICE) if is_disk else UpgradeRefused())
+                _fail(call.waiter, ApplicationError(DISK_FULL, _DISK_ADVICE))
+        else:
+            for call in calls:
+                _fail(call.waiter, UpgradeRefused())
 
     def _lose_session(self, now: float) -> None:
         """Open another session. The outstanding requests may have executed before the old session was evicted."""
-        self._leave_session("the replicas forgot this session; the operation may have executed")
+        self._leave_session("the replicas have evicted this session; the operation may have executed")
         self._register(now)
 
     def _leave_session(self, text: str) -> None:
@@ -512,7 +526,7 @@ class Dispatcher:
             self._settle_registered(None)
         elif outcome.status is ReplyStatus.REFUSED:
             reason = outcome.results[0].decode("utf-8", "replace") if outcome.results else "no reason given"
-            self.refuse(f"the replicas refuse to open a session: {reason}")
+            self.refuse(f"the replicas refused to open a session: {reason}")
         else:
             self._register(now)  # the session was opened and closed again before the result arrived
 
@@ -527,7 +541,7 @@ class Dispatcher:
 
     def _unanswered(self, exchange: Exchange) -> BftError:
         why = _NO_CAPACITY.get(exchange.refusal or exchange.withdrawn_for) or self._connections.describe_errors()
-        text = "no result in time, but the operation was sent and may execute"
+        text = "timed out waiting for the result; the operation was sent and may still execute"
         return Timeout(f"{text}: {why}" if why else text, ambiguous=True)
 
     def _unsent(self, now: float, refusal: str) -> BftError:
@@ -541,20 +555,20 @@ class Dispatcher:
 
 
 def _not_authorised(text: str) -> Callable[[bool], BftError]:
-    """The error factory for `Dispatcher.close` when the replicas refuse the client."""
+    """Return the error factory to pass to `Dispatcher.close` when the replicas reject the client."""
     return lambda ambiguous: NotAuthorised(
         f"{text}; the operation may have executed" if ambiguous else text, ambiguous=ambiguous
     )
 
 
-# Reasons of a refusal after which the request may be accepted later, in words for the caller.
+# Temporary reasons for a refusal, each with the explanation shown to the caller.
 _NO_CAPACITY: Final[dict[str, str]] = {
     Rejection.OVERLOADED: "the replicas are overloaded",
     Rejection.DISK_FULL: "the replicas have no disk space",
 }
-# Reasons of a refusal after which a small no-op takes the request's place.
+# Reasons for a refusal after which the request is replaced by a small no-op.
 _NOT_ORDERED: Final[set[str]] = {Rejection.UPGRADE_REFUSED, Rejection.NO_SESSION, Rejection.DISK_FULL}
-_DISK_ADVICE: Final = "the replicas have no disk space for this operation or its result: `bft doctor` says more"
+_DISK_ADVICE: Final = "the replicas have no disk space for this operation or its result: run `bft doctor` for details"
 
 
 def _fail(waiter: Waiter, error: BftError) -> None:
@@ -569,7 +583,9 @@ def _answer(calls: list[PendingCall], outcome: Outcome) -> None:
         try:
             decoded = decode_result(encoded)
         except ValueError:
-            call.waiter.set_exception(ApplicationError("bad_result", "the service's answer is not an encoded result"))
+            call.waiter.set_exception(
+                ApplicationError("bad_result", "could not decode the service's answer as a result")
+            )
             continue
         if isinstance(decoded, Ok):
             call.waiter.set_result(Result(decoded.value, outcome.seq))

@@ -1,4 +1,4 @@
-"""Errors that only clients raise; all other errors are in `bft.errors`."""
+"""Errors that are raised only by the client. All other errors are in `bft.errors`."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -6,13 +6,14 @@ from typing import Any, Final
 from bft.errors import ApplicationError, BftError, ExitCode, VerificationFailed
 from bft.proofs.receipt import Receipt
 
-DISK_FULL: Final = "disk_full"  # the code of an ApplicationError for a call that the replicas' disks have no space for
+DISK_FULL: Final = "disk_full"  # the ApplicationError code for a call that was refused for lack of disk space
 
 
 class NotAuthorised(BftError):
-    """The replicas refuse the client's certificate as expired, revoked, or issued by no CA of a member.
+    """Raised when the replicas reject the client's certificate.
 
-    With `ambiguous` the operation was sent and may have executed.
+    The certificate may have expired or been revoked, or it was not issued by a member's CA. If `ambiguous` is true, the
+    operation had already been sent and may have executed.
     """
 
     exit_code = ExitCode.CONFIGURATION
@@ -24,31 +25,37 @@ class NotAuthorised(BftError):
 
 
 class UpgradeRefused(BftError):
-    """The replicas refuse to order an upgrade; it was not executed."""
+    """Raised when the replicas refuse to order an upgrade. The upgrade was not executed."""
 
     def __init__(self) -> None:
-        super().__init__("the replicas do not know that version of execution, or this client may not upgrade")
+        super().__init__(
+            "upgrade refused: either the replicas do not support that execution version, or this client is not "
+            "allowed to upgrade"
+        )
 
 
 class ResultLost(BftError):
-    """The operation executed, but the replicas no longer have the result. Do not submit it again."""
+    """Raised when an operation has executed but the replicas no longer have its result. Do not submit it again."""
 
     executed = "yes"
 
 
 class LeaseLost(BftError):
-    """The lease was not renewed in time, or was revoked: the attached keys are gone, or soon will be.
+    """Raised when a lease was revoked or could not be renewed in time.
 
-    A lock that was held with the lease is lost too.
+    The keys attached to the lease have been deleted, or soon will be. Any lock held with the lease is lost too.
     """
 
 
 class LockHeld(BftError):
-    """Another client held the lock for as long as the caller wanted to wait."""
+    """Raised when a lock is still held by another client at the end of the requested waiting time."""
 
 
 class NoReceipt(VerificationFailed):
-    """The operation executed and `result` is right, but the replies do not prove it to a third party."""
+    """Raised when an operation has executed but the replies are not enough to prove it to a third party.
+
+    The operation's result is still correct, and is available as `result`.
+    """
 
     executed = "yes"
 
@@ -58,7 +65,7 @@ class NoReceipt(VerificationFailed):
 
 
 class ProvenRefusal(ApplicationError):
-    """The service refused a call of `Client.with_receipt`, and `receipt` proves the refusal."""
+    """Raised when the service refuses a call made through `Client.with_receipt`. `receipt` proves the refusal."""
 
     def __init__(self, code: str, message: str, receipt: Receipt) -> None:
         super().__init__(code, message)
@@ -66,36 +73,43 @@ class ProvenRefusal(ApplicationError):
 
 
 class NoProof(VerificationFailed):
-    """No replica proves the stored value, or every proof is older than the caller allows. Use a linearizable read."""
+    """Raised when no replica provides a valid and sufficiently recent proof. Use a linearizable read instead."""
 
 
 class NotSignedYet(BftError):
-    """There is no receipt afterwards before the next checkpoint, which did not come in time.  Ask again."""
+    """Raised when the checkpoint needed for the receipt of a past call or event is not reached in time.
+
+    Try again later.
+    """
 
     exit_code = ExitCode.UNAVAILABLE
 
 
 class ReceiptGone(BftError):
-    """There is no receipt afterwards, because the replicas no longer keep that part of the journal."""
+    """Raised when a receipt is requested for a part of the journal that the replicas no longer keep."""
 
 
 class JournalGap(BftError):
-    """No replica that answers keeps the journal from batch `since` on; one keeps it from batch `resume` on.
+    """Raised when part of the journal is not available from any replica that responds.
 
-    An archive may have the batches between, and so may a replica that is down.
+    `since` is the first missing batch, and `resume` is the next batch that is available. The batches in between may
+    still exist in an archive, or on a replica that is down.
     """
 
     exit_code = ExitCode.GAP
 
     def __init__(self, since: int, resume: int, failures: str = "") -> None:
-        gap = f"no replica gives the batches {since} to {resume - 1} of the journal"
+        gap = f"could not get batches {since} to {resume - 1} of the journal from any replica"
         super().__init__(f"{gap}: {failures}" if failures else gap)
         self.since = since
         self.resume = resume
 
 
 class ClientClosed(BftError):
-    """The client was closed. With `ambiguous` the operation was sent, and may have executed or still execute."""
+    """Raised by calls on a client that has been closed.
+
+    If `ambiguous` is true, the operation had already been sent, so it may have executed or may still execute.
+    """
 
     def __init__(self, text: str, *, ambiguous: bool = False) -> None:
         super().__init__(text)
@@ -104,11 +118,12 @@ class ClientClosed(BftError):
 
 
 def by_reason(reasons: Mapping[int, str]) -> str:
-    """Why replicas did not help, in one line: each reason once, with the replicas concerned."""
+    """Format the replicas' failures as one line, grouping replicas that failed for the same reason."""
     grouped: dict[str, list[int]] = {}
     for replica, reason in sorted(reasons.items()):
         grouped.setdefault(reason, []).append(replica)
-    return "; ".join(
-        f"replica{'s' * (len(replicas) > 1)} {', '.join(map(str, replicas))}: {reason}"
-        for reason, replicas in grouped.items()
-    )
+    parts = []
+    for reason, replicas in grouped.items():
+        noun = "replicas" if len(replicas) > 1 else "replica"
+        parts.append(f"{noun} {', '.join(map(str, replicas))}: {reason}")
+    return "; ".join(parts)

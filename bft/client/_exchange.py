@@ -12,10 +12,10 @@ from bft.protocol.messages import Authenticated, ReplicaId, Request, Seq
 
 @dataclass(slots=True, eq=False)
 class Exchange:
-    """A signed request, the calls in the request, and the answers so far.
+    """A signed request, the calls that it contains, and the answers received so far.
 
-    The client retransmits the request until there is an outcome or the session ends, even when all calls are cancelled,
-    because the replicas need every number of a session.
+    The client retransmits the request until it has an outcome or the session ends, even if all of its calls are
+    cancelled, because the replicas need every request number in a session.
     """
 
     request: Authenticated[Request]
@@ -23,11 +23,11 @@ class Exchange:
     calls: list[PendingCall]  # in the order of the request's operations
     collector: ReplyCollector
     backoff: Backoff
-    after: Seq = 0  # a batch that had its place before the request was signed
+    after: Seq = 0  # a batch that was already ordered when the request was signed
     in_place_of: "Exchange | None" = None  # an earlier request with the same number, which may execute instead
     withdrawn_for: str = ""  # why f+1 replicas refused that request
     attempts: int = 0
-    sent_at: float = 0.0  # the first time
+    sent_at: float = 0.0  # time of the first transmission
     to_all: bool = False  # whether the first transmission went to all replicas
     resend_at: float = math.inf
     # The replicas that refused the latest transmission, and why.
@@ -42,11 +42,11 @@ class Exchange:
 
     @property
     def vouchers(self) -> Vouchers | None:
-        """Of the request's only call, if the caller wants a receipt."""
+        """The vouchers of the request's only call, if the caller wants a receipt."""
         return self.calls[0].vouchers if self.calls else None
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:
-        """Take the same request, signed for another epoch; each new replica gets the request once connected."""
+        """Replace the request with a copy signed for a new epoch, to be sent to each new replica as it connects."""
         self.request = request
         self.frame = frame
         self.collector = collector
@@ -55,7 +55,7 @@ class Exchange:
         self.attempts += 1  # so that the request goes to all replicas
 
     def expired(self, now: float) -> list[PendingCall]:
-        """The calls that are past the deadline. The request stays outstanding."""
+        """Return the calls whose deadline has passed. The request itself stays outstanding."""
         if now < self.earliest_deadline:
             return []
         waiting = [call for call in self.calls if not call.waiter.done()]

@@ -1,4 +1,4 @@
-"""A batch of the journal as an application sees it, without the protocol's messages."""
+"""The application's view of a batch in the journal, without the protocol messages."""
 
 from typing import NamedTuple
 
@@ -9,27 +9,28 @@ from bft.service.results import NotOk, Ok
 
 
 class ExecutedOperation(NamedTuple):
-    """An operation in the journal.  It appears once, however often its request was ordered."""
+    """An operation recorded in the journal. It appears only once, even if its request was ordered several times."""
 
-    client: str  #: the name in the client's certificate
-    kind: str  #: "application" for a call, "query" for an ordered read; others are for sessions and governance
+    client: str  #: The name in the client's certificate.
+    #: "application" for a call and "query" for an ordered read. Other kinds are used for sessions and governance.
+    kind: str
     operation: bytes
-    result: Ok | NotOk  #: NotOk: the operation was refused, and changed nothing
+    result: Ok | NotOk  #: The result. NotOk means that the operation was refused and changed nothing.
     events: tuple[JournalEvent, ...]
 
 
 class ExecutedBatch(NamedTuple):
-    """A batch that a journal checkpoint proves."""
+    """A batch from the journal, verified against a journal checkpoint."""
 
     seq: int
     epoch: int
-    time_ns: int  #: the primary's wall clock, since 1970
-    operations: tuple[ExecutedOperation, ...]  #: in the order of their execution
-    events: tuple[JournalEvent, ...]  #: those of the operations, and those of the service's timers
+    time_ns: int  #: The time on the primary's wall clock, in nanoseconds since 1970.
+    operations: tuple[ExecutedOperation, ...]  #: The operations, in execution order.
+    events: tuple[JournalEvent, ...]  #: The events emitted by the operations and by the service's timers.
 
 
 def executed(batch: JournalBatch) -> ExecutedBatch:
-    """Raises VerificationFailed."""
+    """Convert a journal batch to its public form. Raises VerificationFailed."""
     operations = [
         ExecutedOperation(each.client, each.request.kind.name.lower(), each.operation, each.result, each.events)
         for each in operations_of(batch)

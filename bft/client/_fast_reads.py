@@ -1,6 +1,6 @@
-"""Fast reads: all replicas answer, nothing is ordered, and still the read is linearizable.
+"""Fast reads: linearizable reads that are answered by all replicas without being ordered.
 
-Reads that wait travel together in one QUERY, a *flight*.  A read has no timer and no task of its own.
+Concurrent reads are sent together in one QUERY, called a *flight*. Individual reads have no timer or task.
 """
 
 import asyncio
@@ -19,18 +19,18 @@ from bft.codec.sizes import QUERY_BYTES, QUERY_OPERATIONS
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
 
-FLIGHTS_MAX: Final = 2  # further reads gather for the next flight
-TIMEOUT_S: Final = 1.0  # of an attempt; then the reads are ordered
-PAUSE_FACTOR: Final = 5  # after a flight that failed, reads are ordered at once for so many times the time that it took
+FLIGHTS_MAX: Final = 2  # further reads are queued for the next flight
+TIMEOUT_S: Final = 1.0  # per attempt; after that the reads are ordered
+PAUSE_FACTOR: Final = 5  # after a failed flight, reads are ordered directly for this many times the flight's duration
 
 
 class _Connections(Protocol):
     def send(self, replica: ReplicaId, frame: bytes) -> None:
-        """Send soon; without a connection the frame is lost."""
+        """Queue a frame for sending. The frame is dropped if there is no connection."""
         ...
 
     def may_answer(self, replica: ReplicaId) -> bool:
-        """Whether the replica is connected, or is being dialled for the first time."""
+        """Return whether the replica is connected, or is being dialled for the first time."""
         ...
 
 
@@ -43,7 +43,7 @@ class Agreed(NamedTuple):
 
 class _Read(NamedTuple):
     operation: bytes
-    until: float  # then the read is ordered
+    until: float  # when to give up and have the read ordered
     agreed: "asyncio.Future[Agreed | None]"
 
 
@@ -54,39 +54,44 @@ class _Attempt(NamedTuple):
     places: tuple[int, ...]  # of the reads that were undecided
     designated: ReplicaId
     sent_at: float
-    frames: dict[ReplicaId, bytes]  # for the replicas that were asked, may still answer, and have not
+    frames: dict[ReplicaId, bytes]  # for each replica whose answer is still expected
     answered: set[ReplicaId]
 
 
 class _Flight:
-    """Reads that were sent together.  Times are the event loop's."""
+    """A group of reads that were sent together. Times are on the event loop's clock."""
 
     __slots__ = ("collector", "due", "nonces", "reads", "seen", "sent_at")
 
     def __init__(self, reads: list[_Read], collector: ReadCollector, seen: Seq, now: float) -> None:
-        self.seen = seen  # by the client, before the collector's first answer was asked for
+        self.seen = seen  # the latest batch that the client had seen before the first answer was requested
         self.reads = reads
         self.collector = collector
         self.sent_at = now
-        self.due = math.inf  # then the latest attempt is over
+        self.due = math.inf  # when the latest attempt times out
         self.nonces: list[int] = []  # of the attempts
 
     @property
     def undecided(self) -> list[_Read]:
-        return [read for place in self.collector.undecided if not (read := self.reads[place]).agreed.done()]
+        reads = []
+        for place in self.collector.undecided:
+            read = self.reads[place]
+            if not read.agreed.done():
+                reads.append(read)
+        return reads
 
 
 class FastReader:
-    """The fast reads of one client.
+    """Runs the fast reads of one client.
 
-    One *designated* replica sends large results in full, and stays designated until such a result is missing.  Each
-    client begins with a random replica, which spreads the load.
+    One *designated* replica sends large results in full, and stays designated until it fails to deliver one. Each
+    client starts with a random replica, which spreads the load.
     """
 
     def __init__(
         self, quorums: Quorums, connections: _Connections, seen: LatestSeen, on_rolled_back: Callable[[Seq, Seq], None]
     ) -> None:
-        """`on_rolled_back` gets the batch that the client has seen, and the one at which a quorum stands."""
+        """`on_rolled_back` is called with the latest batch the client has seen and the batch that a quorum reports."""
         self._seen = seen
         self._on_rolled_back = on_rolled_back
         self._quorums = quorums
@@ -98,13 +103,16 @@ class FastReader:
         self._designated = secrets.randbelow(quorums.n)
         self._paused_until = -math.inf
         self._timer = DeadlineTimer(self._on_timeout)
-        self._earliest_until = math.inf  # no read is due before
+        self._earliest_until = math.inf  # no read is due before this time
         self._is_flush_due = False
         self.accepted = 0
         self.fallbacks = 0  # reads that were ordered instead
 
     def read(self, operation: bytes, *, until: float) -> "asyncio.Future[Agreed | None]":
-        """The agreed result; None if the read must be ordered, by `until` in the event loop's time at the latest."""
+        """Start a fast read, and return a future for the agreed result.
+
+        The future resolves to None if the read must be ordered instead. It is done by `until`, on the loop's clock.
+        """
         loop = asyncio.get_running_loop()
         read = _Read(operation, until, loop.create_future())
         if len(operation) > QUERY_BYTES:
@@ -118,7 +126,7 @@ class FastReader:
         return read.agreed
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
-        """Take an answer that came on `replica`'s connection, if an attempt awaits the answer."""
+        """Process an answer received on `replica`'s connection, if an attempt is waiting for it."""
         attempt = self._attempts.get(answer.nonce)
         if attempt is None or replica not in attempt.frames or len(answer.results) > len(attempt.places):
             return
@@ -141,7 +149,7 @@ class FastReader:
         self._advance(flight)
 
     def on_connected(self, replica: ReplicaId) -> None:
-        """Send the queries that were made while the replica was being dialled."""
+        """Send the queries that were issued while the replica was being dialled."""
         for attempt in self._attempts.values():
             if replica in attempt.frames:
                 self._connections.send(replica, attempt.frames[replica])
@@ -153,12 +161,12 @@ class FastReader:
             self._advance(flight)
 
     def enter_epoch(self, quorums: Quorums) -> None:
-        """Continue with other replicas; the outstanding reads are ordered instead."""
+        """Switch to the replicas of a new epoch. Outstanding reads fall back to being ordered."""
         self.give_up_all()
         self._quorums = quorums
 
     def give_up_all(self) -> None:
-        """Have every outstanding read ordered.  If the client is closed, the ordered call fails."""
+        """Make every outstanding read fall back to being ordered. If the client is closed, the ordered call fails."""
         self._give_up(self._outstanding())
         self._waiting.clear()
         self._flights.clear()
@@ -169,7 +177,7 @@ class FastReader:
     # --- sending
 
     def _flush_soon(self) -> None:
-        """Later, so that all reads of this turn of the loop, and those of callers that it woke, share a flight."""
+        """Schedule a flush, so that all reads from this loop iteration, and from callers it woke, share a flight."""
         if not self._is_flush_due and len(self._flights) < FLIGHTS_MAX:
             self._is_flush_due = True
             asyncio.get_running_loop().call_soon(self._flush)
@@ -193,9 +201,8 @@ class FastReader:
         if now < self._paused_until:
             self._give_up(reads)
         else:
-            self._flights.append(
-                flight := _Flight(reads, ReadCollector(self._quorums, len(reads), floor=floor), seen, now)
-            )
+            flight = _Flight(reads, ReadCollector(self._quorums, len(reads), floor=floor), seen, now)
+            self._flights.append(flight)
             self._ask(flight)
 
     def _ask(self, flight: _Flight) -> None:
@@ -226,9 +233,10 @@ class FastReader:
     # --- the end of an attempt
 
     def _advance(self, flight: _Flight) -> None:
-        """End the latest attempt as soon as a quorum has answered: the other replicas may be faulty, and never do.
+        """End the latest attempt as soon as a quorum has answered, since the others may be faulty and never answer.
 
-        Only a large result is waited for, as long again as the quorum took, because it takes longer than a digest.
+        The only exception is a large result, which takes longer to arrive than a digest. The client waits for it as
+        long again as the quorum took.
         """
         attempt = self._attempts[flight.nonces[-1]]
         quorum = self._quorums.quorum
@@ -244,11 +252,11 @@ class FastReader:
             self._ask_again(flight)
 
     def _ask_again(self, flight: _Flight) -> None:
-        """Send the reads on which the replicas disagree, and those that the answers left out."""
+        """Resend the reads on which the replicas disagree, and those that their answers left out."""
         collector = flight.collector
         if collector.lacks_result and self._designated == self._attempts[flight.nonces[-1]].designated:
             self._designated += 1
-        if not flight.undecided:  # the callers have left
+        if not flight.undecided:  # the callers have stopped waiting
             self._end(flight)
         elif not collector.is_disputed:
             self._begin(self._end(flight), floor=collector.floor, seen=flight.seen)
@@ -258,13 +266,13 @@ class FastReader:
             self._fail(flight)
 
     def _fail(self, flight: _Flight) -> None:
-        """Have the reads ordered, and for a while all others: then failing flights cost a fifth of the time at most."""
+        """Fall back to ordering the reads, and pause fast reads so that failures cost at most a fifth of the time."""
         now = asyncio.get_running_loop().time()
         self._paused_until = max(self._paused_until, now + PAUSE_FACTOR * min(now - flight.sent_at, TIMEOUT_S))
         self._give_up(self._end(flight))
 
     def _end(self, flight: _Flight) -> list[_Read]:
-        """Return the undecided reads."""
+        """End a flight, and return its undecided reads."""
         self._flights.remove(flight)
         for nonce in flight.nonces:
             del self._attempts[nonce]
@@ -286,7 +294,7 @@ class FastReader:
         self._timer.set(min([self._earliest_until, *[flight.due for flight in self._flights]]), loop)
 
     def _outstanding(self) -> list[_Read]:
-        """Includes reads that their flight has decided, but whose result was not accepted."""
+        """Return all unfinished reads, including those that their flight decided but whose result was not accepted."""
         sent = [read for flight in self._flights for read in flight.reads if not read.agreed.done()]
         return [*sent, *self._waiting]
 

@@ -1,4 +1,4 @@
-"""The two things that a client can follow: the changes of a range of keys, and the events of a service."""
+"""The two kinds of feed that a client can follow: changes to a range of keys, and the events of a service."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,14 +11,20 @@ from bft.service.events import EventsGone, Offset, ServiceEvent, Subscription, d
 
 
 class Change(NamedTuple):
-    """All events of one revision, applied atomically. To resume after it, watch since ``revision + 1``."""
+    """The events of one revision, which were applied atomically.
+
+    To resume a watch after this change, pass ``since=revision + 1``.
+    """
 
     revision: int
     events: tuple[kv.Event, ...]
 
 
 class Progress(NamedTuple):
-    """There is no further event up to this offset. To resume from here, subscribe with ``offset + 1``."""
+    """A notification that a subscription has delivered every matching event up to and including ``offset``.
+
+    To resume from here, subscribe at ``offset + 1``.
+    """
 
     offset: Offset
 
@@ -28,38 +34,39 @@ T_co = TypeVar("T_co", bound=Item, covariant=True)
 
 
 def position_of(item: Item) -> int:
-    """The revision of a change of the keys, or the offset of an event."""
+    """Return the revision of a change, or the offset of an event."""
     return item[0]
 
 
 class Feed(Protocol[T_co]):
-    """Items in the order of their positions, at most one item for each position."""
+    """A sequence of items ordered by position, with at most one item per position."""
 
     is_subscription: ClassVar[bool]  # see `bft.codec.Watch`
 
     def question(self, since: int) -> bytes:
-        """The operation that asks a replica for the items from position `since` on."""
+        """Return the operation that asks a replica for the items starting at position `since`."""
         ...
 
     def decode(self, answer: bytes) -> tuple[Sequence[T_co], int] | int:
-        """The items and the position before which the items are complete; or the first position that is still kept.
+        """Decode an answer into its items and the position before which they are complete.
 
-        Raises ValueError.
+        If the requested items are gone, return the oldest available position instead. Raises ValueError if the answer
+        is malformed.
         """
         ...
 
     def progress(self, position: int) -> T_co:
-        """The item that tells the caller that there is nothing else up to `position`."""
+        """Return an item telling the caller that there is nothing else up to `position`."""
         ...
 
     def too_late(self, oldest: int) -> BftError:
-        """The error for a caller that asks for items before position `oldest`."""
+        """Return the error to raise when the caller asks for items before position `oldest`."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class KeyFeed:
-    """The changes of start <= key < end in the key-value service."""
+    """The changes to keys with start <= key < end in the key-value service."""
 
     is_subscription: ClassVar[bool] = False
     start: bytes
@@ -87,7 +94,7 @@ def changes_of(events: Sequence[kv.Event]) -> list[Change]:
 
 @dataclass(frozen=True, slots=True)
 class TopicFeed:
-    """The events of a service whose topic begins with a prefix, for a subscription that begins with `first`."""
+    """The service's events whose topic begins with a prefix, for a subscription that started at offset `first`."""
 
     is_subscription: ClassVar[bool] = True
     topic_prefix: bytes

@@ -1,4 +1,4 @@
-"""Bounds the calls that a client has in flight."""
+"""Limits the number of calls that a client has in flight."""
 
 import asyncio
 from collections import OrderedDict
@@ -7,27 +7,28 @@ from bft.errors import Timeout
 
 
 class InflightLimit:
-    """Slots for calls, granted first come, first served.
+    """A fixed number of slots for calls, granted in first-come, first-served order.
 
-    `asyncio.Semaphore` searches the whole queue for each waiter that is cancelled, and thousands of calls may wait.
+    `asyncio.Semaphore` is not used because it scans its whole queue for each cancelled waiter, and thousands of calls
+    may be waiting.
     """
 
     __slots__ = ("_free", "_slots", "_waiting")
 
     def __init__(self, slots: int) -> None:
         self._slots = slots
-        self._free = slots  # 0 while a call waits
+        self._free = slots  # always 0 while a call is waiting
         self._waiting: OrderedDict[asyncio.Future[None], None] = OrderedDict()
 
     def try_acquire(self) -> bool:
-        """Take a free slot, if there is any."""
+        """Acquire a slot if one is free, and return whether it succeeded."""
         if not self._free:
             return False
         self._free -= 1
         return True
 
     async def acquire(self, deadline: float) -> None:
-        """Take a slot by `deadline`, in seconds of the event loop's clock. Raises Timeout."""
+        """Acquire a slot. Raises Timeout if none is free by `deadline`, in seconds on the event loop's clock."""
         if self.try_acquire():
             return
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -36,11 +37,13 @@ class InflightLimit:
             async with asyncio.timeout_at(deadline):
                 await self._wait_for(turn)
         except TimeoutError:
-            text = f"{self._slots} calls were in flight all the time; the operation was not sent"
+            text = (
+                f"timed out waiting for one of the {self._slots} calls in flight to finish; the operation was not sent"
+            )
             raise Timeout(text, ambiguous=False) from None
 
     def release(self) -> None:
-        """Pass a slot on to the call that has waited longest, or free the slot."""
+        """Hand the slot to the call that has waited longest, or free it if no call is waiting."""
         while self._waiting:
             turn, _ = self._waiting.popitem(last=False)
             if not turn.cancelled():

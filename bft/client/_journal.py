@@ -1,13 +1,13 @@
-"""Reads the journal from replicas, and believes none of them.
+"""Reads the journal from the replicas without trusting any of them.
 
-1. A *survey* asks all replicas for their latest journal checkpoints, and keeps those that f + 1 replicas have signed.
+1. A *survey* asks all replicas for their latest journal checkpoints, and keeps those signed by f + 1 replicas.
 2. A consistency proof shows that a segment's head belongs to such a checkpoint.
-3. The head has the length and the hash of each record.
+3. The head contains the length and hash of each journal record.
 
-A replica that lies or is silent is not asked again until the next survey.  The replicas take turns by the time that
-their answers have cost, so a slow replica gets no more than its share of the reader's time, and one that takes
-longer than a turn for one answer or record is left at once.  A part of the journal counts as missing only after every
-replica was asked for it.
+A replica that lies or stays silent is not asked again until the next survey. Replicas take turns according to how much
+time their answers have cost, so a slow replica gets no more than its share of the reader's time. A replica that needs
+more than one turn for a single answer or record is abandoned immediately. A part of the journal is considered missing
+only after every replica has been asked for it.
 """
 
 import asyncio
@@ -36,25 +36,25 @@ from bft.proofs.journal_roots import ProvenRoot, compare
 from bft.protocol.messages import Seq
 from bft_crypto.merkle import Edge
 
-POLL_S: Final = 1.0  # between two surveys of a reader that follows the journal
+POLL_S: Final = 1.0  # interval between surveys while following the journal
 _TURN_S: Final = 1.0  # doubles if every replica is late, because then the reader's own link is slow
-_LATENESS_TURNS: Final = 10  # that a replica pays for being late
-_LEAD_TURNS: Final = 4  # by which a replica's time may exceed the others' within a segment
-_HALF_LIFE_S: Final = 60.0  # of those times, so that no replica saves up for a long delay
+_LATENESS_TURNS: Final = 10  # the penalty for being late
+_LEAD_TURNS: Final = 4  # how far a replica's time may exceed the others' within a segment
+_HALF_LIFE_S: Final = 60.0  # those times decay, so that no replica can save up for a long delay
 
 T = TypeVar("T")
 
 
 class NotServed(Exception):
-    """No replica gives the next record of a segment."""
+    """No replica can provide the next journal record of a segment."""
 
 
 @dataclass(slots=True, eq=False)
 class _Replica:
     source: JournalSource
     signed: ProvenRoot | None = None  # its checkpoint in the latest survey
-    has_answered: bool = False  # that survey
-    failure: BadResponse | None = None  # since that survey
+    has_answered: bool = False  # in the latest survey
+    failure: BadResponse | None = None  # since the latest survey
     spent_s: float = 0.0
     window: Window = field(default_factory=Window)
 
@@ -72,7 +72,11 @@ class ProvenHead(NamedTuple):
 
 
 class JournalReader:
-    """To be closed.  Methods raise TwoHistories, and NotAuthorised if f + 1 replicas refuse the identity."""
+    """Reads and verifies the journal. The caller must close it with `aclose`.
+
+    Its methods raise TwoHistories if the replicas signed conflicting histories, and NotAuthorised if f + 1 replicas
+    reject the client's identity.
+    """
 
     def __init__(self, epochs: Epochs, sources: JournalSources) -> None:
         self.epochs = epochs
@@ -87,24 +91,26 @@ class JournalReader:
 
     @property
     def checkpoints(self) -> list[ProvenRoot]:
-        """Those of the latest survey, the highest first."""
+        """The checkpoints found by the latest survey, highest first."""
         signed = [replica.signed for replica in self._replicas if replica.signed is not None]
         return sorted(signed, key=lambda each: (each.size, len(each.checkpoint.signers)), reverse=True)
 
     @property
     def failures(self) -> str:
-        """Which replicas have failed since the latest survey, and why; empty if none has."""
+        """A description of the replicas that have failed since the latest survey, or an empty string."""
         return by_reason({each.source.id: str(each.failure) for each in self._replicas if each.failure})
 
     @property
     def answered(self) -> int:
-        """How many replicas answered the latest survey."""
+        """The number of replicas that answered the latest survey."""
         return sum([replica.has_answered for replica in self._replicas])
 
     def require_correct_answer(self) -> None:
-        """Raises NoQuorum if all answers to the survey may be from faulty replicas, which may hide later batches."""
+        """Raise NoQuorum if every answer to the survey could be from a faulty replica that is hiding later batches."""
         if self.answered < min(self._quorums.weak, len(self._replicas)) or not self.answered:
-            raise NoQuorum(f"too few replicas say how far the journal goes: {self.failures}", replies=self.answered)
+            raise NoQuorum(
+                f"too few replicas reported the length of the journal: {self.failures}", replies=self.answered
+            )
 
     @property
     def _quorums(self) -> Quorums:
@@ -113,16 +119,18 @@ class JournalReader:
     # --- checkpoints
 
     async def survey(self) -> None:
-        """Ask all replicas for their checkpoints.  Without a quorum of answers, look for a later epoch."""
+        """Ask all replicas for their checkpoints, and look for a later epoch if fewer than a quorum answer."""
         await self._ask_all()
         if self.answered < self._quorums.quorum:
             later = await self.sources.discover(self.epochs)
             if later.current.epoch > self.epochs.current.epoch:
                 await self.aclose()
-                self.epochs, self._replicas = later, [_Replica(source) for source in self.sources.of(later.current)]
+                self.epochs = later
+                self._replicas = [_Replica(source) for source in self.sources.of(later.current)]
                 await self._ask_all()
         self._check_access()
-        for one in (checkpoints := self.checkpoints):
+        checkpoints = self.checkpoints
+        for one in checkpoints:
             compare(one, *checkpoints)
 
     async def _ask_all(self) -> None:
@@ -149,17 +157,20 @@ class JournalReader:
             replica.failure = BadResponse(str(error))
 
     def _verify_note(self, note: bytes) -> ProvenCheckpoint:
-        """A correct replica shows only a checkpoint of its own epoch.  The keys of an earlier one may have leaked."""
+        """Verify a checkpoint, which must belong to the current epoch because earlier keys may have leaked.
+
+        A correct replica only ever reports a checkpoint of its own epoch.
+        """
         checkpoint = verify_checkpoint(note, self.epochs)
         if self.sources.are_present and checkpoint.config.epoch != self.epochs.current.epoch:
-            raise VerificationFailed(f"shows a checkpoint of epoch {checkpoint.config.epoch}, which has ended")
+            raise VerificationFailed(f"sent a checkpoint of epoch {checkpoint.config.epoch}, which has ended")
         return checkpoint
 
     async def require_reached(self, seen: Seq) -> None:
-        """Raises RolledBack if a quorum of the present replicas is behind a checkpoint that the reader has seen.
+        """Raise RolledBack if a quorum of the current replicas is behind a checkpoint that the reader has seen.
 
-        Older checkpoints in the survey prove nothing, because a replica that has just started shows those too.  The
-        states that answer fast reads do: see `bft.client.protocol.latest_seen`.
+        Older checkpoints in the survey prove nothing, because a replica that has just started reports those too. The
+        state from which a replica answers fast reads is conclusive; see `bft.client.protocol.latest_seen`.
         """
         quorum = self._quorums.quorum
         doubtful = [
@@ -174,11 +185,13 @@ class JournalReader:
                 executed.append(await replica.source.executed())
 
         await wait_for_answers([asyncio.create_task(ask(each)) for each in doubtful], lambda: len(executed) >= quorum)
-        if len(executed) >= quorum and (found := sorted(executed)[quorum - 1]) < seen:
-            raise RolledBack(seen=seen, found=found)
+        if len(executed) >= quorum:
+            found = sorted(executed)[quorum - 1]
+            if found < seen:
+                raise RolledBack(seen=seen, found=found)
 
     async def report(self, size: int) -> None:
-        """Tell the replicas how far an archive has come."""
+        """Tell the replicas how many batches an archive has stored."""
         told: list[_Replica] = []
 
         async def tell(replica: _Replica) -> None:
@@ -192,17 +205,18 @@ class JournalReader:
     def _check_access(self) -> None:
         denials = {each.source.id: str(each.failure) for each in self._replicas if type(each.failure) is AccessDenied}
         if len(denials) >= self._quorums.weak:
-            rule = "; while access control is off, only an admin certificate will do"
+            rule = "; while access control is disabled, an admin certificate is required"
             remark = rule if Rejection.NO_JOURNAL_RIGHT in denials.values() else ""
-            raise NotAuthorised(f"the replicas refuse to show the journal: {by_reason(denials)}{remark}")
+            raise NotAuthorised(f"the replicas denied access to the journal: {by_reason(denials)}{remark}")
 
     # --- segments
 
     async def head(self, seq: Seq, known: Iterable[ProvenRoot] = ()) -> ProvenHead | None:
-        """The segment with batch `seq`, or else the first later one that any replica has; None if there is none.
+        """Return the head of the segment containing batch `seq`, or of the first later segment that any replica has.
 
-        The proof leads to one of the `known` roots, to the highest checkpoint, or to the sender's own: a replica
-        proves nothing against a tree that it has not reached.
+        Returns None if there is no such segment. The proof leads to one of the `known` roots, to the highest
+        checkpoint, or to the sender's own checkpoint, because a replica cannot prove anything against a tree that it
+        has not reached.
         """
         roots = [*known, *self.checkpoints[:1]]
 
@@ -220,12 +234,12 @@ class JournalReader:
         return earliest
 
     async def hashes(self, end: Edge) -> Run | None:
-        """The last hashes of a trusted tree; None if no replica has them."""
+        """Return the last run of hashes of a trusted tree, or None if no replica has them."""
         async with aclosing(self._answers(partial(self._hashes_from, end=end))) as answers:
             return await anext(answers, None)
 
     async def _answers(self, ask: Callable[[_Replica], Coroutine[Any, Any, T | None]]) -> AsyncGenerator[T, None]:
-        """Ask the next replica once the last one has answered or its turn is over.  A late answer counts too."""
+        """Ask the replicas in turn, moving on when one answers or its turn is over. Late answers are yielded too."""
         waiting = self._in_turn()
         running: set[asyncio.Task[T | None]] = set()
         try:
@@ -243,7 +257,7 @@ class JournalReader:
             await asyncio.gather(*running, return_exceptions=True)
 
     async def _hashes_from(self, replica: _Replica, end: Edge) -> Run | None:
-        """A wrong run is no proof of a lie, because a replica sends its file unchecked."""
+        """Fetch a run of hashes. A wrong run does not prove a lie, because a replica sends its file unchecked."""
         try:
             encoded = await self._timed(replica, replica.source.hashes(end.size))
             run = Run.decode(encoded, unit_of(self.epochs.current.parameters.checkpoint_interval))
@@ -264,15 +278,17 @@ class JournalReader:
                 failure = error
                 break
             try:
-                if encoded and (head := Head.decode(encoded, interval)).after.size >= seq:
-                    return ProvenHead(head, root.back_to(head.after.size, head.after.root, proof), replica)
-            except (ValueError, VerificationFailed):  # its own checkpoint may yet show that it has another history
+                if encoded:
+                    head = Head.decode(encoded, interval)
+                    if head.after.size >= seq:
+                        return ProvenHead(head, root.back_to(head.after.size, head.after.root, proof), replica)
+            except (ValueError, VerificationFailed):  # its own checkpoint may still reveal a different history
                 failure = BadResponse("sent entries that are not in the signed journal")
         replica.failure = failure or replica.failure
         return None
 
     async def records(self, proven: ProvenHead) -> AsyncGenerator[bytes, None]:
-        """The records of a segment, each with the hash that its entry names.  Raises NotServed.
+        """Yield the journal records of a segment, each verified against the hash in its entry. Raises NotServed.
 
         All bytes of a record come from one replica, so a wrong record is that replica's fault.
         """
@@ -284,7 +300,7 @@ class JournalReader:
         while done < len(entries):
             able = [each for each in self._in_turn() if each not in lacking]
             if not able:
-                proven.sender.failure = proven.sender.failure or BadResponse("has entries without records")
+                proven.sender.failure = proven.sender.failure or BadResponse("sent entries but not their records")
                 raise NotServed
             if all(each in late for each in able):
                 self._turn_s *= 2
@@ -298,7 +314,7 @@ class JournalReader:
                     except TimeoutError:
                         late.append(replica)
                         replica.spent_s += _LATENESS_TURNS * self._turn_s
-                        await replica.source.close()  # otherwise its answers would go on taking the link
+                        await replica.source.close()  # otherwise its answers would keep using up the link
                         break
                     if record is None:
                         lacking.append(replica)
@@ -317,7 +333,10 @@ class JournalReader:
     async def _record(
         self, replica: _Replica, download: Download, entry: JournalEntry, *, may_leave: bool
     ) -> bytes | None:
-        """None if the replica does not give the record.  Raises TimeoutError if it is late and `may_leave`."""
+        """Read and verify one journal record, or return None if the replica does not provide it.
+
+        Raises TimeoutError if the replica is late and `may_leave` is true.
+        """
         is_timed = may_leave and not download.has(entry.record_bytes)
         try:
             async with asyncio.timeout(self._turn_s if is_timed else None):
@@ -345,7 +364,7 @@ class JournalReader:
 async def journal_batches(
     reader: JournalReader, since: Seq | None, *, follow: bool, check: Callable[[], None]
 ) -> AsyncGenerator[JournalBatch, None]:
-    """See `Client.journal`.  `check` raises if the client is closed."""
+    """Yield verified batches as described in `Client.journal`. `check` must raise if the client is closed."""
     reached: ProvenRoot | None = None
     until: Seq | None = None
     is_second_try = False  # replicas reach a checkpoint at different times
@@ -383,7 +402,7 @@ async def journal_batches(
                 raise JournalGap(seq, found.head.first, reader.failures)
             if not follow:
                 raise NoQuorum(
-                    f"no replica gives batch {since or 1} of the journal: {reader.failures or 'none has it'}"
+                    f"could not get batch {since or 1} of the journal: {reader.failures or 'no replica has it'}"
                 )
         is_second_try = seq <= until
         await asyncio.sleep(POLL_S)

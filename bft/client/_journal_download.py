@@ -1,4 +1,4 @@
-"""Downloads the records of a segment from one replica, with many chunks in flight."""
+"""Downloads the journal records of a segment from one replica, keeping many chunks in flight."""
 
 import asyncio
 import math
@@ -17,7 +17,7 @@ _QUEUEING_S: Final = 0.2
 
 
 class Window:
-    """How many chunks to ask one replica for at a time.  It grows until the answers begin to queue on the link."""
+    """The number of chunks to request from one replica at a time. It grows until answers start to queue up."""
 
     def __init__(self) -> None:
         self.chunks = _FIRST_CHUNKS
@@ -30,23 +30,26 @@ class Window:
 
 
 class Download:
-    """The unchecked bytes of the segment that begins with batch `first`, from `offset` up to `end`.  To be closed."""
+    """A stream of unverified bytes, from `offset` to `end`, of the segment that begins with batch `first`.
+
+    The caller must close it with `aclose`.
+    """
 
     def __init__(self, source: JournalSource, window: Window, first: Seq, offset: int, end: int) -> None:
         self._source = source
         self._window = window
         self._first = first
-        self._asked = offset  # up to here
+        self._asked = offset  # everything before this offset has been requested
         self._end = end
         self._chunks: deque[asyncio.Task[bytes | BadResponse]] = deque()
         self._unread = bytearray()
 
     def has(self, length: int) -> bool:
-        """Whether `read` would not wait."""
+        """Return whether `length` bytes can be read without waiting."""
         return len(self._unread) >= length
 
     async def read(self, length: int) -> bytes | None:
-        """The next bytes; None if the replica does not keep the segment.  Raises BadResponse."""
+        """Return the next `length` bytes, or None if the replica does not keep the segment. Raises BadResponse."""
         while not self.has(length):
             self._ask_ahead()
             chunk = await self._chunks[0]
@@ -72,13 +75,13 @@ class Download:
             self._asked += CHUNK_BYTES
 
     async def _fetch(self, offset: int) -> bytes | BadResponse:
-        """Returns an error, because nobody may be left to catch it."""
+        """Fetch one chunk. An error is returned rather than raised, because nobody may be left to catch it."""
         began = time.monotonic()
         try:
             chunk = await self._source.chunk(self._first, offset)
         except BadResponse as error:
             return error
         if chunk and len(chunk) != min(CHUNK_BYTES, self._end - offset):  # a trickle would never end
-            return BadResponse("sent a part of the wrong length")
+            return BadResponse("sent a chunk of the wrong length")
         self._window.on_answer(time.monotonic() - began)
         return chunk

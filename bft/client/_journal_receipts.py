@@ -1,7 +1,7 @@
-"""Receipts afterwards: the client asks one replica after the other, and verifies what it gets.
+"""Fetches receipts for past calls and events, asking one replica at a time and verifying each answer.
 
-One replica's receipt proves itself, and one replica's refusal proves nothing.  So the client asks on until it has a
-receipt or a quorum has refused.
+A receipt from a single replica is self-verifying, but a refusal from a single replica proves nothing. The client
+therefore keeps asking until it has a receipt or a quorum has refused.
 """
 
 import asyncio
@@ -25,15 +25,15 @@ from bft.protocol.messages import ReplicaId, Seq
 from bft.rules.refusals import DENIED
 from bft_crypto.digests import sha256
 
-ANSWER_S: Final = 1.0  # then the next replica is asked too
+ANSWER_S: Final = 1.0  # after this long, the next replica is asked as well
 NOT_HAPPENED: Final = "not_happened"  # the code of an ApplicationError
 _REPEAT_S: Final = 5.0  # until a silent replica is asked again
 _PAUSE_S: Final = 0.2  # between two passes over the replicas
 _SAID: Final[dict[int, str]] = {
     Unproven.NOT_SIGNED: "has no signed checkpoint after it yet",
     Unproven.NOT_KEPT: "does not keep that part of the journal",
-    Unproven.DENIED: "has nothing there for this client",
-    Unproven.NOT_HAPPENED: "has not come so far",
+    Unproven.DENIED: "found nothing that this client may see",
+    Unproven.NOT_HAPPENED: "has not reached that point yet",
     Unproven.RECOVERING: "is recovering",
 }
 _log = logging.getLogger("bft.client")
@@ -43,7 +43,7 @@ Hurry: TypeAlias = Callable[[float], Awaitable[None]]  # brings the cluster to i
 
 
 class Cluster(ReplicaConnections, Protocol):
-    """The connections, and the epochs that they have led to."""
+    """The client's connections, and the epochs discovered through them."""
 
     @property
     def epochs(self) -> Epochs: ...
@@ -52,7 +52,7 @@ class Cluster(ReplicaConnections, Protocol):
 
 
 class Patience(NamedTuple):
-    """How a caller waits for the checkpoint."""
+    """How long a caller waits for the next checkpoint, and how to speed it up."""
 
     deadline: float
     hurry: Hurry | None = None
@@ -60,11 +60,11 @@ class Patience(NamedTuple):
 
 @dataclass(slots=True)
 class _Search:
-    """One question to the replicas of one epoch."""
+    """The state of one request for a receipt from the replicas of one epoch."""
 
     epochs: Epochs
-    asked: dict[ReplicaId, float] = field(default_factory=dict)  # when each replica was asked that owes an answer
-    answers: dict[ReplicaId, ReceiptAnswer] = field(default_factory=dict)  # that are not read yet
+    asked: dict[ReplicaId, float] = field(default_factory=dict)  # when each replica that has yet to answer was asked
+    answers: dict[ReplicaId, ReceiptAnswer] = field(default_factory=dict)  # not yet processed
     has_answers: asyncio.Event = field(default_factory=asyncio.Event)
     said: dict[ReplicaId, int | str] = field(default_factory=dict)  # the latest `Unproven`, or what was wrong
 
@@ -77,7 +77,7 @@ class _Search:
 
     @property
     def refusal(self) -> Unproven | None:
-        """A refusal that waiting does not end: a quorum has refused, and a correct replica for this reason."""
+        """The final refusal, if a quorum has refused and at least one correct replica gave this reason."""
         quorums = self.quorums
         denials = self.count(Unproven.DENIED)
         if denials + self.count(Unproven.NOT_KEPT) >= quorums.quorum:
@@ -90,7 +90,7 @@ class _Search:
 
 
 class JournalReceipts:
-    """The receipts that one client waits for."""
+    """Tracks the receipts that one client is waiting for."""
 
     def __init__(self, cluster: Cluster, nonces: "count[int]") -> None:
         self._cluster = cluster
@@ -99,10 +99,10 @@ class JournalReceipts:
         self._searches: dict[int, _Search] = {}
 
     async def of_calls(self, seq: Seq, name: str, patience: Patience) -> list[Receipt]:
-        """A receipt for each operation of `name` in the batch.
+        """Return a receipt for each operation that the batch executed for the client `name`.
 
-        The client says which requests it has, and asks until the replicas deny that there are more.  So a faulty
-        replica can leave none out.
+        The client lists the requests that it already has, and keeps asking until the replicas deny that there are any
+        more. This prevents a faulty replica from leaving one out.
         """
         found: dict[bytes, tuple[Receipt, Verified]] = {}
 
@@ -111,12 +111,12 @@ class JournalReceipts:
             verified = receipt.verify(epochs)
             digest = sha256(receipt.request + receipt.signature)
             if (verified.seq, verified.name) != (seq, name) or digest in found:
-                raise VerificationFailed("proves another request")
+                raise VerificationFailed("sent a receipt for a different request")
             found[digest] = receipt, verified
             return digest
 
         what = f"batch {seq}"
-        nothing = f"batch {seq} has no call or ordered query of {name}"
+        nothing = f"batch {seq} contains no call or ordered query from {name}"
         while True:
             got = await self._get(AskReceipt(next(self._nonces), seq, b"".join(found)), take, what, patience)
             if isinstance(got, Unproven):
@@ -131,17 +131,17 @@ class JournalReceipts:
             receipt = replace(EventReceipt.decode(encoded), provenance=epochs.provenance(epochs.current.epoch))
             event = receipt.verify(epochs).event
             if event.offset != offset or not event.topic.startswith(topic_prefix):
-                raise VerificationFailed("proves another event")
+                raise VerificationFailed("sent a receipt for a different event")
             return receipt
 
         what = f"offset {offset}"
         got = await self._get(AskEventReceipt(next(self._nonces), offset, topic_prefix), take, what, patience)
         if isinstance(got, Unproven):
-            raise _refused(got, what, f"there is no event at {what} that the service lets {name} subscribe to")
+            raise _refused(got, what, f"there is no event at {what} that the service allows {name} to subscribe to")
         return got
 
     def on_answer(self, replica: ReplicaId, answer: ReceiptAnswer) -> None:
-        """A replica has one answer for each time that it was asked."""
+        """Record an answer. Each replica may answer only once for each time it was asked."""
         search = self._searches.get(answer.nonce)
         if search is not None and search.asked.pop(replica, None) is not None:
             search.answers[replica] = answer
@@ -150,7 +150,7 @@ class JournalReceipts:
     async def _get(
         self, question: AskReceipt | AskEventReceipt, take: Callable[[bytes, Epochs], T], what: str, patience: Patience
     ) -> T | Unproven:
-        """What `take` makes of the first good receipt, or the refusal.  Raises NotSignedYet or NoQuorum."""
+        """Return the first receipt that `take` accepts, or the refusal. Raises NotSignedYet or NoQuorum."""
         search = _Search(self._cluster.epochs)
         before = None
         has_waited = False
@@ -171,7 +171,7 @@ class JournalReceipts:
                 if search.is_unsigned and not has_waited:
                     has_waited = True
                     if patience.hurry is None:
-                        _log.info("waiting for the next checkpoint, at which the replicas sign %s", what)
+                        _log.info("waiting for the next checkpoint, when the replicas will sign %s", what)
                     else:
                         await patience.hurry(patience.deadline)
                 await asyncio.sleep(_PAUSE_S)
@@ -179,13 +179,16 @@ class JournalReceipts:
             self._searches.pop(question.nonce, None)
         if search.is_unsigned:
             raise NotSignedYet(
-                f"{what} is not signed yet: the replicas sign at their next checkpoint, which an idle cluster takes "
-                "within a minute; ask again then, or at once with `fresh` (--fresh)"
+                f"{what} is not signed yet: the replicas will sign it at their next checkpoint, which an idle cluster "
+                "takes within a minute; try again then, or pass `fresh` (--fresh) to trigger a checkpoint now"
             )
         said = dict.fromkeys(range(search.quorums.n), "no answer in time") | search.said
         reasons = by_reason({at: each if isinstance(each, str) else _SAID[each] for at, each in said.items()})
         errors = self._cluster.describe_errors()
-        raise NoQuorum(f"no replica proves {what}: {reasons}" + (f" ({errors})" if errors else ""))
+        message = f"could not get a receipt for {what} from any replica: {reasons}"
+        if errors:
+            message += f" ({errors})"
+        raise NoQuorum(message)
 
     async def _ask_all(
         self,
@@ -194,7 +197,7 @@ class JournalReceipts:
         take: Callable[[bytes, Epochs], T],
         deadline: float,
     ) -> T | None:
-        """One pass over the replicas.  A late answer counts too, so a large receipt may take its time."""
+        """Make one pass over the replicas. Late answers are accepted too, so a large receipt has time to arrive."""
         now = asyncio.get_running_loop().time
         n = search.quorums.n
         first = next(self._turns)
@@ -206,7 +209,7 @@ class JournalReceipts:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(min(deadline, now() + ANSWER_S)):
                         await search.has_answers.wait()
-            if search.epochs is not self._cluster.epochs:  # the replicas have other numbers now
+            if search.epochs is not self._cluster.epochs:  # the replicas have been renumbered
                 return None
             search.has_answers.clear()
             while search.answers:
@@ -226,5 +229,5 @@ def _refused(refusal: Unproven, what: str, denial: str) -> BftError:
     if refusal is Unproven.NOT_KEPT:
         return ReceiptGone(f"the replicas no longer keep {what} in their journals")
     if refusal is Unproven.NOT_HAPPENED:
-        return ApplicationError(NOT_HAPPENED, f"the cluster has not come to {what}")
+        return ApplicationError(NOT_HAPPENED, f"the cluster has not reached {what} yet")
     return ApplicationError(DENIED, denial)

@@ -1,4 +1,4 @@
-"""Where a `JournalReader` gets the journal from: the port, and the present replicas behind their client ports."""
+"""The sources that a `JournalReader` reads from: their interface, and an implementation for running replicas."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -31,47 +31,47 @@ from bft.proofs.epochs import Epochs
 from bft.protocol.messages import ReplicaId, Seq
 from bft.service.declarations import DECLARATIONS
 
-ANSWER_S: Final = 10.0  # with the time to connect
-_UNANSWERED_MAX: Final = 128  # questions on one connection, including those that were cancelled
+ANSWER_S: Final = 10.0  # including the time to connect
+_UNANSWERED_MAX: Final = 128  # requests on one connection, including cancelled ones
 
 T = TypeVar("T")
 
 
 class JournalSource(Protocol):
-    """One replica, which may answer anything.  Each question raises BadResponse if there is no answer.
+    """A single untrusted replica. Each request raises BadResponse if it is not answered.
 
-    Several questions may be outstanding, and any of them may be cancelled.
+    Several requests may be outstanding, and any of them may be cancelled.
     """
 
     @property
     def id(self) -> ReplicaId: ...
 
     async def note(self) -> bytes:
-        """As JOURNAL_NOTE."""
+        """Return the replica's latest journal checkpoint, as in a JOURNAL_NOTE frame."""
         ...
 
     async def head(self, seq: Seq, size: int) -> tuple[bytes, bytes]:
-        """As ENTRIES: a head and its proof."""
+        """Return a segment's head and its proof, as in an ENTRIES frame."""
         ...
 
     async def chunk(self, first: Seq, offset: int) -> bytes:
-        """As RECORDS."""
+        """Return a chunk of a segment's journal records, as in a RECORDS frame."""
         ...
 
     async def hashes(self, size: int) -> bytes:
-        """As HASHES."""
+        """Return a run of the tree's hashes, as in a HASHES frame."""
         ...
 
     async def executed(self) -> Seq:
-        """The last batch of the state from which the replica would answer a fast read."""
+        """Return the last batch included in the state from which the replica would answer a fast read."""
         ...
 
     async def report(self, size: int) -> None:
-        """Send ARCHIVED."""
+        """Report the size of an archive by sending an ARCHIVED frame."""
         ...
 
     async def close(self) -> None:
-        """Give up the outstanding questions.  Others may follow."""
+        """Abandon the outstanding requests. The source can still be used afterwards."""
         ...
 
 
@@ -80,20 +80,20 @@ class JournalSources(Protocol):
 
     @property
     def are_present(self) -> bool:
-        """Whether they run in the epoch that `of` is given.  A replica's files may be of any earlier epoch."""
+        """Whether the sources are running in the epoch passed to `of`. A replica's files may be from an earlier one."""
         ...
 
     def of(self, config: ClusterConfig) -> Sequence[JournalSource]:
-        """New sources for an epoch."""
+        """Create the sources for an epoch."""
         ...
 
     async def discover(self, epochs: Epochs) -> Epochs:
-        """`epochs`, and the later epochs that can be found."""
+        """Return `epochs`, extended by any later epochs that can be found."""
         ...
 
 
 class PresentReplicas:
-    """`JournalSources` over the network; the replicas `without` are never asked."""
+    """`JournalSources` that are reached over the network. The replicas listed in `without` are never asked."""
 
     are_present: Final = True
 
@@ -109,7 +109,7 @@ class PresentReplicas:
 
 
 class _Remote:
-    """A replica's client port.  A question that fails ends the connection."""
+    """A journal source at a replica's client port. A failed request closes the connection."""
 
     def __init__(self, config: ClusterConfig, replica: ReplicaId, identity: Callable[[], ClientIdentity]) -> None:
         self.id: Final = replica
@@ -135,7 +135,7 @@ class _Remote:
         return b""
 
     async def executed(self) -> Seq:
-        """On a connection of its own, because a query may wait, or get no answer at all."""
+        """Run a query on a separate connection, because it may be delayed or never answered."""
         other = _Remote(self._config, self.id, self._identity)
         try:
             return (await other._ask(Query(0, (DECLARATIONS,), in_full=False), QueryAnswer)).seq
@@ -167,7 +167,7 @@ class _Remote:
             raise BadResponse(explain(error)) from error
         if not isinstance(answer, expected):
             await self.close()
-            raise BadResponse("answered something else")
+            raise BadResponse("sent an unexpected response")
         return answer
 
     async def _exchange(self, question: FrameMessage) -> tuple[int, bytes]:

@@ -1,4 +1,4 @@
-"""The built-in key-value service, typed."""
+"""The typed client API of the built-in key-value service."""
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -29,40 +29,42 @@ T = TypeVar("T")
 
 
 class ProvenEntry(NamedTuple):
-    """An entry as of checkpoint `seq`, `age_s` seconds ago."""
+    """An entry as of checkpoint `seq`, which was taken `age_s` seconds ago, together with its proof."""
 
     entry: Entry | None
     seq: int
     age_s: float
-    proof: StateProof  #: `proof.save(path)` for `bft receipt verify`
+    proof: StateProof  #: The proof. Write it to a file with `proof.save(path)` to check it with `bft receipt verify`.
 
 
 def entry_of(stored: ProvenState) -> Entry | None:
-    """The entry that a proof shows. Raises VerificationFailed if the proven value is no entry."""
+    """Return the entry contained in a proof. Raises VerificationFailed if the proven value is not an entry."""
     try:
         return None if stored.value is None else kv.decode_entry(stored.value, stored.referred)
     except ValueError as error:
-        raise VerificationFailed("the stored value is no entry of the key-value service") from error
+        raise VerificationFailed("the stored value is not a valid entry of the key-value service") from error
 
 
 class KeyValueClient(ABC):
-    """The operations of a cluster with ``service = "bft.kv:KeyValue"``.
+    """The operations available on a cluster that is configured with ``service = "bft.kv:KeyValue"``.
 
-    All operations are linearizable: a read shows every call that has returned, unless you ask `get` for a stale read.
-    A read is a fast read, unless you have it ``ordered``; see `query`.  Every operation raises the errors of
-    `call`.  Keys have 1 to 4000 bytes, values up to 1.5 MiB.  A ``str`` stands for its UTF-8, and results have bytes.
-    A duration is a number of seconds or a ``timedelta``.
+    All operations are linearizable: a read reflects every call that has already returned, unless you ask `get` for a
+    stale read. Reads are fast reads unless you pass ``ordered=True``; see `query`. Every operation can raise the same
+    errors as `call`.
+
+    Keys must be 1 to 4000 bytes long, and values at most 1.5 MiB. A ``str`` argument is encoded as UTF-8, and results
+    always contain bytes. Durations can be given in seconds or as a ``timedelta``.
     """
 
     __slots__ = ()
 
     @abstractmethod
     async def call(self, operation: bytes, *, timeout: float | timedelta | None = None) -> Result:
-        """Submit one operation of the service."""
+        """Submit an operation to the service."""
 
     @abstractmethod
     async def query(self, operation: bytes, *, ordered: bool = False, timeout: float | timedelta | None = None) -> Read:
-        """Execute a read of the service, ordered or not."""
+        """Run a read-only operation, either as a fast read or as an ordered one."""
 
     @abstractmethod
     async def prove_stored(
@@ -73,16 +75,16 @@ class KeyValueClient(ABC):
         check: ProofCheck | None = None,
         timeout: float | timedelta | None = None,
     ) -> Stored:
-        """The value that the service stores under the store key ``key``, with a proof."""
+        """Return the value that the service has stored under the store key ``key``, together with a proof."""
 
     async def prove(
         self, key: bytes | str, *, max_age: float | timedelta | None = None, timeout: float | timedelta | None = None
     ) -> ProvenEntry:
-        """The entry of ``key`` at a stable checkpoint, with a proof that third parties can verify too.
+        """Return the entry for ``key`` at a stable checkpoint, with a proof that third parties can verify.
 
-        One replica answers, and another one if the proof does not hold.  A faulty replica may choose an old
-        checkpoint: ``max_age`` limits the age in seconds, by the local clock.  Raises NoProof when no replica has such
-        a proof, as before the first checkpoint.
+        The client asks one replica at a time, and moves on to the next if the proof is invalid. A faulty replica may
+        answer from an old checkpoint, so use ``max_age`` to limit the age of the proof, in seconds on the local clock.
+        Raises NoProof if no replica has an acceptable proof, for example before the first checkpoint.
 
         >>> for _ in range(20):  # a checkpoint is taken every 4 batches here
         ...     revision = await client.put(b"greeting", b"hello")
@@ -105,11 +107,11 @@ class KeyValueClient(ABC):
         lease: SupportsIndex = 0,
         timeout: float | timedelta | None = None,
     ) -> int:
-        """Write ``value`` and return the revision, which is one more than the store's revision before.
+        """Set ``key`` to ``value``, and return the new revision, which is one higher than the store's previous one.
 
-        With ``ttl`` the key is removed after that many seconds, unless it is written again.  It never expires early,
-        but may stay longer, after an outage for example.  With ``lease``, a `Lease` or its number, the key is removed
-        when that lease ends.
+        If ``ttl`` is given, the key is deleted after that many seconds unless it is written again. It never expires
+        early, but it may expire late, for example after an outage. If ``lease`` is given (a `Lease` or its id), the key
+        is deleted when that lease ends.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> await client.put(b"lease", b"worker 7", ttl=30) > revision
@@ -125,10 +127,10 @@ class KeyValueClient(ABC):
         ordered: bool = False,
         timeout: float | timedelta | None = None,
     ) -> Entry | None:
-        """The entry of ``key``, or None.
+        """Return the entry for ``key``, or None if the key does not exist.
 
-        With ``consistency="stale"`` one replica answers, with a proof from a checkpoint that may be old.  `prove` tells
-        how old.
+        With ``consistency="stale"``, the read is answered by a single replica, using a proof from a checkpoint that may
+        be out of date. Use `prove` if you need to know how old the checkpoint is.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> entry = await client.get(b"greeting")
@@ -139,13 +141,13 @@ class KeyValueClient(ABC):
             return (await self.prove(key, timeout=timeout)).entry
         if consistency != "linearizable":
             raise ValueError(
-                f"consistency is 'linearizable' or, unless the read is ordered, 'stale': not {consistency!r}"
+                f"invalid consistency {consistency!r}: expected 'linearizable', or 'stale' if the read is not ordered"
             )
         operation = kv.encode_get(key)
         return read(kv.decode_get, await self.query(operation, ordered=ordered, timeout=timeout))
 
     async def delete(self, key: bytes | str, *, timeout: float | timedelta | None = None) -> DeleteResult:
-        """Remove ``key``; return whether it existed, and the store's revision.
+        """Delete ``key``, and return whether it existed along with the store's revision.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.delete(b"greeting")).deleted, (await client.delete(b"greeting")).deleted
@@ -161,9 +163,11 @@ class KeyValueClient(ABC):
         prefix: bytes | str | None = None,
         timeout: float | timedelta | None = None,
     ) -> DeleteRangeResult:
-        """Remove the keys with start <= key < end (None: to the last key); with ``prefix``, only keys with that prefix.
+        """Delete all keys with start <= key < end.
 
-        One operation removes a few thousand keys.  If there are more, go on from the result's ``next``.
+        If ``end`` is None, the range extends to the last key. If ``prefix`` is given, only keys with that prefix are
+        deleted. A single call deletes at most a few thousand keys. If more remain, call it again with the result's
+        ``next`` as ``start``.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -188,12 +192,15 @@ class KeyValueClient(ABC):
         ordered: bool = False,
         timeout: float | timedelta | None = None,
     ) -> RangeResult:
-        """Entries with start <= key < end (None: to the last key) in key order, at most ``limit`` (0..1000).
+        """Return up to ``limit`` entries with start <= key < end, sorted by key.
 
-        With ``prefix``, only keys with that prefix.  If there are more entries, the result's ``next`` is the next
-        page's ``start``; `scan` reads all pages.  With ``revision``, the entries as they were at that revision: raises
-        Compacted if the history does not reach back that far.  With ``count``, the result's ``count`` is the number of
-        keys in the whole range.  With ``keys_only``, the entries have empty values.
+        If ``end`` is None, the range extends to the last key. If ``prefix`` is given, only keys with that prefix are
+        returned. ``limit`` must be between 0 and 1000. If there are more entries, pass the result's ``next`` as
+        ``start`` to get the next page, or use `scan` to read all pages.
+
+        If ``revision`` is given, the entries are returned as they were at that revision; Compacted is raised if the
+        history does not go back that far. If ``count`` is true, the result's ``count`` is the number of keys in the
+        whole range. If ``keys_only`` is true, the entries have empty values.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -213,7 +220,7 @@ class KeyValueClient(ABC):
                 if error.code != "compacted":
                     raise
             status = read(kv.decode_status, await self.query(kv.encode_status(keys), timeout=timeout))
-            raise Compacted(min(status.oldest, status.revision))  # the present can always be read
+            raise Compacted(min(status.oldest, status.revision))  # the current revision can always be read
 
         page = await ask(kv.encode_range(start, end, limit, revision=revision, count=count, keys_only=keys_only))
         while page.uncounted:
@@ -232,9 +239,10 @@ class KeyValueClient(ABC):
         ordered: bool = False,
         timeout: float | timedelta | None = None,
     ) -> AsyncGenerator[tuple[bytes, Entry], None]:
-        """All entries of a range, read in pages of at most ``limit`` entries.
+        """Iterate over all entries in a range, fetching them in pages of at most ``limit`` entries.
 
-        Each page shows a later moment than the one before, or all show ``revision``.  ``timeout`` is for one page.
+        Each page is read at a later point in time than the previous one. For a consistent snapshot, pass a
+        ``revision``. ``timeout`` applies to each page separately.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -242,7 +250,7 @@ class KeyValueClient(ABC):
         [b'user/ada', b'user/bob', b'user/cyd']
         """
         if limit < 1:
-            raise ValueError("a page of a scan has at least one entry")
+            raise ValueError(f"limit must be at least 1, got {limit}")
         following: bytes | str | None = start
         while following is not None:
             page = await self.range(
@@ -261,9 +269,10 @@ class KeyValueClient(ABC):
         ttl: float | timedelta | None = None,
         timeout: float | timedelta | None = None,
     ) -> CasResult:
-        """Replace the value ``expected`` by ``new`` in one step.  None means no entry: this also creates and deletes.
+        """Atomically set ``key`` to ``new`` if its current value is ``expected`` (compare-and-swap).
 
-        The result is false if the key had another value.
+        None stands for a missing key, so this method can also create and delete keys. The result is falsy if the key
+        had a different value.
 
         >>> if await client.cas("lock", None, "ada", ttl=30):
         ...     print("Ada has the lock")
@@ -283,11 +292,14 @@ class KeyValueClient(ABC):
         ordered: bool = False,
         timeout: float | timedelta | None = None,
     ) -> TxnResult:
-        """Execute ``then`` if all conditions in ``compare`` hold, and ``otherwise`` if not, in one step.
+        """Atomically execute ``then`` if all the conditions in ``compare`` hold, or ``otherwise`` if they do not.
 
-        ``results`` has one result for each operation of the branch that was taken.  At most 128 conditions, and 256
-        operations in each branch.  An operation may be a nested `Txn`, and a condition may be about a range of keys.
-        A transaction that writes in no branch is a read.  The result is false if a condition did not hold.
+        The result is falsy if a condition did not hold. Its ``results`` attribute contains one result for each
+        operation in the branch that was taken.
+
+        A transaction can have at most 128 conditions, and at most 256 operations in each branch. An operation can be a
+        nested `Txn`, and a condition can apply to a range of keys. If neither branch writes, the transaction is
+        executed as a read.
 
         >>> from bft.client import Compare, Delete, Get, Put
         >>> revision = await client.put(b"from", b"10")
@@ -304,9 +316,11 @@ class KeyValueClient(ABC):
         return read(lambda value: kv.decode_txn(value, then, otherwise), await ask(operation, timeout=timeout))
 
     async def compact(self, revision: int, *, timeout: float | timedelta | None = None) -> None:
-        """Give up the history before ``revision`` ahead of time.
+        """Discard the history before ``revision`` now, instead of waiting for it to be dropped automatically.
 
-        Unless this client may write all keys, only clients of the same name lose the history.
+        If this client may write all keys (as any client may while access control is disabled), every client loses that
+        history. Otherwise the client's whole tenant loses it, which in a consortium means all clients of the same
+        member.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> await client.compact(revision)
@@ -316,7 +330,7 @@ class KeyValueClient(ABC):
         read(kv.decode_compact, await self.call(kv.encode_compact(revision), timeout=timeout))
 
     async def store_status(self, *, ordered: bool = False, timeout: float | timedelta | None = None) -> StoreStatus:
-        """The store's revision, size and alarms, and the oldest revision that `watch` can still begin with.
+        """Return the store's revision, size and alarms, and the oldest revision from which `watch` can start.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.store_status()).revision == revision
@@ -326,7 +340,7 @@ class KeyValueClient(ABC):
 
 
 def _writes(operations: Sequence[TxnOperation]) -> bool:
-    """Whether any of the operations of a transaction may write."""
+    """Return whether any of a transaction's operations may write."""
     return any(
         _writes((*each.then, *each.otherwise)) if isinstance(each, kv.Txn) else not isinstance(each, kv.Get | kv.Range)
         for each in operations
@@ -334,17 +348,15 @@ def _writes(operations: Sequence[TxnOperation]) -> bool:
 
 
 def within_prefix(prefix: bytes | str, start: bytes | str, end: bytes | str | None) -> tuple[bytes, bytes | None]:
-    """The part of the range where keys begin with ``prefix``."""
+    """Return the part of a range in which the keys begin with ``prefix``."""
     prefix = kv.as_bytes(prefix)
     ends = [kv.as_bytes(bound) for bound in (end, kv.prefix_end(prefix)) if bound is not None]
     return max(kv.as_bytes(start), prefix), min(ends, default=None)
 
 
 def read(decode: Callable[[bytes], T], result: Result | Read) -> T:
-    """Decode the service's answer. Raises ApplicationError if the cluster runs another service."""
+    """Decode the service's answer. Raises ApplicationError if the cluster is running a different service."""
     try:
         return decode(result.value)
     except ValueError as error:
-        raise ApplicationError(
-            "bad_result", f"the cluster runs another service than the key-value store: {error}"
-        ) from None
+        raise ApplicationError("bad_result", f"the cluster is not running the key-value service: {error}") from None

@@ -1,4 +1,4 @@
-"""A lease that is kept alive. The holder learns of the expiry before the cluster ends the lease."""
+"""Leases that are renewed automatically. The holder learns of an expiry before the cluster ends the lease."""
 
 import asyncio
 import time
@@ -11,23 +11,23 @@ from bft.client._errors import DISK_FULL, LeaseLost
 from bft.client._kv import KeyValueClient
 from bft.errors import ApplicationError, BftError
 
-RENEWALS: Final = 3  # in each TTL
-RETRY_S: Final = 0.1  # after a renewal that failed
+RENEWALS: Final = 3  # per TTL
+RETRY_S: Final = 0.1  # after a failed renewal
 RATE_ERROR: Final = 0.01  # how much faster a clock of the cluster may run than this machine's
 _TOO_LATE: Final = "was not renewed in time"
-_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # goes on while the machine sleeps
+_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # keeps running while the machine is suspended
 
 
 class Lease:
-    """A lease of the cluster. Keys written with ``lease=lease`` are deleted when the lease expires.
+    """A lease granted by the cluster. Keys written with ``lease=lease`` are deleted when it expires.
 
-    For the holder the lease lasts `ttl` seconds from when the last successful renewal was *sent*, by the local clock.
-    The cluster counts from the execution of that renewal, by a clock that never runs ahead, and so ends the lease
-    later.
+    The holder treats the lease as valid for `ttl` seconds after the last successful renewal was *sent*, measured on the
+    local clock. The cluster counts from when that renewal was executed, on a clock that never runs ahead, so the lease
+    always expires later on the cluster than it does for the holder.
     """
 
     def __init__(self, client: KeyValueClient, ttl: float) -> None:
-        self.id = 0  # the cluster chooses the number in `begin`
+        self.id = 0  # assigned by the cluster in `begin`
         self.ttl: Final = ttl
         self._client = client
         self._until = 0.0
@@ -35,39 +35,42 @@ class Lease:
         self._keeping: asyncio.Task[None] | None = None
 
     def __index__(self) -> int:
-        """The lease stands for its number."""
+        """Return the lease's id, so that a lease can be passed wherever an id is expected."""
         return self.id
 
     @property
     def remaining(self) -> float:
-        """For how many seconds the lease is sure to last without a renewal; 0 if it is lost."""
+        """The number of seconds for which the lease is guaranteed to last without a renewal, or 0 if it is lost."""
         return max(self._until - _now(), 0.0)
 
     def check(self) -> None:
-        """Raise LeaseLost if the lease may have expired. Reads the clock, and so is right even after a pause."""
+        """Raise LeaseLost if the lease may have expired.
+
+        This reads the clock, so it is reliable even if the process has just been paused.
+        """
         if not self.remaining:
             raise LeaseLost(f"lease {self.id} {self._trouble}")
 
     async def begin(self) -> None:
-        """Get the lease, and renew it until `end`. Raises the errors of `Client.call`."""
+        """Acquire the lease and keep renewing it until `end` is called. Raises the same errors as `Client.call`."""
         sent = _now()
         self.id = kv.decode_lease_new((await self._client.call(kv.encode_lease_new(self.ttl))).value).lease
         self._until = self._lasts_until(sent)
         self._keeping = asyncio.ensure_future(self._keep_alive())
 
     async def lost(self) -> None:
-        """Return when the lease is over."""
+        """Wait until the lease has been lost or ended."""
         if self._keeping is not None:
             await asyncio.wait([self._keeping])
 
     async def end(self) -> None:
-        """Revoke the lease and delete the attached keys. If the cluster does not answer in time, both expire."""
+        """Revoke the lease, deleting its keys. If the cluster does not answer in time, the lease expires instead."""
         if self._keeping is not None:
             self._keeping.cancel()
         left = self.remaining
         self._until = 0.0
         if left:
-            self._trouble = "was given up"
+            self._trouble = "was released"
             with suppress(BftError):
                 await self._client.call(kv.encode_lease_revoke(self.id), timeout=left)
 
@@ -86,7 +89,7 @@ class Lease:
             except BftError as error:
                 if isinstance(error, ApplicationError) and error.code != DISK_FULL:
                     self._until = 0.0
-                    self._trouble = f"cannot be renewed: {error}"
+                    self._trouble = f"could not be renewed: {error}"
                 else:
                     pause_s = RETRY_S
                     self._trouble = f"{_TOO_LATE}: {error}"
@@ -102,7 +105,7 @@ class Lease:
 
 @asynccontextmanager
 async def held_lease(client: KeyValueClient, ttl: float) -> AsyncIterator[Lease]:
-    """A lease for a block. When the lease is lost, the block is cancelled and ends with LeaseLost."""
+    """Hold a lease for the duration of a block. If the lease is lost, cancel the block and raise LeaseLost."""
     lease = Lease(client, ttl)
     block = asyncio.timeout(None)
     try:
@@ -113,7 +116,7 @@ async def held_lease(client: KeyValueClient, ttl: float) -> AsyncIterator[Lease]
                 yield lease
             finally:
                 ending.cancel()
-            lease.check()  # also for `bft.sync`, where the block runs in no task that could be cancelled
+            lease.check()  # needed for `bft.sync`, where the block does not run in a task that could be cancelled
     except TimeoutError:
         if block.expired():
             lease.check()

@@ -1,9 +1,9 @@
-"""A fair lock, made of keys with leases.
+"""A fair lock, built from keys with leases.
 
-Each client that wants the lock writes the key NAME/LEASE.  The lowest `create_revision` holds the lock, and every other
-client waits until the preceding key is gone.  etcd's own clients do the same with the same keys, and so can wait for
-the same locks through `bft etcd`.  Unlike etcd's clients, the SDK ignores all other keys below the name, such as those
-of the lock NAME/users.
+Each client that wants the lock writes the key NAME/LEASE. The key with the lowest `create_revision` holds the lock, and
+every other client waits for the preceding key to be deleted. etcd's own clients use the same algorithm and the same
+keys, so they can compete for the same locks through `bft etcd`. Unlike etcd's clients, the SDK ignores all other keys
+under the name, such as those of the lock NAME/users.
 """
 
 import asyncio
@@ -23,11 +23,11 @@ WatchKey = Callable[[bytes, int], AsyncGenerator[Change, None]]  # the changes o
 
 @dataclass(frozen=True, slots=True)
 class Lock:
-    """A lock that is held.
+    """A lock held by this client, as returned by `Client.lock`.
 
-    A holder may be paused until another client holds the lock, and then continue unaware.  No lock can prevent that.
-    So let the guarded resource refuse the stale holder: a transaction of this cluster with `guard`, any other resource
-    with the fencing `token`, which grows from holder to holder.
+    A process can be paused until another client has acquired the lock, and then resume without noticing. No lock can
+    prevent this, so the protected resource has to reject stale holders. For transactions on this cluster, use `guard`.
+    For any other resource, use the fencing `token`, which increases with each new holder.
     """
 
     key: bytes
@@ -36,11 +36,11 @@ class Lock:
 
     @property
     def guard(self) -> Compare:
-        """A condition of transactions: the lock is still held."""
+        """A transaction condition that is true only while this lock is still held."""
         return Compare.create_revision(self.key, "==", self.token)
 
     def check(self) -> None:
-        """Raise LeaseLost if the lock may be lost."""
+        """Raise LeaseLost if the lock may have been lost."""
         self.lease.check()
 
 
@@ -48,7 +48,7 @@ class Lock:
 async def held_lock(
     client: KeyValueClient, watch: WatchKey, name: bytes, *, value: bytes, ttl: float, wait: float | None
 ) -> AsyncIterator[Lock]:
-    """The lock for a block. When the lock is lost, the block is cancelled and ends with LeaseLost."""
+    """Hold a lock for the duration of a block. If the lock is lost, cancel the block and raise LeaseLost."""
     async with held_lease(client, ttl) as lease:
         yield await _acquire(client, watch, lease, name, value=value, wait=wait)
 
@@ -56,14 +56,14 @@ async def held_lock(
 async def _acquire(
     client: KeyValueClient, watch: WatchKey, lease: Lease, name: bytes, *, value: bytes, wait: float | None
 ) -> Lock:
-    """`wait` ends only the wait for another client: a slow cluster does not make a free lock look held."""
+    """Acquire the lock. `wait` only limits waiting for other clients, so a slow cluster cannot make it look held."""
     deadline = None if wait is None else asyncio.get_running_loop().time() + wait
     key = _key_of(name, lease.id)
     token = await client.put(key, value, lease=lease)
     while True:
         waiting, revision = await _waiting(client, name)
         if key not in waiting:
-            raise LeaseLost(f"lease {lease.id} is over, and with it the place in the queue for the lock")
+            raise LeaseLost(f"lease {lease.id} ended while the client was waiting for the lock")
         before = [(entry.create_revision, other) for other, entry in waiting.items() if entry.create_revision < token]
         if not before:
             return Lock(key, token, lease)
@@ -71,7 +71,7 @@ async def _acquire(
             async with asyncio.timeout_at(deadline):
                 await _until_gone(watch, max(before)[1], revision)
         except TimeoutError:
-            raise LockHeld(f"another client held the lock for {wait} s") from None
+            raise LockHeld(f"the lock is still held by another client after waiting {wait} s") from None
 
 
 def _key_of(name: bytes, lease: int) -> bytes:
@@ -79,13 +79,13 @@ def _key_of(name: bytes, lease: int) -> bytes:
 
 
 async def holder(client: KeyValueClient, name: bytes) -> Entry | None:
-    """The entry of the lock's holder."""
+    """Return the entry of the lock's holder, or None if the lock is free."""
     waiting, _ = await _waiting(client, name)
     return min(waiting.values(), key=lambda entry: entry.create_revision, default=None)
 
 
 async def _waiting(client: KeyValueClient, name: bytes) -> tuple[dict[bytes, Entry], int]:
-    """The entries of the holder and all waiters, and a revision after which changes may be missing."""
+    """Return the entries of the holder and all waiters, and a revision after which changes may have been missed."""
     page = await client.range(prefix=name + b"/")
     found = dict(page.items)
     revision = page.revision
@@ -102,4 +102,4 @@ async def _until_gone(watch: WatchKey, key: bytes, revision: int) -> None:
                 if any(event.entry is None for event in change.events):
                     return
         except Compacted:
-            return  # the caller looks again
+            return  # the caller checks again

@@ -9,19 +9,19 @@ class ReplicaConnections(Protocol):
     """A client's connections to all replicas."""
 
     def send(self, replica: ReplicaId, frame: bytes) -> None:
-        """Send soon.  A missing or full connection loses the frame, so the sender must be able to repeat the frame."""
+        """Queue a frame for sending. It is dropped if the connection is down or full, so be prepared to resend it."""
         ...
 
     def is_up(self, replica: ReplicaId) -> bool: ...
 
     def wire_version(self, replica: ReplicaId) -> int | None:
-        """The newest wire version whose frames `send` delivers to this replica; None while there is no connection."""
+        """Return the newest wire version that `send` can deliver to this replica, or None if it is not connected."""
         ...
 
     def is_answering(self, replica: ReplicaId) -> bool:
-        """Whether a frame from this replica is just arriving."""
+        """Return whether a frame from this replica is currently arriving."""
         ...
 
     def describe_errors(self) -> str:
-        """The disconnected replicas and the reasons, in one line; empty if all replicas are connected."""
+        """Describe the disconnected replicas and their errors in one line, which is empty if all are connected."""
         ...

@@ -1,4 +1,4 @@
-"""`client.with_receipt`: calls and reads that return a receipt with the result."""
+"""Implements `client.with_receipt`: calls and reads that return a receipt along with their result."""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from datetime import timedelta
@@ -21,17 +21,22 @@ Order: TypeAlias = Callable[[RequestKind, bytes, float | timedelta | None, Vouch
 
 
 class WithReceipt(NamedTuple, Generic[T]):
-    """A result, and its proof for third parties.  False if the result is false, as after a failed `cas`."""
+    """A result together with the receipt that proves it to third parties.
 
-    result: T  #: as without a receipt
-    receipt: Receipt  #: `receipt.save(path)` for `bft receipt verify`
+    It has the same truth value as the result, so it is falsy after a failed `cas`, for example.
+    """
+
+    result: T  #: The result that the method would have returned without a receipt.
+    receipt: (
+        Receipt  #: The receipt. Write it to a file with `receipt.save(path)` to check it with `bft receipt verify`.
+    )
 
     def __bool__(self) -> bool:
         return bool(self.result)
 
 
 class Prover(KeyValueClient):
-    """Orders each operation in a request of its own, and keeps the replies to the last one."""
+    """A client that orders each operation in a separate request, and keeps the replies to the most recent one."""
 
     __slots__ = ("_order", "_vouchers", "requests")
 
@@ -59,10 +64,10 @@ class Prover(KeyValueClient):
         check: ProofCheck | None = None,
         timeout: float | timedelta | None = None,
     ) -> Stored:
-        raise ValueError("a stale read has no receipt: `prove` gives a state proof instead")
+        raise ValueError("receipts are not available for stale reads: use `prove` to get a state proof instead")
 
     async def proven(self, action: Awaitable[T]) -> WithReceipt[T]:
-        """The result of ``action``, which uses this prover, and the receipt of the action's last request."""
+        """Await ``action``, which must use this prover, and return its result with the receipt for its last request."""
         try:
             result = await action
         except ApplicationError as refusal:
@@ -72,36 +77,44 @@ class Prover(KeyValueClient):
             raise ProvenRefusal(refusal.code, refusal.message, receipt) from None
         receipt = await self._vouchers.receipt()
         if receipt is None:
-            raise NoReceipt("the operation was executed, but cannot be proven: too few replies are well signed", result)
+            raise NoReceipt(
+                "the operation was executed, but no receipt could be created: too few replies have a valid signature",
+                result,
+            )
         return WithReceipt(result, receipt)
 
 
 def _proving(
     method: Callable[Concatenate[KeyValueClient, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate["ReceiptClient", P], Coroutine[Any, Any, WithReceipt[T]]]:
-    """The form of a method that also returns a receipt, with the same parameters."""
+    """Return a variant of `method` that has the same parameters and also returns a receipt."""
 
     async def prove(self: "ReceiptClient", /, *args: P.args, **kwargs: P.kwargs) -> WithReceipt[T]:
         prover = Prover(self._order)
         proven: WithReceipt[T] = await prover.proven(getattr(prover, method.__name__)(*args, **kwargs))
         if prover.requests > 1:  # a count at an old revision
-            raise NoReceipt("the read took several requests, and a receipt proves one: narrow the range", proven.result)
+            raise NoReceipt(
+                "the read required several requests, but a receipt can only prove one: narrow the range", proven.result
+            )
         return proven
 
     plain = signature(method)
     returned = cast("Any", WithReceipt)[plain.return_annotation]
     cast("Any", prove).__signature__ = plain.replace(return_annotation=returned)
     prove.__name__ = method.__name__
-    prove.__doc__ = f"As `bft.Client.{method.__name__}`, with a receipt."
+    prove.__doc__ = f"Call `bft.Client.{method.__name__}`, and return its result together with a receipt."
     return prove
 
 
 class ReceiptClient:
-    """The type of `Client.with_receipt`: each method returns what the client's method returns, and a receipt.
+    """The type of `Client.with_receipt`. Each method returns the usual result together with a receipt.
 
-    A receipt shows the whole request, so such a call goes alone in its request.  It waits for signed replies, one
-    message delay longer than other calls, and for up to two seconds more if a faulty replica has signed badly.  A read
-    is ordered.  Each method also raises NoReceipt, which has the result; a refusal with a receipt is a ProvenRefusal.
+    Because a receipt reveals the whole request, each call is sent in a separate request. Reads are always ordered. A
+    call has to wait for signed replies, which takes one more message delay than usual, and up to two seconds longer if
+    a faulty replica sends an invalid signature.
+
+    In addition to the usual errors, each method can raise NoReceipt, which contains the result. If the service refuses
+    the call and the refusal can be proven, ProvenRefusal is raised.
     """
 
     __slots__ = ("_order",)
@@ -120,7 +133,9 @@ class ReceiptClient:
     txn = _proving(KeyValueClient.txn)
 
     async def last(self, action: Callable[[KeyValueClient], Awaitable[T]]) -> WithReceipt[T]:
-        """Give ``action`` a client for one call after another; return its result and the receipt of its last call.
+        """Run ``action``, and return its result together with the receipt for the last call that it made.
+
+        ``action`` is passed a client, on which it must make its calls one at a time.
 
         >>> status, receipt = await client.with_receipt.last(lambda proving: proving.store_status())
         """

@@ -1,4 +1,4 @@
-"""The client's connection to each replica, dialled again after every disconnect."""
+"""The client's connection to a replica, which is redialled whenever it is lost."""
 
 import asyncio
 import math
@@ -16,8 +16,8 @@ from bft.net.tcp import explain
 PAUSE_MIN_S: Final = 0.05
 PAUSE_MAX_S: Final = 2.0
 UNSENT_BYTES_MAX: Final = 8 << 20  # for a replica that does not read
-TURN_S: Final = 0.005  # of reading one connection
-TURN_BYTES: Final = 512 << 10  # a turn brings more unless the frames or the TLS records are tiny
+TURN_S: Final = 0.005  # how long one connection is read at a time
+TURN_BYTES: Final = 512 << 10  # a turn normally reads more than this, unless the frames or TLS records are tiny
 NOT_CONNECTED_YET: Final = "not connected yet"  # `last_error` until the first attempt ends
 
 
@@ -29,15 +29,15 @@ class ConnectionOwner(Protocol):
     def on_down(self, replica: int) -> None: ...
 
     def on_frames(self, replica: int, frames: Frames) -> None:
-        """Raises InvalidMessage for a frame that no correct replica sends: the connection is then closed."""
+        """Process frames. Raising InvalidMessage, for a frame that no correct replica sends, closes the connection."""
         ...
 
 
 class ReplicaConnection:
     """The connection to one replica.
 
-    Only the holder of the key that the members pinned for the replica is admitted.  So every frame on the connection is
-    authenticated as the replica's, also without a signature.
+    The peer must hold the key that the members pinned for the replica. Every frame on the connection is therefore known
+    to come from that replica, even if it is not signed.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class ReplicaConnection:
         settings: ConnectionSettings,
         owner: ConnectionOwner,
     ) -> None:
-        """`contexts` is asked before each attempt; the attempts use the contexts in turn."""
+        """`contexts` is called before each attempt, and successive attempts cycle through the contexts it returns."""
         self._id: Final = replica
         self._address: Final = cluster.replicas[replica].client
         self._contexts = contexts
@@ -57,13 +57,13 @@ class ReplicaConnection:
         self._owner = owner
         self._open: TlsConnection | None = None
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
-        self._opened_at = math.inf  # the latest connection, in the loop's time
+        self._opened_at = math.inf  # when the latest connection opened, on the loop's clock
         self._is_abandoned = False
         self._error = NOT_CONNECTED_YET
 
     @property
     def last_error(self) -> str:
-        """Why there is no connection; empty while connected."""
+        """The reason why there is no connection, or an empty string while connected."""
         return self._error and (unanswered(self._address) or self._error)
 
     @property
@@ -88,17 +88,17 @@ class ReplicaConnection:
         return self._open is not None and self._open.unsent_bytes < UNSENT_BYTES_MAX
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for `flush`, or drop the frame if there is no connection or no room."""
+        """Queue a frame for `flush`, or drop it if the connection is down or full."""
         if self._open is not None and self.has_room:
             self._open.send(frame)
 
     def close(self, reason: str) -> None:
-        """End the connection that is open now; `run` dials again."""
+        """Close the current connection. `run` will dial again."""
         if self._open is not None:
             self._open.close(reason)
 
     def abandon(self) -> None:
-        """Report no further events, because the owner has other connections."""
+        """Close the connection and stop reporting events, because the owner has replaced it."""
         self._is_abandoned = True
         self.close("")
 
@@ -107,17 +107,17 @@ class ReplicaConnection:
             self._open.flush()
 
     async def run(self) -> None:
-        """Dial until cancelled."""
+        """Keep the replica connected until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             self._error = await self._dial_once()
-            if loop.time() - self._opened_at > PAUSE_MAX_S:  # a replica that hangs up at once is not dialled faster
+            if loop.time() - self._opened_at > PAUSE_MAX_S:  # keep backing off if the replica hangs up immediately
                 self._backoff.reset()
             self._opened_at = math.inf
             await asyncio.sleep(self._backoff.next())
 
     async def _dial_once(self) -> str:
-        """Open a connection and wait until the connection ends; return the reason."""
+        """Open a connection, wait until it ends, and return the reason."""
         contexts = self._contexts()
         turn = self._attempts
         self._attempts += 1
@@ -145,7 +145,7 @@ class ReplicaConnection:
     def on_readable(self, connection: TlsConnection) -> None:
         """Read in turns, so that a flooding replica does not starve the other replicas.
 
-        After a turn that brought little, reading pauses until every other connection could have had as much time.
+        After a turn that yields little data, reading pauses long enough for every other connection to get equal time.
         """
         began = time.monotonic()
         before = self._settings.traffic.received
@@ -153,7 +153,7 @@ class ReplicaConnection:
             took_s = time.monotonic() - began
             if took_s > TURN_S:
                 is_flood = self._settings.traffic.received - before < TURN_BYTES
-                pause_s = is_flood * self._settings.limits.n * min(took_s, 10 * TURN_S)
+                pause_s = self._settings.limits.n * min(took_s, 10 * TURN_S) if is_flood else 0.0
                 asyncio.get_running_loop().call_later(pause_s, self.on_readable, connection)
                 return
             try:

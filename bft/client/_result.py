@@ -2,22 +2,24 @@
 
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-Consistency: TypeAlias = Literal["linearizable", "stale"]  #: which state a read may show: the latest, or an older one
+#: Which state a read may return: the latest one, or possibly an older one.
+Consistency: TypeAlias = Literal["linearizable", "stale"]
 
 
 class Result(NamedTuple):
-    """The answer to one operation, reported by at least one correct replica."""
+    """The result of an operation, confirmed by at least one correct replica."""
 
-    value: bytes  #: returned by the service
-    seq: int  #: the sequence number at which the operation executed, the same at every replica
+    value: bytes  #: The value returned by the service.
+    seq: int  #: The sequence number at which the operation executed. It is the same on every replica.
 
 
 NOTHING: Final = Result(b"", 0)  # for a waiter that needs only a signal
 
 
 class Read(NamedTuple):
-    """The answer to a linearizable read."""
+    """The result of a linearizable read."""
 
-    value: bytes  #: returned by the service
-    seq: int  #: the value is as of this sequence number; for a fast read, perhaps later
-    was_ordered: bool = False  #: as the caller asked, or because the replicas did not agree on a fast read
+    value: bytes  #: The value returned by the service.
+    seq: int  #: The sequence number of the state that was read. A fast read may have seen a later state.
+    #: Whether the read was ordered, either on request or because the replicas did not agree on a fast read.
+    was_ordered: bool = False

@@ -1,4 +1,4 @@
-"""How long to wait before sending again."""
+"""Retransmission timeouts and backoff."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,12 +13,14 @@ _CEILING_S = 4.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicy:
-    """When to retransmit an unanswered request to all replicas. A retransmitted request still executes only once.
+    """Controls when an unanswered request is retransmitted to all replicas.
 
-    The pauses double from `first_s` to `ceiling_s`.  Without `first_s` the first pause follows the measured round
-    trips, and for a small request is at most a quarter of the cluster's request timeout.  A `jitter` of 0.25 makes
-    each pause 75 % to 125 % as long, so that clients that failed together do not return together.  Raises ValueError
-    for values that cannot work.
+    A request executes at most once, however often it is retransmitted. The delay starts at `first_s` and doubles up to
+    `ceiling_s`. If `first_s` is None, the initial delay is based on measured round-trip times, and for a small request
+    it is at most a quarter of the cluster's request timeout.
+
+    `jitter` randomises each delay, so that clients that failed together do not all retry together. For example, 0.25
+    scales each delay to between 75% and 125% of its length. Invalid values raise ValueError.
     """
 
     first_s: float | None = None
@@ -27,16 +29,19 @@ class RetryPolicy:
 
     def __post_init__(self) -> None:
         if not (self.ceiling_s > 0 and 0 <= self.jitter < 1 and (self.first_s is None or self.first_s > 0)):
-            raise ValueError("first_s and ceiling_s must be positive, jitter at least 0 and below 1")
+            raise ValueError(
+                "first_s and ceiling_s must be positive, and jitter must be at least 0 and less than 1, got "
+                f"first_s={self.first_s}, ceiling_s={self.ceiling_s}, jitter={self.jitter}"
+            )
 
     def spread(self, delay: float) -> float:
-        return delay * uniform(1 - self.jitter, 1 + self.jitter)  # noqa: S311 (this is no secret)
+        return delay * uniform(1 - self.jitter, 1 + self.jitter)  # noqa: S311 (not used for security)
 
 
 class RoundTrip:
-    """Retransmission timeout from measured round trips.  RFC 6298 §2
+    """Estimates the retransmission timeout from measured round trips.  RFC 6298 §2
 
-    Deviation (§2): G is 0.25 s, to tolerate a slow disk or a busy core also after many equal round trips.
+    Deviation (§2): G is 0.25 s, to tolerate a slow disk or a busy core even after many identical round trips.
     """
 
     def __init__(self) -> None:
@@ -44,7 +49,7 @@ class RoundTrip:
         self._variation = 0.0
 
     def observe(self, sample: float) -> None:
-        """Take the round trip of a request that was sent only once; after a retransmission a sample is ambiguous."""
+        """Record the round-trip time of a request that was sent only once, since other samples are ambiguous."""
         if self.smoothed is None:
             self.smoothed = sample
             self._variation = sample / 2
@@ -54,7 +59,7 @@ class RoundTrip:
 
     @property
     def timeout(self) -> float:
-        """Seconds until a request without an answer is sent again."""
+        """The number of seconds after which an unanswered request is retransmitted."""
         if self.smoothed is None:
             return _INITIAL_S
         return min(self.smoothed + max(_GRANULARITY_S, 4 * self._variation), _CEILING_S)

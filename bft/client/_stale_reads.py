@@ -1,4 +1,4 @@
-"""State proofs: the client asks one replica at a time, and verifies each proof."""
+"""Stale reads: the client asks one replica at a time for a state proof, and verifies it."""
 
 import asyncio
 import time
@@ -15,21 +15,22 @@ from bft.proofs.epochs import Epochs
 from bft.proofs.state_proof import ProvenState, StateProof
 from bft.protocol.messages import ReplicaId
 
-ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a connection that does not come up
+ANSWER_S: Final = 1.0  # how long to wait for an answer before asking the next replica, or for a connection
 
-ProofCheck = Callable[[ProvenState], object]  #: raises VerificationFailed if a true proof lacks what the caller needs
+#: A function that inspects a valid proof, and raises VerificationFailed if it is missing something the caller needs.
+ProofCheck = Callable[[ProvenState], object]
 
 
 class Stored(NamedTuple):
-    """A verified proof of the value stored under a key at a stable checkpoint."""
+    """The value stored under a key at a stable checkpoint, together with its verified proof."""
 
     proven: ProvenState
-    proof: StateProof  #: for third parties
-    age_s: float  #: of the checkpoint, by this machine's clock
+    proof: StateProof  #: The proof, which you can pass on to third parties.
+    age_s: float  #: The age of the checkpoint in seconds, according to the local clock.
 
 
 class StaleReader:
-    """The proofs that one client waits for."""
+    """Tracks the state proofs that one client is waiting for."""
 
     def __init__(
         self,
@@ -44,13 +45,13 @@ class StaleReader:
         self._turns = count(next(nonces))  # chooses the replica that a read asks first
         self._wall_ns = wall_ns
         self._waiting: dict[tuple[ReplicaId, int], asyncio.Future[bytes]] = {}
-        self._failed: set[ReplicaId] = set()  # replicas that last sent a bad proof or none: asked last
+        self._failed: set[ReplicaId] = set()  # replicas whose last proof was bad or missing; they are asked last
         self._connection_came_up = asyncio.Event()
 
     async def prove(
         self, key: bytes, *, max_age: float | None, check: ProofCheck | None = None, deadline: float
     ) -> Stored:
-        """Ask one replica after the other until a proof holds and is not too old.  Raises NoProof."""
+        """Ask each replica in turn until one returns a valid proof that is recent enough. Raises NoProof."""
         reasons: dict[ReplicaId, str] = {}
         n = len(self._epochs.current.replicas)
         first = next(self._turns)
@@ -75,10 +76,13 @@ class StaleReader:
                 self._failed.discard(replica)
                 return stored
         errors = self._connections.describe_errors()
-        raise NoProof(f"no replica proves it: {by_reason(reasons)}" + (f" ({errors})" if errors else ""))
+        message = f"could not get a proof from any replica: {by_reason(reasons)}"
+        if errors:
+            message += f" ({errors})"
+        raise NoProof(message)
 
     async def _another_connection(self, deadline: float) -> bool:
-        """Whether a connection comes up in time.  A new client may be connected to a faulty replica only."""
+        """Return whether another connection opens in time. A new client may only be connected to a faulty replica."""
         self._connection_came_up.clear()
         try:
             async with asyncio.timeout_at(deadline):
@@ -87,15 +91,15 @@ class StaleReader:
             return False
 
     def enter_epoch(self, epochs: Epochs) -> None:
-        """Continue with the replicas of a new epoch."""
+        """Switch to the replicas of a new epoch."""
         self._epochs = epochs
         self._failed.clear()
         for answer in self._waiting.values():
             if not answer.done():
-                answer.set_exception(VerificationFailed("was asked when the replicas changed: ask again"))
+                answer.set_exception(VerificationFailed("the replicas changed during the request: try again"))
 
     def on_connected(self) -> None:
-        """A connection came up."""
+        """Wake up the reads that are waiting for a connection."""
         self._connection_came_up.set()
 
     async def _of(self, replica: ReplicaId, key: bytes, max_age: float | None, deadline: float) -> Stored:
@@ -111,15 +115,15 @@ class StaleReader:
             del self._waiting[asked]
         if not encoded:
             raise VerificationFailed(
-                "has no stable checkpoint yet in this epoch (`bft backup take --fresh --out FILE` takes one), or the "
-                "service does not let this key be proven, or access control is enabled and this client may not read "
-                "all keys"
+                "sent no proof: either it has no stable checkpoint yet in this epoch (`bft backup take --fresh --out "
+                "FILE` creates one), the service does not allow this key to be proven, or access control is enabled "
+                "and this client may not read all keys"
             )
-        # Only the present replicas count, whichever epoch the answer names.
+        # Only signatures of the current replicas are accepted, whichever epoch the answer claims.
         proof = replace(StateProof.decode(encoded), provenance=self._epochs.provenance(self._epochs.current.epoch))
         proven = proof.verify(self._epochs)
         if proven.key != key:
-            raise VerificationFailed("proves another key")
+            raise VerificationFailed("sent a proof for a different key")
         age_s = max(self._wall_ns() - proven.time_ns, 0) / 1e9
         if max_age is not None and age_s > max_age:
             raise VerificationFailed(f"its checkpoint {proven.seq} is {age_s:.1f} s old")

@@ -1,4 +1,4 @@
-"""Reads the certified state of a cluster for a backup, from one replica at a time, and verifies every node."""
+"""Reads a cluster's certified state for a backup, from one replica at a time, verifying every node."""
 
 import asyncio
 import time
@@ -24,10 +24,10 @@ from bft.state.remnants import Remnants
 from bft.state.snapshot import Snapshot
 from bft.state.transfer import TOP, StateSync
 
-_TIME_SLICE_S: Final = 30.0  # then the next replica takes over, so that a slow replica cannot delay the backup
-_TRIES: Final = 3  # failures in a row, without a node, after which a replica is no longer asked
-_ANSWER_NS: Final = 2 * SECOND  # that an answer should take on a slow link
-_POLLS_MAX: Final = 50  # questions for a checkpoint that is about to become stable
+_TIME_SLICE_S: Final = 30.0  # after this the next replica takes over, so that a slow one cannot delay the backup
+_TRIES: Final = 3  # consecutive failures without receiving a node, after which a replica is no longer asked
+_ANSWER_NS: Final = 2 * SECOND  # the target duration of an answer on a slow link
+_POLLS_MAX: Final = 50  # how often to poll for a checkpoint that is about to become stable
 _POLL_PAUSE_S: Final = 0.2
 _NONE_YET: Final = "has no stable checkpoint yet"
 Verifier = Callable[[bytes, ClusterConfig], CheckpointCertificate]
@@ -35,11 +35,11 @@ Progress = Callable[[int, int, int, int], None]  # replica, nodes received, node
 
 
 class NoRight(NotAuthorised):
-    """The certificate is good, but the policy does not let its name read all keys."""
+    """The certificate is valid, but the policy does not allow its holder to read all keys."""
 
 
 class StateReader:
-    """Reads for one backup.  Nodes from one replica are kept when another takes over, also at a later checkpoint."""
+    """Reads the state for one backup. Nodes already received are kept when the replica or the checkpoint changes."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class StateReader:
         progress: Progress,
         blocks: Blocks | None = None,
     ) -> None:
-        """The state goes into `blocks`; without `blocks`, into memory."""
+        """The state is written to `blocks`, or kept in memory if `blocks` is None."""
         self._remnants = Remnants(blocks or Blocks())
         self._config = config
         self._identity = identity
@@ -64,10 +64,10 @@ class StateReader:
             self._aim_at(CheckpointCertificate((), config.parameters.begins))
 
     async def read(self, *, at_least: Seq = 0) -> tuple[bytes, Snapshot]:
-        """The state at checkpoint ``at_least`` or later, and the checkpoint's certificate as a frame body.
+        """Return the certificate (as a frame body) and the state of checkpoint ``at_least`` or a later one.
 
-        The certificate is empty for the checkpoint with which the epoch began.  Raises NotAuthorised when f + 1
-        replicas refuse the identity, and NoQuorum when no replica helps.
+        The certificate is empty for the checkpoint at which the epoch began. Raises NotAuthorised if f + 1 replicas
+        reject the client's identity, and NoQuorum if no replica provides the state.
         """
         reasons: dict[int, str] = {}
         replicas = range(len(self._config.replicas))
@@ -79,7 +79,7 @@ class StateReader:
             await asyncio.sleep(_POLL_PAUSE_S)
         else:
             why = f": {by_reason(reasons)}" if reasons else ""
-            raise NoQuorum(f"no replica showed checkpoint {at_least} as stable in time{why}")
+            raise NoQuorum(f"timed out waiting for a replica to report checkpoint {at_least} as stable{why}")
         left = dict.fromkeys(sorted(replicas, key=reasons.__contains__), _TRIES)  # replicas that just failed are last
         while left:
             for replica in tuple(left):
@@ -87,13 +87,16 @@ class StateReader:
                 found = await self._try(replica, reasons, nodes=True)
                 if found is not None:
                     return found
-                # A correct replica gives a checkpoint up when another backup reads another one.
-                left[replica] = _TRIES if self._nodes > before else left[replica] - (replica in reasons)
+                # A correct replica may release a checkpoint when another backup starts reading a different one.
+                if self._nodes > before:
+                    left[replica] = _TRIES
+                elif replica in reasons:
+                    left[replica] -= 1
                 if not left[replica]:
                     del left[replica]
         self._check_access()
-        hint = "; with --fresh the backup waits for a checkpoint" if _NONE_YET in reasons.values() else ""
-        raise NoQuorum(f"no replica gave the state: {by_reason(reasons)}{hint}")
+        hint = "; pass --fresh to wait for a checkpoint" if _NONE_YET in reasons.values() else ""
+        raise NoQuorum(f"could not read the state from any replica: {by_reason(reasons)}{hint}")
 
     async def _find_newest(self, reasons: dict[int, str]) -> None:
         """Ask all replicas, so that one faulty replica cannot pass an old checkpoint off as the newest.
@@ -114,7 +117,7 @@ class StateReader:
     def _check_access(self) -> None:
         if len(self._denials) >= Quorums.of(len(self._config.replicas)).weak:
             refusal = NoRight if set(self._denials.values()) == {Rejection.NO_RIGHT} else NotAuthorised
-            raise refusal(f"the replicas refuse {self._identity.subject.name}: {by_reason(self._denials)}")
+            raise refusal(f"the replicas denied access to {self._identity.subject.name}: {by_reason(self._denials)}")
 
     @property
     def _newest(self) -> Seq:
@@ -156,13 +159,13 @@ class StateReader:
         self._target = certificate
 
     async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, Snapshot] | None:
-        """The state; None if the replica did not complete the transfer within a time slice."""
+        """Return the certificate and the state, or None if the transfer did not finish within one time slice."""
         loop = asyncio.get_running_loop()
         until = loop.time() + _TIME_SLICE_S
         sync = self._sync
         target = self._target
         if sync is None or target is None:
-            raise BadResponse("no checkpoint")
+            raise BadResponse("did not report a checkpoint")
         pace = Pace()
         bytes_max = self._config.parameters.transfer_bytes_max
         while names := tuple(sync.missing(self._limits.nodes_max, min(pace.bytes_max, bytes_max))):
@@ -180,7 +183,7 @@ class StateReader:
                 sync.requeue(names)  # only nodes that were not accepted are requested again
             self._remnants.sweep()
             if not nodes:
-                raise BadResponse("sent none of the nodes asked for")
+                raise BadResponse("sent none of the requested nodes")
             if sync.wants(names[0]) or any(sync.wants(name) for name, _ in nodes):
                 raise BadResponse("sent nodes that fail verification")
             pace.on_answer(len(body), took_ns, is_whole=len(nodes) >= len(names), aim_ns=_ANSWER_NS)

@@ -5,27 +5,29 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """A replica, as seen by the client."""
+    """The state of the client's connection to one replica."""
 
     id: int
     address: str
     connected: bool
-    last_error: str  #: why the replica is not connected; empty while connected
+    last_error: str  #: The reason why the replica is not connected, or an empty string while it is connected.
 
 
 @dataclass(frozen=True, slots=True)
 class ClientStatus:
-    """The state of a client, and what it knows about the cluster."""
+    """A snapshot of a client's state and of what it knows about the cluster."""
 
     cluster: str
-    client: str  #: name in the client's certificate
-    session: int | None  #: None: no session is open
-    last_seq: int  #: of the ordered operation that was answered last, for `Client.receipts`; 0: none was
-    view: int  #: the highest that f+1 replicas report
+    client: str  #: The name in the client's certificate.
+    session: int | None  #: The session id, or None if no session is open.
+    #: The sequence number of the most recently answered ordered operation, or 0 if there has been none. You can pass it
+    #: to `Client.receipts`.
+    last_seq: int
+    view: int  #: The highest view reported by f+1 replicas.
     primary: int
-    queued: int  #: calls that wait to be sent
-    in_flight: int  #: requests sent and not yet answered
-    round_trip_s: float | None  #: smoothed
-    fast_reads: int  #: reads that were served without ordering
-    fast_read_fallbacks: int  #: reads that were ordered instead, because the replicas did not agree in time
+    queued: int  #: The number of calls waiting to be sent.
+    in_flight: int  #: The number of requests that have been sent but not yet answered.
+    round_trip_s: float | None  #: The smoothed round-trip time in seconds.
+    fast_reads: int  #: The number of reads that were served without being ordered.
+    fast_read_fallbacks: int  #: The number of reads that were ordered because the replicas did not agree in time.
     replicas: tuple[ReplicaStatus, ...]

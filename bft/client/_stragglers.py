@@ -1,4 +1,4 @@
-"""Waits for the answers of all replicas, though some may never answer."""
+"""Waits for answers from all replicas, allowing for some that never answer."""
 
 import asyncio
 from collections.abc import Callable, Collection
@@ -10,7 +10,7 @@ STRAGGLERS_S: Final = 1.0
 async def wait_for_answers(asking: Collection[asyncio.Task[Any]], has_quorum: Callable[[], bool]) -> None:
     """Wait until a quorum has answered, give the other tasks a little more time, and then cancel them.
 
-    All tasks have ended afterwards, also if the caller is cancelled.  Raises the error of a task that failed.
+    All tasks have finished when this returns, even if the caller is cancelled. If a task failed, its error is raised.
     """
     late = set(asking)
     if not late:

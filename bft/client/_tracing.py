@@ -1,4 +1,4 @@
-"""OpenTelemetry spans of a client's calls. Spans cost nothing if the extra `tracing` is not installed."""
+"""OpenTelemetry spans for a client's calls. There is no overhead unless the `tracing` extra is installed."""
 
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
@@ -13,18 +13,18 @@ T = TypeVar("T", Result, Read)
 
 
 def tracer() -> "Tracer | None":
-    """The process's tracer; None if OpenTelemetry is not installed."""
+    """Return the process's tracer, or None if OpenTelemetry is not installed."""
     try:
-        from opentelemetry import trace  # noqa: PLC0415 (an extra: most programs have none)
+        from opentelemetry import trace  # noqa: PLC0415 (an optional dependency)
     except ImportError:
         return None
     return trace.get_tracer("bft.client")
 
 
 def has_provider() -> bool:
-    """Whether the program has set up a tracer provider. Without a provider, making spans would only cost time.
+    """Return whether the program has set up a tracer provider. Without one, creating spans would only waste time.
 
-    Call only if `tracer` found OpenTelemetry.
+    Call this only if `tracer` found OpenTelemetry.
     """
     from opentelemetry import trace  # noqa: PLC0415 (as above)
 

@@ -1,4 +1,4 @@
-"""The client's side of a typed service: what `Client.service` returns."""
+"""The client-side proxies for a typed service, as returned by `Client.service`."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -35,7 +35,7 @@ class _Client(Protocol):
 
 
 class RemoteOperation(Generic[T]):
-    """See `bft.service.typed.BoundOperation`."""
+    """A proxy for one operation of a typed service. See `bft.service.typed.BoundOperation`."""
 
     def __init__(
         self, client: _Client, timeout: float | timedelta | None, user: str | None, operation: Operation[Any, ..., T]
@@ -61,7 +61,7 @@ class RemoteOperation(Generic[T]):
 
 
 class RemoteTopic(Generic[T]):
-    """See `bft.service.Topic`."""
+    """A proxy for one topic of a typed service. See `bft.service.Topic`."""
 
     def __init__(self, client: _Client, timeout: float | timedelta | None, topic: Topic[T]) -> None:
         self._client = client

@@ -1,4 +1,4 @@
-"""Material for a receipt: the replies to a request, kept as long as a caller waits for the receipt."""
+"""Collects the replies to a request for as long as a caller is waiting for its receipt."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +15,7 @@ LATE_REPLIES_S: Final = 2.0  # time for more replies, if some had bad signatures
 
 
 class Vouchers:
-    """The replies that agree on the outcome of a request with one operation: the first of each replica."""
+    """The replies that agree on the outcome of a single-operation request, keeping the first from each replica."""
 
     __slots__ = ("__weakref__", "_added", "_make", "_outcome", "_vouched")
 
@@ -26,20 +26,20 @@ class Vouchers:
         self._added = asyncio.Event()
 
     def begin(self, epochs: Epochs, request: Authenticated[Request], accepted: AcceptedOutcome) -> None:
-        """The request has executed."""
+        """Start collecting replies, now that the request has executed."""
         self._outcome = accepted.outcome
         self._make = partial(make_receipt, epochs, request, accepted.outcome, position=0)
         for reply in accepted.replies:
             self.add(reply.result.message.replica, reply)
 
     def add(self, sender: ReplicaId, reply: Reply) -> None:
-        """Add a reply from ``sender``'s connection; a late one makes up for a reply that is badly signed."""
+        """Add a reply received on ``sender``'s connection. A late reply can make up for one with a bad signature."""
         if sender not in self._vouched and reply.result.message.replica == sender and reply.outcome == self._outcome:
             self._vouched[sender] = (reply.result, reply.index, reply.count, reply.path)
             self._added.set()
 
     async def receipt(self) -> Receipt | None:
-        """The receipt; None if the request did not execute, or if too few well signed replies come in time."""
+        """Return the receipt, or None if the request did not execute or too few validly signed replies arrive."""
         if self._make is None:
             return None
         with suppress(TimeoutError):

@@ -1,8 +1,8 @@
-"""The watches and subscriptions of a client: when to ask each replica for changes.
+"""A client's watches and subscriptions: decides when to ask each replica for changes.
 
-A question stays at its replica until there is news, so a quiet watch sends nothing and has no timer.  Each replica says
-in one WATCH_PROGRESS how far all its waiting questions have nothing.  The client only notes that, and a watch looks at
-the note when it needs its position.
+A replica holds on to a request until it has something to report, so an idle watch sends nothing and needs no timer.
+Each replica sends a single WATCH_PROGRESS to report the position up to which all of its pending requests have no
+changes. The client merely records that position, and a watch consults it when it needs it.
 """
 
 import asyncio
@@ -21,39 +21,39 @@ from bft.errors import ApplicationError, BftError, Overloaded
 from bft.protocol.messages import ReplicaId
 from bft.service.results import NotOk, Ok, decode_result
 
-PROGRESS_S: Final = 1.0  # how often a quiet watch with `progress` looks at its position
-PAUSE_S: Final = 1.0  # at least, until a replica that answered with an error is asked again
-POLL_PAUSE_S: Final = 0.05  # until a replica is asked again whose answer brought no news; doubles each time
+PROGRESS_S: Final = 1.0  # how often an idle watch with `progress` checks its position
+PAUSE_S: Final = 1.0  # the minimum delay before asking a replica again after an error
+POLL_PAUSE_S: Final = 0.05  # the delay before asking a replica again after an empty answer; doubles each time
 PAUSE_MAX_S: Final = 5.0
 _ANSWER_BYTES_MAX: Final = 4 << 20
 _TOO_MANY: Final = "too_many_watches"
 
 
 class WatchConnections(ReplicaConnections, Protocol):
-    """A question is sent only once on a connection, so it must not be lost."""
+    """Connections with flow control. A request is sent only once per connection, so it must not be dropped."""
 
     def has_room(self, replica: ReplicaId) -> bool:
-        """Whether a frame that is sent now arrives, unless the connection ends."""
+        """Return whether a frame sent now is guaranteed to arrive, provided that the connection stays open."""
         ...
 
 
 class NoEvents(ValueError):
-    """A well-formed answer without events: ask again later."""
+    """A well-formed answer contained no events, so the replica should be asked again later."""
 
 
 @dataclass(slots=True)
 class _Source:
-    """One replica, as one watch sees it."""
+    """The state of one watch at one replica."""
 
-    nonce: int | None = None  # of the open question
-    since: int = 0  # likewise
-    is_named: bool = False  # the replica's WATCH_PROGRESS covers the open question
+    nonce: int | None = None  # of the pending request
+    since: int = 0  # of the pending request
+    is_named: bool = False  # the replica's WATCH_PROGRESS covers the pending request
     pause: asyncio.TimerHandle | None = None  # the replica is not asked before this has fired
     pause_s: float = POLL_PAUSE_S  # of the next pause
 
 
 class WatchStream(Generic[T]):
-    """One watch or subscription: asks every replica and merges their answers."""
+    """A single watch or subscription, which asks every replica and merges their answers."""
 
     def __init__(self, number: int, hub: "ClientWatches", feed: Feed[T], since: int) -> None:
         self.number = number
@@ -70,13 +70,13 @@ class WatchStream(Generic[T]):
 
     @property
     def position(self) -> int:
-        """Right after `next`: all changes before this position were returned."""
+        """The position before which all changes have been returned. Only valid immediately after `next`."""
         return self._merger.position
 
     async def next(self, timeout: float | None) -> list[T]:
-        """The next changes; perhaps none, at the latest after `timeout`.
+        """Wait at most `timeout` seconds for the next changes and return them. The list may be empty.
 
-        Raises `Feed.too_late`, Overloaded or ApplicationError.
+        Raises the error from `Feed.too_late`, Overloaded or ApplicationError.
         """
         self._news.clear()
         if not self._changes:
@@ -98,7 +98,7 @@ class WatchStream(Generic[T]):
         self._news.set()
 
     def enter_epoch(self, quorums: Quorums) -> None:
-        """Continue with the replicas of a new epoch."""
+        """Switch to the replicas of a new epoch."""
         self._take_progress()
         for source in self._sources:
             self._reset(source)
@@ -109,13 +109,13 @@ class WatchStream(Generic[T]):
         self._news.set()
 
     def on_connected(self, replica: ReplicaId) -> None:
-        """Ask again on a new connection, because the question on the old connection is lost."""
+        """Ask again on a new connection, because the request on the old connection has been lost."""
         self._take_progress()
         self._reset(self._sources[replica])
         self._ask(replica)
 
     def on_named(self, replica: ReplicaId) -> None:
-        """The open question waits at the replica, which so has no objection to it any more."""
+        """Record that the replica is holding the pending request, which means that it no longer refuses it."""
         self._sources[replica].is_named = True
         self._errors.pop(replica, None)
 
@@ -144,13 +144,13 @@ class WatchStream(Generic[T]):
             self._ask_all()
 
     def _take_progress(self) -> None:
-        """Count the replicas' word that the questions which wait there have no news."""
+        """Apply the replicas' reports that their pending requests have no new changes."""
         for replica, source in enumerate(self._sources):
             if source.is_named:
                 self._changes += self._merger.on_quiet(replica, self._hub.progress[replica][self._feed.is_subscription])
 
     def _pause(self, replica: ReplicaId, least_s: float) -> None:
-        """Ask the replica later, so that a replica that answers at once cannot keep the client busy."""
+        """Delay the next request, so that a replica that answers immediately cannot keep the client busy."""
         source = self._sources[replica]
         pause_s = max(least_s, source.pause_s)
         source.pause = asyncio.get_running_loop().call_later(pause_s, self._on_pause_timeout, source)
@@ -163,7 +163,7 @@ class WatchStream(Generic[T]):
             self._ask_all()
 
     def _reset(self, source: _Source) -> None:
-        """Give up the open question, and let the replica be asked at once."""
+        """Abandon the pending request, and allow the replica to be asked again immediately."""
         if source.nonce is not None:
             del self._hub.questions[source.nonce]
         source.nonce = None
@@ -171,16 +171,16 @@ class WatchStream(Generic[T]):
         _end_pause(source)
 
     def _ask_again(self) -> None:
-        """Have every replica asked from the position on.  A question that waits would otherwise wait for ever."""
+        """Restart all requests from the current position, since a pending request would otherwise wait forever."""
         self._merger.forget_answers()
         for source in self._sources:
             if source.is_named:
                 self._reset(source)
 
     def _take(self, replica: ReplicaId, since: int, result: bytes) -> None:
-        """Raises ValueError for an answer that brings no events, or that no correct replica gives."""
+        """Process an answer. Raises ValueError if it has no events or could not have come from a correct replica."""
         if len(result) > _ANSWER_BYTES_MAX:
-            raise ValueError("an answer longer than any")
+            raise ValueError(f"the answer must be at most {_ANSWER_BYTES_MAX} bytes long, got {len(result)}")
         decoded = decode_result(result)
         if not isinstance(decoded, Ok):
             self._errors[replica] = decoded
@@ -205,14 +205,14 @@ class WatchStream(Generic[T]):
         errors = list(self._errors.values())
         # A replica that is full does no harm while f+1 other replicas hold the watch.
         if sum(error.code == _TOO_MANY for error in errors) >= self._quorums.n - self._quorums.f:
-            raise Overloaded("the replicas hold as many watches as they can: try again later")
-        # f+1 refusals prove nothing: f liars may repeat the refusal of a replica that has not executed a grant yet.
+            raise Overloaded("the replicas have reached their limit on watches: try again later")
+        # f+1 refusals prove nothing: f faulty replicas may echo one that has not executed a grant yet.
         for error in errors:
             if self._refusals(error) >= self._quorums.quorum:
                 raise ApplicationError(error.code, error.message)
 
     def _refusals(self, error: NotOk) -> int:
-        """How many replicas refuse the question with this error."""
+        """Return the number of replicas that refuse the request with this error."""
         return 0 if error.code == _TOO_MANY else list(self._errors.values()).count(error)
 
     def _ask_all(self) -> None:
@@ -228,7 +228,8 @@ class WatchStream(Generic[T]):
         if not hub.connections.has_room(replica):
             self._pause(replica, PAUSE_S)
             return
-        source.nonce, source.since = next(hub.nonces), self._merger.ask(replica)
+        source.nonce = next(hub.nonces)
+        source.since = self._merger.ask(replica)
         hub.questions[source.nonce] = self, replica
         watch = Watch(self.number, source.nonce, self._feed.question(source.since), self._feed.is_subscription)
         hub.connections.send(replica, encode_frame(watch))
@@ -253,19 +254,21 @@ class ClientWatches:
         self.quorums = quorums
         self.connections = connections
         self.nonces = count(1)
-        self.questions: Final[dict[int, tuple[WatchStream[Any], ReplicaId]]] = {}  # that are open, by nonce
+        self.questions: Final[dict[int, tuple[WatchStream[Any], ReplicaId]]] = {}  # pending requests, by nonce
         self.progress = [(0, 0)] * quorums.n  # on each replica's connection; by `is_subscription`
         self._watches_max = watches_max
         self._streams: dict[int, WatchStream[Any]] = {}
-        self._free: list[int] = []  # numbers are used again, which also ends a watch whose cancellation was lost
+        self._free: list[int] = []  # numbers are reused, which also ends a watch whose cancellation was lost
 
     def __len__(self) -> int:
         return len(self._streams)
 
     async def follow(self, feed: Feed[T], since: int, *, progress: bool) -> AsyncGenerator[T, None]:
-        """The feed's changes from position `since` on, until the caller stops asking."""
+        """Yield the feed's changes, starting at position `since`, until the caller stops iterating."""
         if len(self._streams) >= self._watches_max:
-            raise Overloaded(f"this client has {self._watches_max} watches already: end some, or set watches_max")
+            raise Overloaded(
+                f"this client has reached its limit of {self._watches_max} watches: close some, or raise watches_max"
+            )
         number = self._free.pop() if self._free else len(self._streams)
         stream = self._streams[number] = WatchStream(number, self, feed, since)
         try:
@@ -283,7 +286,7 @@ class ClientWatches:
             stream.end()
 
     def enter_epoch(self, quorums: Quorums) -> None:
-        """Continue with the replicas of a new epoch."""
+        """Switch to the replicas of a new epoch."""
         self.quorums = quorums
         for stream in self._streams.values():
             stream.enter_epoch(quorums)
@@ -295,7 +298,7 @@ class ClientWatches:
             stream.fail(error)
 
     def on_connected(self, replica: ReplicaId) -> None:
-        """The connection to a replica came up."""
+        """Resend every watch to a replica that has just connected."""
         for stream in self._streams.values():
             stream.on_connected(replica)
         self.progress[replica] = 0, 0
@@ -314,6 +317,6 @@ class ClientWatches:
         self.progress[replica] = max(keys, progress.keys), max(events, progress.events)
 
     def _asker(self, replica: ReplicaId, nonce: int) -> WatchStream[Any] | None:
-        """A liar can guess the nonces of the questions to other replicas."""
+        """Return the watch that sent this nonce to this replica. A faulty replica can guess the others' nonces."""
         stream, asked = self.questions.get(nonce, (None, None))
         return stream if asked == replica else None

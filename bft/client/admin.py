@@ -1,7 +1,7 @@
-"""The admin calls behind the commands of `bft`. An application needs no admin call.
+"""The admin calls used by the `bft` command line. Applications do not need them.
 
-The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `connected`, `discover`, `StateReader`
-and `JournalReader` ask single replicas instead.
+Requests made through `Admin` are ordered and executed by the cluster. In contrast, `inspect`, `connected`, `discover`,
+`StateReader` and `JournalReader` talk to individual replicas.
 """
 
 import asyncio
@@ -51,16 +51,17 @@ VALID_NS: Final = 7 * 86_400 * 10**9
 
 
 class Admin:
-    """Sends requests about governance in the session of an open client.  Each call raises as `Client.call` does.
+    """Sends governance requests over the session of an open client.
 
-    Everything but `revoke`, `policy` and `order_nothing` takes an admin certificate, and speaks for its member.
+    All methods except `revoke`, `policy` and `order_nothing` require an admin certificate, and act on behalf of the
+    member that issued it. Every method can raise the same errors as `Client.call`.
     """
 
     def __init__(self, client: Client) -> None:
         self._client = client
 
     async def revoke(self, revocations: bytes) -> bytes:
-        """Send a list of revoked certificates that a CA of the client's member signed; return the CA's current list.
+        """Submit a revocation list signed by a CA of the client's member, and return that CA's current list.
 
         >>> try:
         ...     await admin.revoke(b"not signed by a CA")
@@ -71,7 +72,7 @@ class Admin:
         return (await self._request(RequestKind.REVOKE, revocations)).value
 
     async def policy(self) -> Policy:
-        """The policy in force; for a plain client, only the client's own roles.
+        """Return the current policy. A client without an admin certificate only sees its own roles.
 
         >>> (await admin.policy()).enabled
         False
@@ -79,7 +80,7 @@ class Admin:
         return Policy.decode((await self._request(RequestKind.POLICY, b"")).value)
 
     async def order_nothing(self) -> int:
-        """Send a request without effect, and return the sequence number of its batch.
+        """Send a no-op request, and return the sequence number of its batch.
 
         >>> await admin.order_nothing() > 0
         True
@@ -87,7 +88,7 @@ class Admin:
         return (await self._request(RequestKind.OFFSET, b"")).seq
 
     async def settings(self) -> dict[str, int]:
-        """The settings in force that admin commands have changed; all others have their first values.
+        """Return the settings that have been changed by admin commands. All others still have their initial values.
 
         >>> await admin.settings()
         {}
@@ -95,7 +96,7 @@ class Admin:
         return decode_settings((await self._request(RequestKind.SETTINGS, b"")).value)
 
     async def audit(self, after: int = 0) -> Result:
-        """The audit trail after line `after`, for `bft.proofs.audit`.
+        """Return the lines of the audit trail that follow line `after`, to be decoded with `bft.proofs.audit`.
 
         >>> from bft.proofs.audit import AuditAnswer
         >>> answer = AuditAnswer.decode((await admin.audit()).value)
@@ -103,7 +104,7 @@ class Admin:
         return await self._request(RequestKind.AUDIT, after.to_bytes(8))
 
     async def audit_with_receipt(self, after: int = 0) -> WithReceipt[Result]:
-        """As `audit`, with a receipt that proves the lines.  Raises NoReceipt too.
+        """Return the lines of the audit trail that follow line `after`, with a receipt. May also raise NoReceipt.
 
         >>> result, receipt = await admin.audit_with_receipt()
         """
@@ -111,7 +112,7 @@ class Admin:
         return await prover.proven(prover.send(RequestKind.AUDIT, after.to_bytes(8), None))
 
     async def proposals(self) -> tuple[int, list[PendingCommand]]:
-        """The agreed time in ns, and all proposals, oldest first.
+        """Return the agreed time in nanoseconds and a list of all proposals, oldest first.
 
         >>> time_ns, proposals = await admin.proposals()
         >>> [proposal for proposal in proposals if proposal.is_open(time_ns)]
@@ -122,7 +123,7 @@ class Admin:
         return time_ns, [proposal for proposal in found if proposal is not None]
 
     async def proposal(self, digest: bytes) -> PendingCommand | None:
-        """A proposal as it stands now; None if the cluster has forgotten it.
+        """Return the current state of a proposal, or None if the cluster no longer has it.
 
         >>> await admin.proposal(bytes(32)) is None
         True
@@ -144,9 +145,9 @@ class Admin:
         reason: str = "",
         policy: bytes = b"",
     ) -> PendingCommand:
-        """Propose an admin command, with the approval of the administrator's `key`; return the proposal's state.
+        """Propose an admin command, approving it with the administrator's `key`, and return the proposal's state.
 
-        `policy` is a change of the policy that is applied together with a change of the members.
+        `policy` is an optional policy change to apply together with a membership change.
 
         >>> from bft.governance.policy import Policy
         >>> policy = await admin.policy()
@@ -161,9 +162,10 @@ class Admin:
         return PendingCommand.decode(await self._decide(*new.proposing(self._sign(new.digest, key))))
 
     async def approve(self, proposal: PendingCommand, key: SigningKey, *, seconds: bool = False) -> PendingCommand:
-        """Sign exactly this proposal with the administrator's `key`; return the proposal's state.
+        """Approve this exact proposal by signing it with the administrator's `key`, and return its new state.
 
-        With `seconds` the member proposes it too, so that the first proposer alone can no longer withdraw it.
+        If `seconds` is true, the member also becomes a proposer, so that the original proposer can no longer withdraw
+        the proposal alone.
 
         >>> unknown = PendingCommand("north", 0, 0, CommandKind.UPGRADE, b"1.2")
         >>> try:
@@ -176,7 +178,7 @@ class Admin:
         return PendingCommand.decode(await self._decide(word, proposal.digest, self._sign(proposal.digest, key)))
 
     async def reject(self, proposal: PendingCommand, key: SigningKey) -> PendingCommand:
-        """Vote against a proposal with the administrator's `key`; the proposer's vote withdraws it.
+        """Vote against a proposal with the administrator's `key`. If the proposer does so, the proposal is withdrawn.
 
         >>> unknown = PendingCommand("north", 0, 0, CommandKind.UPGRADE, b"1.2")
         >>> try:
@@ -189,9 +191,10 @@ class Admin:
         return PendingCommand.decode(await self._decide("reject", proposal.digest, signature))
 
     async def publish(self, files: bytes) -> None:
-        """Put a release of the service into the journal; `files` is `Release.encode()`.  That approves nothing.
+        """Publish a release of the service to the journal. Publishing a release does not approve it.
 
-        Raises InvalidArgument if the release is larger than the cluster's requests may be.
+        `files` is the output of `Release.encode()`. Raises InvalidArgument if the release exceeds the cluster's maximum
+        request size.
 
         >>> async def publish_installed() -> None:
         ...     from bft.config.release import find_release
@@ -200,10 +203,10 @@ class Admin:
         try:
             await self._decide("publish", files)
         except ValueError as error:
-            raise InvalidArgument(f"the release does not fit into a request of this cluster: {error}") from error
+            raise InvalidArgument(f"the release does not fit into a request to this cluster: {error}") from error
 
     async def declarations(self) -> Declarations:
-        """The operations, tables, topics and timers that the service declares for the version in force.
+        """Return the operations, tables, topics and timers that the service declares for the current version.
 
         >>> (await admin.declarations())["tables"]
         {}
@@ -211,9 +214,9 @@ class Admin:
         return msgspec.json.decode((await self._client.query(DECLARATIONS)).value, type=Declarations)
 
     async def end_epoch(self, epoch: int) -> None:
-        """After a change of members was applied in `epoch`: return when the client is in a later epoch.
+        """Wait until the client has moved past `epoch`, in which a membership change has been applied.
 
-        The requests have no effect.  They keep a faulty primary from delaying the end.
+        Meanwhile the client sends no-op requests, which keep a faulty primary from delaying the end of the epoch.
 
         >>> await admin.end_epoch(client.cluster.epoch - 1)  # is over already
         """
@@ -223,12 +226,12 @@ class Admin:
 
     @property
     def member(self) -> str:
-        """The member for which the client speaks."""
+        """The member on whose behalf the client acts."""
         return self._client._identity.subject.member  # noqa: SLF001 (private to this package)
 
     @property
     def epochs(self) -> Epochs:
-        """All epochs that the client knows, with the proofs that lead from cluster.toml to the present epoch."""
+        """All epochs known to the client, with the proofs that lead from cluster.toml to the current epoch."""
         return self._client._connection.epochs  # noqa: SLF001 (private to this package)
 
     def _sign(self, digest: bytes, key: SigningKey) -> bytes:

@@ -1,4 +1,4 @@
-"""A client's identity: a key and a certificate in one directory, checked before anything is sent."""
+"""A client's identity: a key and a certificate stored in one directory, and validated before anything is sent."""
 
 import logging
 import ssl
@@ -17,7 +17,7 @@ from bft_crypto.certificates import Certificate, ExpiredCertificate, InvalidCert
 from bft_crypto.keys import InvalidKey, PrivateKey
 from bft_crypto.names import is_name
 
-CLIENTS: Final = "clients"  # directory beside cluster.toml, which has one directory for each client
+CLIENTS: Final = "clients"  # the directory next to cluster.toml that contains a subdirectory for each client
 CERTIFICATE_FILE: Final = "client.crt"
 KEY_FILE: Final = "client.key"
 _log = logging.getLogger("bft.client")
@@ -25,7 +25,7 @@ _log = logging.getLogger("bft.client")
 
 @dataclass(frozen=True, slots=True)
 class ClientIdentity:
-    """A client's key, and the certificate that admits the client."""
+    """A client's private key, and the certificate that authenticates it to the cluster."""
 
     key: PrivateKey
     subject: Subject
@@ -35,7 +35,7 @@ class ClientIdentity:
 
     @property
     def expiry(self) -> str:
-        """When the certificate expired, and what to do; empty while the certificate is valid."""
+        """A message saying when the certificate expired and how to renew it, or an empty string if it has not."""
         not_after = Certificate.from_der(self.certificate).not_after
         if time.time_ns() <= not_after:
             return ""
@@ -44,7 +44,7 @@ class ClientIdentity:
 
 
 def identity_directory(cluster_path: Path, identity: str | Path) -> Path:
-    """The directory of an identity, given as a name in the cluster's `clients` or as a path."""
+    """Return the directory of an identity, given either its name in the cluster's `clients` directory or a path."""
     if isinstance(identity, str) and is_name(identity):
         directory = cluster_path if cluster_path.is_dir() else cluster_path.parent
         return directory / CLIENTS / identity
@@ -52,9 +52,9 @@ def identity_directory(cluster_path: Path, identity: str | Path) -> Path:
 
 
 def load_identity(directory: Path) -> ClientIdentity:
-    """Read and check the identity in ``directory``.  Raises ConfigurationError or EnvironmentFailure.
+    """Load and validate the identity in ``directory``. Raises ConfigurationError or EnvironmentFailure.
 
-    Only the replicas judge the issuer, which may be a CA of an epoch that the client does not know yet.
+    The issuer is left for the replicas to check, because it may be a CA from an epoch the client does not know yet.
     """
     certificate_path = directory / CERTIFICATE_FILE
     key_path = directory / KEY_FILE
@@ -71,11 +71,13 @@ def load_identity(directory: Path) -> ClientIdentity:
         raise EnvironmentFailure.of_file(certificate_path, error) from error
     subject = certificate.subject_identity
     if subject.role not in (Role.CLIENT, Role.ADMIN):
-        raise ConfigurationError(f"{certificate_path} is the certificate of a {subject.role}, not of a client")
+        raise ConfigurationError(
+            f"{certificate_path} is a {subject.role} certificate: expected a client or admin certificate"
+        )
     try:
         key = PrivateKey.load(key_path)
         if key.public != certificate.public_key:
-            raise ConfigurationError(f"{key_path} is not the key of {certificate_path}")
+            raise ConfigurationError(f"private key {key_path} does not match certificate {certificate_path}")
         context = tls.client_context(certificate=certificate_path, key=key_path, protocols=alpn_protocols())
     except (InvalidKey, InvalidCertificate) as error:
         raise ConfigurationError(str(error)) from error
@@ -85,31 +87,36 @@ def load_identity(directory: Path) -> ClientIdentity:
 
 
 def watch_identity(identity: ClientIdentity) -> WatchedFiles[ClientIdentity]:
-    """The latest usable identity in the same directory, with the same name and role."""
+    """Watch the identity's directory for a usable replacement with the same name and role."""
     directory = identity.directory
 
     def load() -> ClientIdentity:
         found = load_identity(directory)
         if found.subject != identity.subject:
-            raise ConfigurationError(f"{directory} now holds {found.subject.uri}: another name needs a restart")
+            raise ConfigurationError(
+                f"{directory} now contains a certificate for {found.subject.uri}: restart the client to change its "
+                "name or role"
+            )
         return found
 
     def warn(reason: str) -> None:
-        _log.warning("the client keeps its certificate: %s", reason)
+        _log.warning("keeping the current certificate: %s", reason)
 
     return WatchedFiles((directory / CERTIFICATE_FILE, directory / KEY_FILE), load, identity, warn)
 
 
 def _renewal_advice(directory: Path) -> str:
-    """What to do about the expired certificate in `directory`."""
-    return f"`{_ca_command('renew', directory)}`, where the CA is, renews it"
+    """Return advice on renewing the expired certificate in `directory`."""
+    return f"renew it by running `{_ca_command('renew', directory)}` on the machine that has the CA"
 
 
 def _missing_identity_advice(directory: Path) -> str:
-    """Advice for a missing identity: use an existing identity, or issue a new certificate."""
+    """Return advice for a missing identity: use an existing one, or issue a new certificate."""
     names = sorted(path.parent.name for path in directory.parent.glob(f"*/{CERTIFICATE_FILE}"))
-    there = f"the identities here are {', '.join(names)}, and " if names and directory.parent.name == CLIENTS else ""
-    return f"{there}`{_ca_command('issue', directory)}` makes one where the CA's key is"
+    advice = f"create the identity by running `{_ca_command('issue', directory)}` on the machine that has the CA's key"
+    if names and directory.parent.name == CLIENTS:
+        return f"use one of the existing identities ({', '.join(names)}), or {advice}"
+    return advice
 
 
 def _ca_command(verb: str, identity: Path) -> str:

@@ -1,4 +1,4 @@
-"""The blocking client, which runs a `Client` on a thread of its own.  Applications import it as `bft.sync`."""
+"""The blocking client, which runs a `Client` on a background thread. Applications import it as `bft.sync`."""
 
 import asyncio
 import threading
@@ -43,14 +43,17 @@ def connect(
     settings: ClientSettings | None = None,
     session: bool = True,
 ) -> "SyncClient":
-    """A blocking client, to be opened with ``with``; the arguments and errors are as for `bft.connect`."""
+    """Create a blocking client, which connects when you enter it in a ``with`` statement.
+
+    The arguments and errors are the same as for `bft.connect`.
+    """
     return SyncClient(connect_async(path, identity=identity, timeout=timeout, settings=settings, session=session))
 
 
 def _blocking(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate["SyncClient", P], T]:
-    """The blocking form of a coroutine method of `Client`, with the same signature."""
+    """Return a blocking version of an async method of `Client`, with the same signature."""
 
     @wraps(method)
     def call(self: "SyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -63,7 +66,7 @@ def _blocking(
 def _blocking_with_receipt(
     method: Callable[Concatenate[ReceiptClient, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate["SyncReceiptClient", P], T]:
-    """As `_blocking`, for a method of `Client.with_receipt`."""
+    """Return a blocking version of a method of `Client.with_receipt`, with the same signature."""
 
     @wraps(method)
     def call(self: "SyncReceiptClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -74,7 +77,7 @@ def _blocking_with_receipt(
 
 
 class SyncReceiptClient:
-    """The type of `SyncClient.with_receipt`: the calls and reads of `bft.ReceiptClient`, which wait for the result."""
+    """The type of `SyncClient.with_receipt`, with blocking versions of the calls and reads of `bft.ReceiptClient`."""
 
     def __init__(self, client: ReceiptClient, run: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
         self._client = client
@@ -92,7 +95,7 @@ class SyncReceiptClient:
 
 
 class _BlockingOperation:
-    """See `bft.service.typed.BlockingOperation`."""
+    """A blocking proxy for one operation of a typed service. See `bft.service.typed.BlockingOperation`."""
 
     def __init__(self, remote: Any, run: Callable[[Coroutine[Any, Any, Any]], Any]) -> None:
         self._remote = remote
@@ -107,22 +110,22 @@ class _BlockingOperation:
 
 
 class SyncClient:
-    """Has every method of `bft.Client` under the same name; each call waits for the result."""
+    """A blocking client. It has the same methods as `bft.Client`, but each one blocks until its result is available."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._iterators: WeakSet[AsyncGenerator[Any, None]] = WeakSet()
-        # Held to submit and to begin to close, so that nothing is submitted to a loop that ends.  Reentrant because the
-        # garbage collector may finish a forgotten `watch` at any moment, also while this thread holds the lock.
+        # Held while submitting and while starting to close, so that nothing is submitted to a loop that is stopping.
+        # Reentrant because the garbage collector may finalise an abandoned `watch` even while this thread holds it.
         self._submitting = threading.RLock()
 
     def __enter__(self) -> Self:
         if self._thread is not None:
-            raise RuntimeError("a client is opened once")
+            raise RuntimeError("a client can only be opened once: create a new one with bft.sync.connect()")
         self._loop = loop = asyncio.new_event_loop()
-        # A daemon, so that a program that forgets to close the client still ends.
+        # A daemon thread, so that a program can exit even if it forgets to close the client.
         self._thread = threading.Thread(target=_serve, args=(loop,), name="bft client", daemon=True)
         self._thread.start()
         try:
@@ -136,7 +139,10 @@ class SyncClient:
         self.close()
 
     def close(self) -> None:
-        """Fail the outstanding calls with ClientClosed and end the thread; idempotent."""
+        """Close the client and stop its thread, failing any outstanding calls with ClientClosed.
+
+        Closing the client again does nothing.
+        """
         if not self._is_thread_alive:
             return
         with self._submitting:
@@ -170,13 +176,13 @@ class SyncClient:
 
     @property
     def with_receipt(self) -> SyncReceiptClient:
-        """As `bft.Client.with_receipt`."""
+        """Variants of the calls and reads that also return a receipt. See `bft.Client.with_receipt`."""
         return SyncReceiptClient(self._client.with_receipt, self._run)
 
     def service(
         self, service: type[S], *, user: str | None = None, timeout: float | timedelta | None = None
     ) -> type[S]:
-        """As `bft.Client.service`; each operation waits for its result."""
+        """Return a proxy for the cluster's typed service, with blocking operations. See `bft.Client.service`."""
         remote = vars(self._client.service(service, user=user, timeout=timeout))
 
         def subscribe(name: str, key: str | None = None, *, offset: int | None = None) -> Iterator[object]:
@@ -198,7 +204,10 @@ class SyncClient:
         return self._run(self._status())
 
     def lease(self, ttl: float | timedelta = 10) -> AbstractContextManager[Lease]:
-        """As `bft.Client.lease`. The block is not cancelled: call ``check`` before each step that needs the lease."""
+        """Return a context manager that holds a lease until the block exits. See `bft.Client.lease`.
+
+        The block is not interrupted if the lease is lost, so call ``check`` before each step that relies on it.
+        """
         return self._entered(self._client.lease(ttl))
 
     def lock(
@@ -209,7 +218,10 @@ class SyncClient:
         ttl: float | timedelta = 10,
         wait: float | timedelta | None = None,
     ) -> AbstractContextManager[Lock]:
-        """As `bft.Client.lock`. The block is not cancelled: call ``check`` before each step that needs the lock."""
+        """Return a context manager that holds the lock ``name`` until the block exits. See `bft.Client.lock`.
+
+        The block is not interrupted if the lock is lost, so call ``check`` before each step that relies on it.
+        """
         return self._entered(self._client.lock(name, value=value, ttl=ttl, wait=wait))
 
     def scan(
@@ -223,7 +235,7 @@ class SyncClient:
         ordered: bool = False,
         timeout: float | timedelta | None = None,
     ) -> Iterator[tuple[bytes, Entry]]:
-        """As `bft.Client.scan`; a step may wait for the next page."""
+        """Iterate over all entries in a range, blocking while each page is fetched. See `bft.Client.scan`."""
         return self._iterate(
             self._client.scan(
                 start, end, prefix=prefix, limit=limit, revision=revision, ordered=ordered, timeout=timeout
@@ -241,7 +253,7 @@ class SyncClient:
         previous: bool = False,
         progress: bool = False,
     ) -> Iterator[Change]:
-        """As `bft.Client.watch`; each step waits for the next change."""
+        """Iterate over changes to keys, blocking until each one arrives. See `bft.Client.watch`."""
         return self._iterate(
             self._client.watch(prefix, key=key, start=start, end=end, since=since, previous=previous, progress=progress)
         )
@@ -259,11 +271,11 @@ class SyncClient:
     def subscribe(
         self, topic_prefix: bytes | str = b"", *, offset: int | None = None, progress: bool = False
     ) -> Iterator[ServiceEvent | Progress]:
-        """As `bft.Client.subscribe`; each step waits for the next event."""
+        """Iterate over the service's events, blocking until each one arrives. See `bft.Client.subscribe`."""
         return self._iterate(self._client.subscribe(topic_prefix, offset=offset, progress=progress))
 
     def journal(self, *, since: int | None = None, follow: bool = False) -> Iterator[ExecutedBatch]:
-        """As `bft.Client.journal`; a step may wait for the replicas."""
+        """Iterate over the batches in the journal, blocking while they are fetched. See `bft.Client.journal`."""
         return self._iterate(self._client.journal(since=since, follow=follow))
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
@@ -277,7 +289,7 @@ class SyncClient:
                     return
                 yield item
         finally:
-            # Without waiting: the garbage collector runs this for a forgotten iterator, perhaps on the client's thread.
+            # Do not wait: the garbage collector may run this for an abandoned iterator on the client's own thread.
             with suppress(ClientClosed):
                 self._submit(items.aclose())
 
@@ -294,42 +306,44 @@ class SyncClient:
 
     @property
     def _is_thread_alive(self) -> bool:
-        """Whether the client's thread runs. A forked process has only the thread that forked."""
+        """Whether the client's thread is running. After a fork, the child has only the thread that forked."""
         return self._thread is not None and self._thread.is_alive()
 
     async def _shut_down(self) -> None:
         await self._client.close()
         with self._submitting:
-            unfinished = list(self._iterators)  # the loop does not know them, because another thread has begun them
+            unfinished = list(self._iterators)  # the loop does not track these, because another thread started them
         for items in unfinished:
             if isinstance(items, AsyncGeneratorType) and not items.ag_running:
                 await items.aclose()
         await asyncio.get_running_loop().shutdown_asyncgens()
         failing = asyncio.all_tasks() - {asyncio.current_task()}
         if failing:
-            await asyncio.wait(failing)  # calls of other threads: each caller must learn of the failure
+            await asyncio.wait(failing)  # calls from other threads, each of which must see the failure
 
     async def _status(self) -> ClientStatus:
         return self._client.status()
 
     def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start ``coroutine`` on the client's thread."""
-        if self._is_thread_alive:  # otherwise a thread of the parent process may hold the lock for ever
+        if self._is_thread_alive:  # otherwise a thread of the parent process may hold the lock forever
             with self._submitting:
                 if self._loop is not None:
                     return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         coroutine.close()
-        raise ClientClosed("the client is not open in this process: with bft.sync.connect(...) as client")
+        raise ClientClosed("the client is not open in this process: use `with bft.sync.connect(...) as client`")
 
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         if self._thread is threading.current_thread():
             coroutine.close()
-            raise RuntimeError("the client's own thread cannot wait for the client: do not use it in a finaliser")
+            raise RuntimeError(
+                "cannot make a blocking call from the client's own thread: do not use the client in a finaliser"
+            )
         future = self._submit(coroutine)
         try:
             return future.result()
         except BaseException:
-            future.cancel()  # interrupted (Ctrl-C): the caller no longer waits
+            future.cancel()  # interrupted (Ctrl-C), so the caller is no longer waiting
             raise
 
 

@@ -1,1 +1,1 @@
-"""Proofs that anybody can verify offline: receipts, state proofs, epoch-change proofs, the audit trail."""
+"""Proofs that anyone can verify offline: receipts, state proofs, epoch-change proofs and the audit trail."""

@@ -1,8 +1,8 @@
-"""The audit trail as an auditor sees it: the lines, and the proof that the lines are right and complete.
+"""The auditor's view of the audit trail: its lines, and the proof that they are correct and complete.
 
-The replicas answer a query for the trail like any other request, so the answer has a receipt.  Each line has the hash
-of the preceding line: so the receipt of the latest answer also vouches for the lines of all earlier answers, even of an
-earlier epoch.
+The replicas answer a query for the audit trail like any other request, so the answer has a receipt. Because each line
+contains the hash of the previous line, the receipt for the latest answer also vouches for the lines of all earlier
+answers, even those from an earlier epoch.
 """
 
 from collections.abc import Sequence
@@ -24,26 +24,26 @@ _RECORDS_MAX: Final = 1 << 16
 
 
 class AuditLine(NamedTuple):
-    """An admin command that changed something."""
+    """A line of the audit trail, describing an admin command that changed something."""
 
-    number: int  # from 1, without a gap
-    before: bytes  # SHA-256 of the record before
-    time_ns: int  # since 1970, by the wall clock of the primary
-    by: str  # the member that proposed the command, or the client that brought a list of revoked certificates
+    number: int  # consecutive, starting at 1
+    before: bytes  # SHA-256 of the previous line's `record`
+    time_ns: int  # since 1970, on the primary's wall clock
+    by: str  # the member that proposed the command, or the client that submitted a revocation list
     approved_by: tuple[str, ...]  # the other members
     kind: CommandKind
-    change: bytes  # the command, or the part that describes the change
-    record: bytes  # all fields, as the replicas store the line
+    change: bytes  # the command, or the part of it that describes the change
+    record: bytes  # all fields, encoded as the replicas store them
 
     @classmethod
     def decode(cls, record: bytes) -> Self:
-        """Read a record.  Raises InvalidMessage."""
+        """Decode a stored line. Raises InvalidMessage."""
         number, before, time_ns, by, approved_by, kind, change = flat_items(record, "record", at_least=7, at_most=7)
         try:
             approved = blob(approved_by, "names", FILE_BYTES_MAX).decode("ascii").split()
             known = CommandKind(natural(kind, "kind"))
         except ValueError as error:
-            raise InvalidMessage("a record of a later version, or none at all") from error
+            raise InvalidMessage("an audit record is malformed, or was written by a later version") from error
         return cls(
             natural(number, "number"),
             digest(before, "hash"),
@@ -57,15 +57,15 @@ class AuditLine(NamedTuple):
 
 
 class AuditAnswer(NamedTuple):
-    """The replicas' answer to a query for the lines after a certain line."""
+    """The replicas' answer to a query for the lines that follow a given line."""
 
     time_ns: int
-    last: int  # number of the newest line there was
-    lines: tuple[AuditLine, ...]  # ascending; only the first lines if there are many
+    last: int  # number of the newest line at the time of the query
+    lines: tuple[AuditLine, ...]  # ascending; truncated if there are many
 
     @classmethod
     def decode(cls, value: bytes) -> Self:
-        """Read the answer.  Raises InvalidMessage, also if the lines do not form a chain."""
+        """Decode an answer. Raises InvalidMessage if it is malformed or its lines do not form a chain."""
         time_ns, last, *records = flat_items(value, "answer", at_least=2, at_most=_RECORDS_MAX)
         lines = tuple([AuditLine.decode(blob(record, "record", FILE_BYTES_MAX)) for record in records])
         for earlier, later in pairwise(lines):
@@ -75,7 +75,7 @@ class AuditAnswer(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """Lines that the cluster had dropped before an auditor saved them."""
+    """A range of lines that the cluster discarded before an auditor saved them."""
 
     first: int
     last: int
@@ -84,11 +84,11 @@ class Gap(NamedTuple):
 def verified(
     receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs
 ) -> tuple[list[AuditLine | Gap], int, set[ReplicaId]]:
-    """Return all lines of `receipts`, which are in order; each line is proven right, and none is left out.
+    """Verify `receipts`, which must be in order, and return their lines, proven to be correct and complete.
 
-    Also returns the time in ns since 1970 until when the lines are complete, as the last receipt proves, and the
-    retired signers that the proof depends on.  An earlier receipt is accepted if the last receipt vouches for its
-    lines, and is otherwise judged by the epochs that the last receipt proves.  Raises VerificationFailed.
+    Also returns the time (in ns since 1970) up to which the last receipt proves the lines complete, and the retired
+    signers on which the proof depends. An earlier receipt is accepted if the last receipt vouches for its lines.
+    Otherwise it is verified against the epochs that the last receipt proves. Raises VerificationFailed.
     """
     _, epochs = keys_of("a receipt", receipts[-1].provenance, cluster)
     found: list[AuditLine | Gap] = []
@@ -110,33 +110,33 @@ def verified(
 
 
 def last_line(receipt: Receipt) -> AuditLine:
-    """Return the last line that the receipt claims.  Raises VerificationFailed if there is no line."""
+    """Return the last line in a receipt, without verifying it. Raises VerificationFailed if there is none."""
     if lines := _claimed(receipt).lines:
         return lines[-1]
-    raise VerificationFailed("a receipt without a line of the audit trail")
+    raise VerificationFailed("the receipt contains no line of the audit trail")
 
 
 def follows(later: AuditLine, earlier: AuditLine) -> bool:
-    """Whether `later` is the next line after `earlier`, and vouches for `earlier`."""
+    """Return whether `later` directly follows `earlier` and contains its hash."""
     return later.number == earlier.number + 1 and later.before == sha256(earlier.record)
 
 
 def _gap(earlier: AuditLine, query: Verified, first: AuditLine) -> Gap:
-    """The lines between two receipts.  Raises VerificationFailed if the cluster still had the lines when asked."""
+    """Return the gap between two receipts. Raises VerificationFailed if the cluster still had those lines."""
     after = int.from_bytes(query.operation)
     if earlier.number != after or first.number <= after + 1:
         raise VerificationFailed(
-            f"after line {earlier.number} some are left out, or changed: the next is {first.number}"
+            f"lines after line {earlier.number} are missing or were modified: the next line is {first.number}"
         )
     return Gap(after + 1, first.number - 1)
 
 
 def _claimed(receipt: Receipt) -> AuditAnswer:
-    """The replicas' answer as the receipt claims, unverified."""
+    """Return the answer that a receipt contains, without verifying it."""
     try:
         result = decode_result(receipt.results[0])
         if isinstance(result, Ok):
             return AuditAnswer.decode(result.value)
     except (ValueError, InvalidMessage) as error:
-        raise VerificationFailed(f"not about the audit trail: {error}") from error
-    raise VerificationFailed(f"not about the audit trail: the replicas answered {result.code}")
+        raise VerificationFailed(f"the receipt is not about the audit trail: {error}") from error
+    raise VerificationFailed(f"the receipt is not about the audit trail: the replicas answered {result.code}")

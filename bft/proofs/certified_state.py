@@ -1,4 +1,4 @@
-"""The parts of a proof about a certified state: the root's signatures, and the nodes from the root to a record."""
+"""The building blocks of a proof about a certified state: signatures on the root, and the path to a state record."""
 
 from typing import Final, TypeAlias
 
@@ -19,7 +19,7 @@ _SIGNERS_MAX: Final = 1 << 12
 
 
 def signed_checkpoints(certificate: CheckpointCertificate) -> SignedCheckpoints:
-    """A certificate in the form that proofs use."""
+    """Convert a checkpoint certificate to the form used in proofs."""
     signed = sorted(certificate.checkpoints, key=lambda each: each.message.replica)
     return tuple([(each.payload, each.signature) for each in signed])
 
@@ -27,22 +27,27 @@ def signed_checkpoints(certificate: CheckpointCertificate) -> SignedCheckpoints:
 def verify_certificate(
     checkpoints: SignedCheckpoints, config: ClusterConfig
 ) -> tuple[Seq, Digest, tuple[ReplicaId, ...]]:
-    """The checkpoint and the signers, if a quorum of distinct replicas signed.  Raises VerificationFailed."""
+    """Check that a quorum of distinct replicas signed a checkpoint, and return its number, root and signers.
+
+    Raises VerificationFailed.
+    """
     limits = Limits.of(config.parameters)
     quorum = Quorums.of(limits.n).quorum
     if not quorum <= len(checkpoints) <= limits.n:
-        raise VerificationFailed(f"{len(checkpoints)} replicas signed the checkpoint; it takes {quorum} to {limits.n}")
+        raise VerificationFailed(
+            f"{len(checkpoints)} replicas signed the checkpoint, expected between {quorum} and {limits.n}"
+        )
     said: set[tuple[Seq, Digest]] = set()
     signers: list[ReplicaId] = []
     for payload, signature in checkpoints:
         checkpoint = statement_in(MessageType.CHECKPOINT, payload, limits, Checkpoint)
         key = config.replica_keys[checkpoint.replica]
         if not verify(key, config.domain, MessageType.CHECKPOINT, payload, signature):
-            raise VerificationFailed(f"a checkpoint that replica {checkpoint.replica} did not sign")
+            raise VerificationFailed(f"replica {checkpoint.replica} did not sign the checkpoint attributed to it")
         signers.append(checkpoint.replica)
         said.add((checkpoint.seq, checkpoint.root))
     if signers != sorted(set(signers)):
-        raise VerificationFailed("the replicas are not distinct and in ascending order")
+        raise VerificationFailed("the signers are not distinct replicas in ascending order")
     if len(said) != 1:
         raise VerificationFailed("the replicas signed different checkpoints")
     ((seq, root),) = said
@@ -50,7 +55,7 @@ def verify_certificate(
 
 
 def proven_value(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | None:
-    """The value of the key in the state with `root`.  Raises VerificationFailed if the nodes are no proof."""
+    """Return the value of `key` in the state with this `root`. Raises VerificationFailed if `nodes` do not prove it."""
     try:
         return verify_proof(root, key, nodes)
     except ValueError as error:
@@ -58,17 +63,17 @@ def proven_value(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | 
 
 
 def encode_checkpoints(checkpoints: SignedCheckpoints) -> bytes:
-    """The checkpoints as encoded in a proof."""
+    """Encode signed checkpoints for use in a proof."""
     return pack(tuple([pack(each) for each in checkpoints]))
 
 
 def decode_checkpoints(encoded: object) -> SignedCheckpoints:
-    """Raises InvalidMessage."""
+    """Decode the signed checkpoints of a proof. Raises InvalidMessage."""
     return tuple([_decode_checkpoint(raw) for raw in blobs(encoded, "checkpoints", at_least=0, at_most=_SIGNERS_MAX)])
 
 
 def decode_nodes(encoded: object) -> tuple[bytes, ...]:
-    """Raises InvalidMessage."""
+    """Decode the Merkle nodes of a proof. Raises InvalidMessage."""
     return blobs(encoded, "nodes", at_least=0, at_most=PROOF_PARTS_MAX)
 
 

@@ -1,9 +1,10 @@
-"""A change of the members: the admin command that ends an epoch, and the next epoch that follows from the command.
+"""Membership changes: the admin command that ends an epoch, and the configuration of the epoch that follows it.
 
     change    [threshold, view, the member that leaves or "", card or b""]
 
-A card replaces everything about its member, or adds the member.  So one kind of command lets a member join, leave,
-replace or move a replica, or change any key; and lets the other members replace a member that lost everything.
+A card either adds a member or replaces everything known about it. A single kind of command therefore lets a member
+join, leave, replace or move a replica, or change any key. It also lets the other members replace a member that has lost
+everything.
 """
 
 from dataclasses import dataclass, replace
@@ -27,12 +28,12 @@ _read: Final = typed_reader(tuple[int, int, str, bytes])
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """At most one member leaves, and at most one brings a card.
+    """A membership change, in which at most one member leaves and at most one card is added or replaced.
 
-    The argument of each InvalidMessage is the refusal with which execution answers a proposal of the change.
+    The argument of each InvalidMessage raised here is the refusal that execution returns for a proposal of the change.
     """
 
-    threshold: int  # from then on
+    threshold: int  # in the next epoch
     view: View = 0  # the first view of the next epoch, whose primary should be up
     leaves: str = ""
     card: Card | None = None
@@ -42,7 +43,7 @@ class MemberChange:
 
     @classmethod
     def decode(cls, command: bytes) -> Self:
-        """Read any bytes, and verify the card.  Raises InvalidMessage."""
+        """Decode untrusted bytes, and verify the card. Raises InvalidMessage."""
         try:
             threshold, view, leaves, card = fields = _read(command)
         except ValueError:
@@ -55,9 +56,9 @@ class MemberChange:
             raise InvalidMessage(*error.args) from error
 
     def apply(self, config: ClusterConfig, *, seq: int = 0, root: bytes = b"") -> ClusterConfig:
-        """The next epoch, which begins with the checkpoint `seq`.  Raises InvalidMessage.
+        """Return the configuration of the next epoch, which begins at checkpoint `seq`. Raises InvalidMessage.
 
-        The verdict depends on no address in `config`, because a replica may know its peers by the addresses of proxies.
+        The outcome does not depend on any address in `config`, because a replica may reach its peers through proxies.
         """
         if self.leaves and config.member(self.leaves) is None:
             raise InvalidMessage(RefusalKind.MEMBER_MISSING.error(member=self.leaves))
@@ -87,25 +88,30 @@ class MemberChange:
         return replace(after, retired_keys=(config.retired_keys | config.keys) - after.keys)
 
     def validate_proposer(self, proposer: str, config: ClusterConfig) -> None:
-        """Only a member itself proposes a card with its present administrator's key.  Raises InvalidMessage.
+        """Check that a card with a member's current administrator key is proposed by that member itself.
 
-        Cards are public and never expire.  Otherwise west could propose south's first card, which south truly signed,
-        and so bring back a stolen CA.  Anybody can make a card with another key, so approvers ask about such a card.
+        Cards are public and never expire. Without this check, west could propose south's first card, which south really
+        did sign, and thereby reinstate a stolen CA. Anyone can create a card with a different key, so approvers are
+        expected to ask about such a card. Raises InvalidMessage.
         """
-        if self.card is None or (member := config.member(self.card.member.name)) is None:
+        if self.card is None:
+            return
+        member = config.member(self.card.member.name)
+        if member is None:
             return
         if member.administrator == self.card.member.administrator and member.name != proposer:
             raise InvalidMessage(RefusalKind.CARD_OF_ANOTHER.error(member=member.name))
 
     def validate_keys(self, config: ClusterConfig) -> None:
-        """A retired key never returns, in any role, because it may have been stolen.  Raises InvalidMessage."""
+        """Check that the card reuses no retired key, which may have been stolen, in any role. Raises InvalidMessage."""
         if self.card is not None and not config.retired_keys.isdisjoint(self.card.keys):
             raise InvalidMessage(RefusalKind.PUBLIC_KEY_RETIRED.error(member=self.card.member.name))
 
     def replicas_after(self, config: ClusterConfig) -> tuple[ReplicaEntry, ...]:
-        """A new replica takes the lowest free number, and the last replica a number that stays free.
+        """Return the replicas of the next epoch.
 
-        Raises InvalidMessage for a new key without a proof of possession.
+        A new replica gets the lowest free number. If a number remains free, the last replica is moved into it. Raises
+        InvalidMessage if a new key has no proof of possession.
         """
         name, offered = ("", ()) if self.card is None else (self.card.member.name, self.card.replicas)
         places = [None if entry.member in (self.leaves, name) else entry for entry in config.replicas]
@@ -129,7 +135,10 @@ class MemberChange:
 
 
 def _require_own_authorities(member: Member, config: ClusterConfig) -> None:
-    """Sessions last as long as their CA's key, so the sessions of a member that leaves must not outlive the member."""
+    """Check that a member does not adopt another member's CA.
+
+    Sessions last as long as their CA's key, and the sessions of a member that leaves must not outlive it.
+    """
     keys = [authority.public_raw for authority in member.authorities]
     for authority in config.authorities:
         if authority.public_raw in keys and authority.member != member.name:
@@ -137,17 +146,17 @@ def _require_own_authorities(member: Member, config: ClusterConfig) -> None:
 
 
 def _require_enough_staying(n: int, previous: tuple[int | None, ...]) -> None:
-    """The next epoch has to work while the new replicas are down, and a correct replica has to bring the state."""
+    """Check that the next epoch works while its new replicas are down, and that a correct replica brings the state."""
     staying = len(previous) - previous.count(None)
     before = Quorums.of(n)
     if staying < Quorums.of(len(previous)).quorum:
         raise InvalidMessage(RefusalKind.TOO_FEW_STAY.error(staying=staying, replicas=len(previous)))
-    if n - staying >= before.quorum - before.f:  # so many correct replicas are sure to have the last checkpoint
+    if n - staying >= before.quorum - before.f:  # only this many correct replicas are sure to have the last checkpoint
         raise InvalidMessage(RefusalKind.TOO_MANY_LEAVE.error(leaving=n - staying, replicas=n))
 
 
 def is_approval(config: ClusterConfig, name: str, digest: Digest, signature: bytes) -> bool:
-    """Whether the member's administrator signed a proposal's digest in the epoch of `config`."""
+    """Return whether the member's administrator signed a proposal's digest in the epoch of `config`."""
     member = config.member(name)
     return member is not None and verify(
         member.administrator, config.domain, MemberStatement.APPROVAL, digest, signature
@@ -155,7 +164,7 @@ def is_approval(config: ClusterConfig, name: str, digest: Digest, signature: byt
 
 
 def approved_change(record: bytes, config: ClusterConfig) -> MemberChange:
-    """The change in a proposal's record, if the threshold of the epoch's members signed.  Raises InvalidMessage."""
+    """Return the change in a signed proposal, checking that enough members approved it. Raises InvalidMessage."""
     try:
         proposal = PendingCommand.decode_signed(record)
     except ValueError:
@@ -164,5 +173,5 @@ def approved_change(record: bytes, config: ClusterConfig) -> MemberChange:
         raise InvalidMessage(RefusalKind.CHANGE_MALFORMED.error())
     signers = sum([is_approval(config, name, proposal.digest, signed) for name, signed in proposal.approvals.items()])
     if signers < config.threshold:
-        raise InvalidMessage(f"{signers} members approved the change, and it takes {config.threshold}")
+        raise InvalidMessage(f"{signers} members approved the change, expected at least {config.threshold}")
     return MemberChange.decode(proposal.command)

@@ -1,7 +1,7 @@
-"""The lines of a journal checkpoint that no replica signs: an archive's own, and witnesses' (C2SP `tlog-cosignature`).
+"""Signatures on a journal checkpoint by parties other than replicas: archives and witnesses (C2SP `tlog-cosignature`).
 
-Standard tools trust one signature, and one replica may lie.  So an archive signs each checkpoint with a key of its own
-once it has verified f + 1 replicas, and the witnesses trust that key.
+Standard tools trust a single signature, but a single replica may lie. An archive therefore signs each checkpoint with
+its own key after verifying the signatures of f + 1 replicas, and the witnesses trust that key.
 """
 
 import re
@@ -14,7 +14,7 @@ from bft.journal.notes import key_id, verifier_key
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.verifier import verify
 
-_COSIGNING: Final = b"\x04"  # the type of a key for cosignatures
+_COSIGNING: Final = b"\x04"  # the key type for cosignatures
 _KEY: Final = re.compile(r"([!-*,-~]{1,255})\+([0-9a-f]{8})\+([A-Za-z0-9+/]{44})")
 _ID_BYTES: Final = 4
 _TIME_BYTES: Final = 8
@@ -22,7 +22,7 @@ _SIGNATURE_BYTES: Final = 64
 
 
 class NoteKey(NamedTuple):
-    """A verifier key of C2SP's `signed-note`: an archive's, or a witness's."""
+    """A C2SP `signed-note` verifier key, belonging to either an archive or a witness."""
 
     name: str
     key: bytes
@@ -30,7 +30,7 @@ class NoteKey(NamedTuple):
 
     @classmethod
     def parse(cls, text: str, *, is_witness: bool) -> Self:
-        """Read `NAME+ID+KEY`.  Raises ValueError."""
+        """Parse a key in the form `NAME+ID+KEY`. Raises ValueError."""
         found = _KEY.fullmatch(text)
         if found is not None:
             parsed = cls(found[1], b64decode(found[3])[1:], is_witness)
@@ -55,11 +55,11 @@ class NoteKey(NamedTuple):
         return sha256(self.name.encode() + b"\n" + _COSIGNING + self.key).digest()[:_ID_BYTES]
 
     def line(self, signature: bytes) -> bytes:
-        """The line of a note with this key's signature."""
+        """Format a signature made with this key as a line of a note."""
         return f"— {self.name} {b64encode(self._id + signature).decode()}\n".encode()
 
     def signed_line(self, text: bytes, lines: bytes) -> bytes:
-        """Of any lines, the first with which this key has signed a checkpoint's `text`; empty if there is none."""
+        """Return the first of the untrusted `lines` that is this key's signature on `text`, or b"" if there is none."""
         for line in lines.splitlines(keepends=True):
             try:
                 signature = b64decode(line.rpartition(b" ")[2])[_ID_BYTES:]
@@ -77,6 +77,6 @@ class NoteKey(NamedTuple):
 
 
 def split_note(note: bytes) -> tuple[bytes, bytes]:
-    """The signed text of any bytes, and the lines of signatures."""
+    """Split an untrusted note into its signed text and its signature lines."""
     text, _, lines = note.partition(b"\n\n")
     return text + b"\n", lines

@@ -1,9 +1,9 @@
-"""The epochs of a cluster: how the members, their keys and their replicas change while the cluster runs.
+"""The epochs of a cluster, which record how its members, keys and replicas change while it is running.
 
-The replicas of an epoch agree on one change and on the checkpoint after which the change counts (docs/consensus.md).
-An *epoch-change proof* convinces any verifier that knows the epoch's keys: a quorum of replicas signed the checkpoint,
-the state there holds the change, and the threshold of the members signed the change.  So cluster.toml and the proofs
-since then lead to the present members.
+The replicas of an epoch agree on one change, and on the checkpoint after which it takes effect (docs/consensus.md).
+An *epoch-change proof* convinces anyone who knows the epoch's keys that a quorum of replicas signed the checkpoint,
+that the state at that checkpoint contains the change, and that enough members signed the change. The current members
+can therefore be derived from cluster.toml and the proofs since then.
 
     proof     [checkpoints, nodes]: as in a state proof (docs/reference/files.md), from the root to the record
     record    u64 sequence number of the checkpoint, then the proposal with its approvals
@@ -39,8 +39,8 @@ from bft.state.system_records import SystemRecord
 from bft_crypto.certificates import Certificate, InvalidCertificate
 
 KNOWN_EPOCHS: Final = "cluster.epochs"  # in a replica's data directory
-SUFFIX: Final = ".epochs"  # in place of that of cluster.toml
-PROOFS_SENT_MAX: Final = 16  # at once; the receiver asks for more
+SUFFIX: Final = ".epochs"  # replaces the suffix of cluster.toml
+PROOFS_SENT_MAX: Final = 16  # per message; the receiver asks for more
 PROOF_BYTES_MAX: Final = 1 << 16
 _PROOFS_MAX: Final = 1 << 16
 _KIND: Final = ProofKind("a list of epochs", "bft-epochs", b"bft-epochs-v1")
@@ -48,12 +48,12 @@ _RECORD: Final = SystemRecord.NEXT_EPOCH.tree_key()
 
 
 def make_epoch_proof(certificate: CheckpointCertificate, state: Snapshot) -> bytes:
-    """The epoch-change proof, from the last checkpoint of the epoch that ends."""
+    """Create an epoch-change proof from the last checkpoint of the epoch that is ending."""
     return pack((encode_checkpoints(signed_checkpoints(certificate)), pack(prove(state, _RECORD))))
 
 
 def certificate_in(proof: bytes, config: ClusterConfig) -> CheckpointCertificate:
-    """The last checkpoint of the epoch in `config`, from a proof that `Epochs.follow` took."""
+    """Extract the last checkpoint of the epoch in `config` from a proof that `Epochs.follow` has accepted."""
     limits = Limits.of(config.parameters)
     checkpoints, _ = flat_items(proof, "proof", at_least=2, at_most=2)
     return CheckpointCertificate(
@@ -68,7 +68,7 @@ def certificate_in(proof: bytes, config: ClusterConfig) -> CheckpointCertificate
 
 @dataclass(frozen=True, slots=True)
 class Epochs:
-    """All epochs from cluster.toml on; the last is the present epoch, as far as is known here."""
+    """All known epochs, starting with the one in cluster.toml. The last is the current epoch, as far as we know."""
 
     configs: tuple[ClusterConfig, ...]
     proofs: tuple[bytes, ...] = ()  # each leads from an epoch to the next
@@ -78,40 +78,40 @@ class Epochs:
         return self.configs[-1]
 
     def config_at(self, seq: Seq) -> ClusterConfig:
-        """The epoch whose replicas order the batch `seq`, and certify the checkpoint `seq`."""
+        """Return the epoch whose replicas order batch `seq` and certify checkpoint `seq`."""
         return next((each for each in reversed(self.configs) if each.parameters.begins.seq < seq), self.configs[0])
 
     def since(self, epoch: int) -> bytes:
-        """The epoch-change proofs for a peer that knows `epoch`; empty if there are none."""
+        """Return the encoded epoch-change proofs for a peer that knows `epoch`, or b"" if there are none."""
         first = epoch - self.configs[0].epoch
         proofs = self.proofs[first : first + PROOFS_SENT_MAX] if first >= 0 else ()
         return pack(proofs) if proofs else b""
 
     def follow(self, encoded: bytes) -> Self:
-        """Go on from the present epoch along proofs that a peer's `since` gave.  Raises InvalidMessage."""
+        """Return these epochs extended by the proofs that a peer's `since` returned. Raises InvalidMessage."""
         try:
             return self.extended(blobs(encoded, "proofs", at_least=1, at_most=PROOFS_SENT_MAX))
         except InvalidMessage as error:
-            raise InvalidMessage(f"no proofs to another epoch: {error}") from error
+            raise InvalidMessage(f"malformed epoch-change proofs: {error}") from error
         except VerificationFailed as error:
             raise InvalidMessage(str(error)) from error
 
     def extended(self, proofs: Sequence[bytes]) -> Self:
-        """Advance along `proofs`.  Raises VerificationFailed."""
+        """Return these epochs extended by `proofs`. Raises VerificationFailed."""
         configs = list(self.configs)
         for proof in proofs:
             configs.append(_next(configs[-1], proof))
         return type(self)(tuple(configs), (*self.proofs, *proofs))
 
     def provenance(self, epoch: int) -> Provenance:
-        """The provenance of a file that was signed in a known epoch, with which cluster.toml verifies the file."""
+        """Return the provenance for a file signed in a known epoch, so that it can be verified with cluster.toml."""
         return Provenance(self.current.cluster, epoch, self.proofs[: epoch - self.configs[0].epoch])
 
     def including(self, provenance: Provenance) -> Self:
-        """These epochs, and the later epochs that a file proves.  Raises VerificationFailed.
+        """Return these epochs extended by any later ones that a file proves. Raises VerificationFailed.
 
-        The known epochs count: a file that proves another change than a known one is refused.  Two proofs of the same
-        change may differ, because any quorum's signatures will do.
+        Known epochs take precedence: a file is rejected if it proves a change that differs from a known one. Two proofs
+        of the same change need not be identical, because the signatures of any quorum are sufficient.
         """
         epochs = self
         first = provenance.epoch - len(provenance.proofs) - self.configs[0].epoch
@@ -128,25 +128,32 @@ class Epochs:
         return epochs
 
     def validate_seq(self, config: ClusterConfig, seq: Seq, *, is_checkpoint: bool) -> None:
-        """Raises VerificationFailed if no correct replica of the epoch in `config` signs for this sequence number.
+        """Raise VerificationFailed if no correct replica of the epoch in `config` would sign this sequence number.
 
         A result may be older than the epoch, because the replicas answer a retransmission from the reply cache.
         """
         begins = {known.epoch: known.parameters.begins.seq for known in self.configs}
-        if seq > (end := begins.get(config.epoch + 1, seq)):
-            raise VerificationFailed(f"keys of epoch {config.epoch} signed for {seq}, but that epoch ended at {end}")
-        if is_checkpoint and seq < (first := begins[config.epoch]):
-            raise VerificationFailed(f"keys of epoch {config.epoch} signed for {seq}, but that epoch began at {first}")
+        end = begins.get(config.epoch + 1, seq)
+        if seq > end:
+            raise VerificationFailed(
+                f"keys of epoch {config.epoch} signed sequence number {seq}, but that epoch ended at {end}"
+            )
+        if is_checkpoint:
+            first = begins[config.epoch]
+            if seq < first:
+                raise VerificationFailed(
+                    f"keys of epoch {config.epoch} signed sequence number {seq}, but that epoch began at {first}"
+                )
 
     def retired(self, config: ClusterConfig, signers: Iterable[ReplicaId]) -> tuple[ReplicaId, ...]:
-        """The signers of the epoch in `config` whose keys were replaced or removed since, and so may have leaked."""
+        """Return the signers from the epoch in `config` whose keys have since been retired, and so may have leaked."""
         return tuple([signer for signer in signers if config.replica_keys[signer] not in self.current.replica_keys])
 
     # --- on disk
 
     @classmethod
     def load(cls, config: ClusterConfig, store: Path) -> Self:
-        """Advance from `config` along the proofs in the file `store`, if the file exists.
+        """Load the epochs that start at `config` and continue with the proofs in the file `store`, if it exists.
 
         Raises VerificationFailed, or OSError if the file cannot be read.
         """
@@ -160,20 +167,20 @@ class Epochs:
         return first.extended(proofs)
 
     def had_earlier(self, replica_key: bytes) -> bool:
-        """Whether the replica was part of an epoch before the current one."""
+        """Return whether the replica belonged to any epoch before the current one."""
         return any(replica_key in config.replica_keys for config in self.configs[:-1])
 
     def save(self, store: Path) -> None:
-        """Write the proofs to a file, whole and durable or not at all.  Raises OSError."""
+        """Write the proofs to a file atomically and durably. Raises OSError."""
         save_whole(store, self.encode())
 
     def encode(self) -> bytes:
-        """The file that `load` reads."""
+        """Return the contents of the file that `load` reads."""
         return _KIND.wrap(pack(self.proofs))
 
 
 def load_epochs(path: Path) -> Epochs:
-    """The epochs of the cluster described by the file `path`, or by cluster.toml in the directory `path`.
+    """Load the epochs of the cluster at `path`, which is a cluster.toml file or a directory containing one.
 
     Raises ConfigurationError or EnvironmentFailure.
     """
@@ -181,7 +188,7 @@ def load_epochs(path: Path) -> Epochs:
 
 
 def known_epochs(config: ReplicaConfig) -> Epochs:
-    """The epochs that a replica knows, from the epoch in the replica's cluster.toml on.
+    """Load the epochs known to a replica, starting with the one in its cluster.toml.
 
     Raises ConfigurationError or EnvironmentFailure.
     """
@@ -189,7 +196,7 @@ def known_epochs(config: ReplicaConfig) -> Epochs:
 
 
 def in_present_epoch(config: ReplicaConfig) -> ReplicaConfig:
-    """The replica's configuration in the latest known epoch.  Raises as `known_epochs`."""
+    """Return the replica's configuration in the latest known epoch. Raises ConfigurationError or EnvironmentFailure."""
     try:
         key = Certificate.from_pem(read_file(config.certificate)).public_key
     except InvalidCertificate as error:
@@ -203,7 +210,9 @@ def _known(config: ClusterConfig, store: Path) -> Epochs:
     except OtherFormat as error:
         raise ConfigurationError(str(error)) from error
     except VerificationFailed as error:
-        raise ConfigurationError(f"{error}: remove {store}, and the present replicas are found again") from error
+        raise ConfigurationError(
+            f"{error}: remove {store}, and the current replicas will be rediscovered automatically"
+        ) from error
     except OSError as error:
         raise EnvironmentFailure.of_file(store, error) from error
 
@@ -211,10 +220,11 @@ def _known(config: ClusterConfig, store: Path) -> Epochs:
 def keys_of(
     what: str, provenance: Provenance, cluster: ClusterConfig | Epochs | str | Path
 ) -> tuple[ClusterConfig, Epochs]:
-    """Return the epoch whose keys verify a file, and all epochs that the verifier knows or the file proves.
+    """Return the epoch whose keys verify a file, along with all epochs that the verifier knows or the file proves.
 
-    `what` names the file for people; `cluster` may be a cluster.toml or a directory.  Raises VerificationFailed if the
-    file names another cluster or an unproven epoch, ConfigurationError or EnvironmentFailure about `cluster`.
+    `what` describes the file in error messages. `cluster` may be the path of a cluster.toml or of its directory. Raises
+    VerificationFailed if the file is from a different cluster or an unproven epoch, and ConfigurationError or
+    EnvironmentFailure if `cluster` cannot be loaded.
     """
     if isinstance(cluster, ClusterConfig):
         cluster = Epochs((cluster,))
@@ -226,24 +236,25 @@ def keys_of(
                 return config, epochs
     config = epochs.current
     raise VerificationFailed(
-        f"{what} of cluster {provenance.cluster!r} in epoch {provenance.epoch}, "
-        f"not of {config.cluster!r} in epoch {config.epoch}"
+        f"the file is {what} of cluster {provenance.cluster!r} in epoch {provenance.epoch}, "
+        f"but the known cluster is {config.cluster!r} in epoch {config.epoch}"
     )
 
 
 def store_beside(path: Path) -> Path:
-    """Where the proofs are that belong to the cluster.toml at `path`, or in the directory `path`."""
-    return (path / FILE_NAME if path.is_dir() else path).with_suffix(SUFFIX)
+    """Return the path of the epoch-change proofs for the cluster.toml at `path`, or in the directory `path`."""
+    cluster_file = path / FILE_NAME if path.is_dir() else path
+    return cluster_file.with_suffix(SUFFIX)
 
 
 def _next(config: ClusterConfig, proof: bytes) -> ClusterConfig:
-    """The epoch to which the proof leads from `config`.  Raises VerificationFailed."""
+    """Verify a proof and return the epoch that follows `config`. Raises VerificationFailed."""
     try:
         checkpoints, nodes = flat_items(blob(proof, "proof", PROOF_BYTES_MAX), "proof", at_least=2, at_most=2)
         seq, root, _ = verify_certificate(decode_checkpoints(checkpoints), config)
         record = proven_value(root, _RECORD, decode_nodes(nodes))
         if record is None or record[: SEQ.size] != SEQ.pack(seq):
-            raise VerificationFailed(f"epoch {config.epoch} goes on after checkpoint {seq}")
+            raise VerificationFailed(f"epoch {config.epoch} does not end at checkpoint {seq}")
         return approved_change(record[SEQ.size :], config).apply(config, seq=seq, root=root)
     except InvalidMessage as error:
-        raise VerificationFailed(f"no proof from epoch {config.epoch} to the next: {error}") from error
+        raise VerificationFailed(f"invalid proof from epoch {config.epoch} to the next: {error}") from error

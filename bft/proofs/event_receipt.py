@@ -1,7 +1,7 @@
-"""The receipt of an event proves that the service emitted it, at a certain offset, sequence number and time.
+"""Event receipts, which prove that the service emitted an event at a given offset, sequence number and time.
 
-The file has the event's leaf with its salt, and the path from there to a journal checkpoint.  Of other events it has
-only hashes, which their own salts keep from being guessed.  docs/reference/files.md has the file format.
+The file contains the event's salted leaf and the path from that leaf to a journal checkpoint. Other events appear only
+as hashes, which cannot be guessed because they are salted too. The format is specified in docs/reference/files.md.
 """
 
 from dataclasses import dataclass
@@ -19,30 +19,30 @@ from bft.proofs.journal_path import FIELDS, JournalPath, SignedEntry
 from bft.protocol.messages import ReplicaId, Seq
 from bft.service.events import Offset, ServiceEvent
 
-_KIND: Final = ProofKind("the receipt of an event", "bft-event-receipt", b"bft-event-receipt-v1")
+_KIND: Final = ProofKind("an event receipt", "bft-event-receipt", b"bft-event-receipt-v1")
 
 
 @dataclass(frozen=True, slots=True)
 class VerifiedEvent:
-    """The content of an event's verified receipt."""
+    """The facts proven by an event receipt, as returned by `EventReceipt.verify`."""
 
     cluster: str
-    fingerprint: str  #: of the cluster.toml that verified the file
+    fingerprint: str  #: The fingerprint of the cluster.toml that the file was verified against.
     epoch: int
-    event: ServiceEvent  #: as a subscriber got it; `Topic.decode` gives the typed form
-    seq: Seq  #: of the batch that emitted the event
-    time_ns: int  #: of that batch, by the primary's wall clock, ns since 1970
-    signers: tuple[ReplicaId, ...]  #: ascending, at least f+1
-    members: tuple[str, ...]  #: for each signer, the member that runs the replica
-    retired: tuple[ReplicaId, ...]  #: the signers whose keys are known to be replaced or removed since
+    event: ServiceEvent  #: The event as a subscriber would receive it. Use `Topic.decode` to get its typed form.
+    seq: Seq  #: The sequence number of the batch that emitted the event.
+    time_ns: int  #: The time of that batch on the primary's wall clock, in nanoseconds since 1970.
+    signers: tuple[ReplicaId, ...]  #: The replicas that signed, in ascending order. There are at least f+1.
+    members: tuple[str, ...]  #: The member that runs each of the signers.
+    retired: tuple[ReplicaId, ...]  #: The signers whose keys are known to have been replaced or removed since.
 
 
 @dataclass(frozen=True, slots=True)
 class EventReceipt(ProofFile):
-    """A claim about an event that can be verified offline.  Trust no field before `verify` returns."""
+    """A receipt for an event, which can be verified offline. Do not trust any field until `verify` has succeeded."""
 
     provenance: Provenance
-    leaf: bytes  #: the event with its salt
+    leaf: bytes  #: The encoded event, including its salt.
     journal: JournalPath
 
     @staticmethod
@@ -59,9 +59,11 @@ class EventReceipt(ProofFile):
         return *self.provenance.fields(), self.leaf, *self.journal
 
     def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> VerifiedEvent:
-        """Verify the receipt with the public keys in ``cluster`` (a cluster.toml, or the directory).
+        """Verify the receipt against the public keys of ``cluster``, and return the facts that it proves.
 
-        Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        ``cluster`` can be a configuration object, or the path of a cluster.toml or its directory. Raises
+        VerificationFailed if the receipt is invalid, and ConfigurationError or EnvironmentFailure if ``cluster`` cannot
+        be loaded.
         """
         config, epochs = keys_of("a receipt", self.provenance, cluster)
         entry, signers = self.journal.verify_entry(config, epochs)
@@ -70,7 +72,7 @@ class EventReceipt(ProofFile):
         try:
             event = JournalEvent.of_leaf(self.leaf)
         except ValueError as error:
-            raise VerificationFailed("the replicas vouch for an event that no service emits") from error
+            raise VerificationFailed("the replicas signed a malformed event, which no service could emit") from error
         return VerifiedEvent(
             config.cluster,
             config.fingerprint,
@@ -85,12 +87,12 @@ class EventReceipt(ProofFile):
 
 
 def receipt_of_event(provenance: Provenance, signed: SignedEntry, batch: JournalBatch, place: int) -> EventReceipt:
-    """The receipt of the event at this place among the batch's events."""
+    """Create the receipt for the event at index `place` in the batch's events."""
     leaves = [event.leaf for event in batch.events]
     return EventReceipt(provenance, leaves[place], JournalPath.of(signed, leaves, place))
 
 
 def is_event_receipt(path: Path) -> bool:
-    """Whether a file begins like one that `EventReceipt.save` wrote.  Raises OSError."""
+    """Return whether a file begins like one written by `EventReceipt.save`. Raises OSError."""
     with path.open("rb") as file:
         return _KIND.begins(file.read(len(_KIND.wrap(b""))))

@@ -1,6 +1,6 @@
-"""Evidence in a file: two conflicting statements of one replica, and the epoch-change proofs that lead to its key.
+"""Evidence files: two conflicting statements by one replica, and the epoch-change proofs that lead to its key.
 
-docs/reference/files.md has the file format.
+The format is specified in docs/reference/files.md.
 """
 
 from dataclasses import dataclass
@@ -23,26 +23,26 @@ _KIND: Final = ProofKind("evidence", "bft-evidence", b"bft-evidence-file-v1")
 
 @dataclass(frozen=True, slots=True)
 class ProvenFault:
-    """The content of a verified file of evidence."""
+    """The facts proven by an evidence file, as returned by `EvidenceFile.verify`."""
 
     cluster: str
-    fingerprint: str  # of the cluster.toml that verified the file
+    fingerprint: str  # of the cluster.toml that the file was verified against
     epoch: int
     evidence: Evidence
-    member: str  # that runs the accused replica
-    retired: tuple[ReplicaId, ...]  # the accused, if the accused's key is known to be replaced or removed since
+    member: str  # the member that runs the accused replica
+    retired: tuple[ReplicaId, ...]  # contains the accused if its key is known to have been replaced or removed since
 
 
 @dataclass(frozen=True, slots=True)
 class EvidenceFile(ProofFile):
-    """An accusation that can be verified offline.  Trust no field before `verify` returns."""
+    """An accusation that can be verified offline. Do not trust any field until `verify` has succeeded."""
 
     provenance: Provenance
     body: bytes  # of an EVIDENCE frame
 
     @classmethod
     def of(cls, provenance: Provenance, evidence: Evidence) -> Self:
-        """Make the file for evidence that was signed in the epoch of `provenance`."""
+        """Create the file for evidence that was signed in the epoch of `provenance`."""
         return cls(provenance, encode_body(evidence)[1])
 
     @staticmethod
@@ -58,9 +58,11 @@ class EvidenceFile(ProofFile):
         return *self.provenance.fields(), self.body
 
     def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> ProvenFault:
-        """Verify the evidence with the public keys in ``cluster`` (a cluster.toml, or the directory).
+        """Verify the evidence against the public keys of ``cluster``, and return the fault that it proves.
 
-        Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        ``cluster`` can be a configuration object, or the path of a cluster.toml or its directory. Raises
+        VerificationFailed if the evidence is invalid, and ConfigurationError or EnvironmentFailure if ``cluster``
+        cannot be loaded.
         """
         config, epochs = keys_of("evidence", self.provenance, cluster)
         evidence = open_evidence(self.body, config)
@@ -70,13 +72,13 @@ class EvidenceFile(ProofFile):
 
 
 def open_evidence(body: bytes, config: ClusterConfig) -> Evidence:
-    """The evidence in a frame's body, if the evidence proves the accused faulty. Raises VerificationFailed."""
+    """Decode the evidence in a frame body, checking that it proves the accused faulty. Raises VerificationFailed."""
     authenticator = Authenticator(config.domain, config.replica_keys, Limits.of(config.parameters))
     try:
         proof: Any = authenticator.open_peer(0, MessageType.EVIDENCE, body)
     except InvalidMessage as error:
         raise VerificationFailed(str(error)) from error
-    # The authenticator refuses such evidence too.  The check is repeated, because a verdict depends on the result.
+    # The authenticator rejects such evidence too. The check is repeated here because a verdict depends on it.
     if not proves(proof, Quorums.of(config.parameters.n), config.parameters):
         raise VerificationFailed("the two statements do not contradict each other")
     opened: Evidence = proof

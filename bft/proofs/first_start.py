@@ -1,4 +1,4 @@
-"""The administrator's signed order that a replica has its first start (docs/consensus.md, The first start)."""
+"""The administrator's signed order for a replica's first start (see "The first start" in docs/consensus.md)."""
 
 from typing import NamedTuple
 
@@ -8,13 +8,13 @@ from bft_crypto.signatures import MemberStatement
 
 
 class FirstStartOrder(NamedTuple):
-    """Valid for one replica on one volume, in one epoch of one cluster."""
+    """An order that is valid only for one replica, on one volume, in one epoch of one cluster."""
 
     replica_key: bytes
-    volume: str  #: the id of the blank volume
-    state_bytes: int  #: the size of the file `genesis` that is sent with the order; 0: none
-    state_digest: bytes  #: the SHA-256 of that file
+    volume: str  #: The id of the blank volume.
+    state_bytes: int  #: The size of the `genesis` file sent with the order, or 0 if there is none.
+    state_digest: bytes  #: The SHA-256 digest of that file.
 
     def signing_input(self, cluster: ClusterConfig) -> bytes:
-        """The bytes that the administrator's key signs."""
+        """Return the bytes to be signed with the administrator's key."""
         return cluster.domain.signing_input(MemberStatement.FIRST_START, pack(tuple(self)))

@@ -1,4 +1,4 @@
-"""Verifies journal checkpoints, and reads the records that they prove."""
+"""Verifies journal checkpoints, and decodes the journal records that they prove."""
 
 from dataclasses import dataclass
 from hashlib import sha256
@@ -21,25 +21,27 @@ from bft_crypto.verifier import verify
 class ProvenCheckpoint(NamedTuple):
     """A journal checkpoint that f + 1 replicas of one epoch have signed."""
 
-    size: int  #: the sequence number of its last batch
+    size: int  #: The sequence number of the last batch that it covers.
     root: Digest
-    config: ClusterConfig  #: of that epoch
+    config: ClusterConfig  #: The configuration of the signers' epoch.
     signers: tuple[ReplicaId, ...]
-    note: bytes  #: with their lines alone
+    note: bytes  #: The signed note, containing only the signers' lines.
 
 
 def verify_checkpoint(note: bytes, epochs: Epochs) -> ProvenCheckpoint:
-    """Verify any bytes as a journal checkpoint.  Raises VerificationFailed.
+    """Verify an untrusted note as a journal checkpoint. Raises VerificationFailed.
 
-    A line counts only if the size lies in its key's epoch; the checkpoint between two epochs belongs to both.  A line
-    that names such a key and is not its signature spoils the note, as `signed-note` says.
+    A signature line is counted only if the checkpoint's size falls within its key's epoch. The checkpoint between two
+    epochs belongs to both. As `signed-note` requires, an invalid signature under such a key invalidates the whole note.
     """
     try:
         claim, lines = read_note(note)
     except ValueError as error:
         raise VerificationFailed(str(error)) from error
     if claim.origin != origin_of(epochs.current.cluster):
-        raise VerificationFailed(f"a checkpoint of {claim.origin[:80]}, not of {origin_of(epochs.current.cluster)}")
+        raise VerificationFailed(
+            f"the checkpoint belongs to {claim.origin[:80]}, not to {origin_of(epochs.current.cluster)}"
+        )
     config = epochs.config_at(claim.size + 1)
     signed = _signatures(claim, lines, config)
     if len(signed) < _weak(config):
@@ -47,8 +49,8 @@ def verify_checkpoint(note: bytes, epochs: Epochs) -> ProvenCheckpoint:
         signed = _signatures(claim, lines, config)
     if len(signed) < _weak(config):
         raise VerificationFailed(
-            f"{len(signed)} replicas of epoch {config.epoch} signed the journal of {claim.size} batches; it takes "
-            f"{_weak(config)}"
+            f"{len(signed)} replicas of epoch {config.epoch} signed the journal of {claim.size} batches, expected at "
+            f"least {_weak(config)}"
         )
     kept = claim.note([(config.replica_keys[signer], signature) for signer, signature in signed.items()])
     return ProvenCheckpoint(claim.size, claim.root, config, tuple(signed), kept)
@@ -61,14 +63,14 @@ def _weak(config: ClusterConfig) -> int:
 def _signatures(
     claim: JournalCheckpoint, lines: list[tuple[bytes, bytes]], config: ClusterConfig
 ) -> dict[ReplicaId, bytes]:
-    """Two keys may have the same id, so a line is forged only if it fits no key with its id."""
+    """Return the valid signatures by replica. Key ids can collide, so a line is forged only if it fits no such key."""
     ids = [key_id(claim.origin, key) for key in config.replica_keys]
     signed: dict[ReplicaId, bytes] = {}
     for named, signature in dict.fromkeys(lines):
         candidates = [replica for replica, each in enumerate(ids) if each == named]
         signers = [each for each in candidates if verify(config.replica_keys[each], claim.text, signature)]
         if candidates and not signers:
-            raise VerificationFailed(f"a line of the journal's checkpoint that replica {candidates[0]} did not sign")
+            raise VerificationFailed(f"replica {candidates[0]} did not sign its line of the journal checkpoint")
         signed |= dict.fromkeys(signers, signature)
     return dict(sorted(signed.items()))
 
@@ -79,18 +81,18 @@ class JournalBatch:
 
     entry: JournalEntry
     batch: Batch
-    #: For each request: its outcome; only the leaf if the request was ordered before; None if it was left out.
+    #: For each request, its outcome, or only the outcome's leaf if it was ordered before, or None if it was skipped.
     outcomes: tuple[Outcome | bytes | None, ...]
     events: tuple[JournalEvent, ...]
 
     @property
     def outcome_leaves(self) -> list[bytes]:
-        """The leaves under the entry's root of outcomes."""
+        """The leaves of the Merkle tree of outcomes whose root is in the entry."""
         return [each if isinstance(each, bytes) else each.leaf for each in self.outcomes if each is not None]
 
 
 def read_batch(entry: JournalEntry, record: bytes, limits: Limits, *, with_evidence: bool = True) -> JournalBatch:
-    """Parse a record that has the entry's hash; `limits` are those of its epoch.  Raises VerificationFailed."""
+    """Parse a journal record whose hash matches the entry, using its epoch's `limits`. Raises VerificationFailed."""
 
     def statement(kind: int, signed: bytes) -> Authenticated[object]:
         payload = signed[:-SIGNATURE_BYTES]
@@ -102,24 +104,25 @@ def read_batch(entry: JournalEntry, record: bytes, limits: Limits, *, with_evide
         pairs = [(statement(*proof[:2]), statement(*proof[2:])) for proof in fields.evidence if with_evidence]
         outcomes = [_outcome(entry, *each) for each in zip(requests, fields.outcomes, strict=True)]
     except (ValueError, InvalidMessage) as error:
-        raise VerificationFailed(f"the record of batch {entry.seq} is none that a replica writes: {error}") from error
+        raise VerificationFailed(f"the journal record of batch {entry.seq} is malformed: {error}") from error
     evidence = [Evidence(*cast("tuple[Authenticated[Statement], Authenticated[Statement]]", pair)) for pair in pairs]
     batch = Batch(fields.time_ns, tuple(requests), tuple(evidence), fields.reading_ns)
     return JournalBatch(entry, batch, tuple(outcomes), fields.events)
 
 
 def validate_entry(entry: JournalEntry, seq: Seq, epochs: Epochs) -> None:
-    """Raises VerificationFailed unless the entry belongs at the place of batch `seq`."""
-    if (entry.seq, entry.epoch) != (seq, epoch := epochs.config_at(seq).epoch):
+    """Raise VerificationFailed unless the entry has the sequence number and epoch expected for batch `seq`."""
+    epoch = epochs.config_at(seq).epoch
+    if (entry.seq, entry.epoch) != (seq, epoch):
         raise VerificationFailed(
-            f"the entry of batch {seq} in epoch {epoch} says that it is batch {entry.seq} in epoch {entry.epoch}"
+            f"the entry for batch {seq} in epoch {epoch} claims to be batch {entry.seq} in epoch {entry.epoch}"
         )
 
 
 def verify_batch(entry: JournalEntry, record: bytes, epochs: Epochs) -> JournalBatch:
-    """The batch of a proven entry, if `record` has all the hashes that the entry names.  Raises VerificationFailed."""
+    """Check a journal record against all hashes in a proven entry, and return its batch. Raises VerificationFailed."""
     if sha256(record).digest() != entry.record:
-        raise VerificationFailed(f"the record of batch {entry.seq} is not the one that its entry names")
+        raise VerificationFailed(f"the journal record of batch {entry.seq} does not match the hash in its entry")
     read = read_batch(entry, record, Limits.of(epochs.config_at(entry.seq).parameters))
     for what, found, named in (
         ("batch", read.batch.digest, entry.batch),
@@ -127,7 +130,7 @@ def verify_batch(entry: JournalEntry, record: bytes, epochs: Epochs) -> JournalB
         ("events", merkle.root([event.leaf for event in read.events]), entry.events),
     ):
         if found != named:
-            raise VerificationFailed(f"the replicas signed an entry {entry.seq} that contradicts its record's {what}")
+            raise VerificationFailed(f"the signed entry for batch {entry.seq} contradicts its record's {what}")
     return read
 
 

@@ -1,6 +1,6 @@
-"""The operations that a batch of the journal executed.
+"""Extracts the operations that a batch in the journal actually executed.
 
-A batch has more than that: requests that were left out, refused, executed only in part, or ordered a second time.
+A batch may also contain requests that were skipped, refused, only partly executed, or ordered for a second time.
 """
 
 from typing import NamedTuple
@@ -13,21 +13,21 @@ from bft.service.results import NotOk, Ok, decode_result
 
 
 class JournalOperation(NamedTuple):
-    """An operation that the replicas executed.  `seq`, `place` and `position` name it."""
+    """An operation that the replicas executed, identified by `seq`, `place` and `position`."""
 
     seq: Seq
-    place: int  #: of the request in the batch
-    position: int  #: of the operation in the request
-    time_ns: int  #: the primary's wall clock, since 1970
-    client: str  #: the name in the client's certificate
-    request: Request  #: its `kind` tells a call of the service from a query, a registration or an admin command
+    place: int  #: The index of the request in the batch.
+    position: int  #: The index of the operation in the request.
+    time_ns: int  #: The time on the primary's wall clock, in nanoseconds since 1970.
+    client: str  #: The name in the client's certificate.
+    request: Request  #: The request. Its `kind` distinguishes calls, queries, registrations and admin commands.
     operation: bytes
-    result: Ok | NotOk  #: NotOk: the operation was refused, and changed nothing
+    result: Ok | NotOk  #: The result. NotOk means that the operation was refused and changed nothing.
     events: tuple[JournalEvent, ...]
 
 
 def operations_of(batch: JournalBatch) -> list[JournalOperation]:
-    """The operations in the order of their execution; over all batches, each comes once.  Raises VerificationFailed."""
+    """Return a batch's operations in execution order. None appears in two batches. Raises VerificationFailed."""
     events: dict[tuple[int, int], list[JournalEvent]] = {}
     for event in batch.events:
         events.setdefault((event.request, event.operation), []).append(event)
@@ -42,7 +42,7 @@ def operations_of(batch: JournalBatch) -> list[JournalOperation]:
             try:
                 result = Ok(encoded) if request.kind is RequestKind.REGISTER else decode_result(encoded)
             except ValueError as error:
-                raise VerificationFailed(f"a result in batch {seq} is none that a replica writes") from error
+                raise VerificationFailed(f"batch {seq} contains a malformed result") from error
             emitted = tuple(events.get((place, position), ()))
             found.append(
                 JournalOperation(seq, place, position, time_ns, outcome.name, request, operation, result, emitted)
@@ -51,5 +51,5 @@ def operations_of(batch: JournalBatch) -> list[JournalOperation]:
 
 
 def timer_events_of(batch: JournalBatch) -> list[JournalEvent]:
-    """The events that the service's timers emitted, before the batch's first operation."""
+    """Return the events that the service's timers emitted before the batch's first operation."""
     return [event for event in batch.events if event.request < 0]

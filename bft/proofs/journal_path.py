@@ -1,4 +1,4 @@
-"""The part of a receipt afterwards that leads from an outcome or an event up to a journal checkpoint."""
+"""The path from an outcome or event to a journal checkpoint, as used in receipts for past calls and events."""
 
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, Self
@@ -19,21 +19,21 @@ FIELDS: Final = 5
 
 
 class SignedEntry(NamedTuple):
-    """An entry under a journal checkpoint."""
+    """A journal entry, together with a checkpoint that includes it."""
 
-    note: bytes  #: the checkpoint
+    note: bytes  #: The signed journal checkpoint.
     entry: bytes
-    inclusion: bytes  #: the proof that the checkpoint's tree has the entry
+    inclusion: bytes  #: The proof that the checkpoint's tree contains the entry.
 
 
 class JournalPath(NamedTuple):
-    """A journal checkpoint, an entry under it, and the path from a leaf to one of the entry's roots."""
+    """A journal checkpoint, an entry that it includes, and the Merkle path from a leaf to one of the entry's roots."""
 
     note: bytes
     entry: bytes
     inclusion: bytes
-    sides: int  #: bit i: the i-th sibling, from the leaf on, stands to the left
-    path: bytes  #: the siblings' hashes from leaf to root, 32 bytes each
+    sides: int  #: A bit mask. Bit i is set if the i-th sibling, counting from the leaf, is on the left.
+    path: bytes  #: The siblings' hashes from leaf to root, 32 bytes each.
 
     @classmethod
     def of(cls, signed: SignedEntry, leaves: Sequence[bytes], index: int) -> Self:
@@ -41,7 +41,7 @@ class JournalPath(NamedTuple):
 
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> Self:
-        """Read the last fields of a file's content.  Raises InvalidMessage."""
+        """Decode the last fields of a file's content. Raises InvalidMessage."""
         note, entry, inclusion, sides, path = fields
         return cls(
             blob(note, "checkpoint", NOTE_BYTES_MAX),
@@ -52,10 +52,10 @@ class JournalPath(NamedTuple):
         )
 
     def verify_entry(self, config: ClusterConfig, epochs: Epochs) -> tuple[JournalEntry, tuple[ReplicaId, ...]]:
-        """The entry, and the replicas of the epoch in `config` that signed it.  Raises VerificationFailed."""
+        """Verify the entry, and return it with its signers from the epoch in `config`. Raises VerificationFailed."""
         checkpoint = verify_checkpoint(self.note, Epochs((config,)))
         if checkpoint.note != self.note:  # so that every byte of the file is checked
-            raise VerificationFailed("the journal's checkpoint has other lines than its signers', in ascending order")
+            raise VerificationFailed("the journal checkpoint must contain only its signers' lines, in ascending order")
         epochs.validate_seq(config, checkpoint.size, is_checkpoint=True)
         try:
             entry = JournalEntry.decode(self.entry)
@@ -66,12 +66,13 @@ class JournalPath(NamedTuple):
         return entry, checkpoint.signers
 
     def leads(self, leaf: bytes, root: Digest) -> bool:
-        """The root does not bind the size of the tree.  A full tree of this height has exactly the path's siblings."""
+        """Return whether the path leads from `leaf` to `root`."""
+        # The root does not commit to the size of the tree. A full tree of this height has exactly the path's siblings.
         return merkle.verify_inclusion(root, leaf, self.sides, 1 << len(self.path) // DIGEST_SIZE, self.path)
 
 
 def sides_of(index: int, count: int) -> int:
-    """A bit for each sibling on the way up from leaf ``index`` of ``count``: set if the sibling is on the left."""
+    """Return a bit for each sibling on the way up from leaf ``index`` of ``count``, set if it is on the left."""
     sides = height = 0
     last = count - 1
     while last > 0:

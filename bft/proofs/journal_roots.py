@@ -1,10 +1,10 @@
-"""Proves the journal's root at a size that nobody signed, and proves that replicas signed two histories.
+"""Proofs of the journal's root at a size that nobody signed, and proofs that replicas signed two histories.
 
     root           [note, [[size, root, consistency proof], ...]]: each step leads to a smaller tree
     two histories  [epoch-change proofs, root, root]: both roots are of one size, and differ
 
-A consistency proof binds the smaller tree once the larger tree's size and root are trusted.  The note vouches for the
-first size and root, and each step for the next.  So nobody can make such a proof from the notes of one history.
+A consistency proof fixes the smaller tree once the larger tree's size and root are trusted. The note vouches for the
+first size and root, and each step for the next, so nobody can forge a proof of two histories from the notes of one.
 """
 
 from pathlib import Path
@@ -25,7 +25,7 @@ _read_histories: Final = typed_reader(tuple[tuple[bytes, ...], bytes, bytes])
 
 
 class ProvenRoot(NamedTuple):
-    """The root of the journal's first `size` batches, with the way there from a signed checkpoint."""
+    """The root of the journal's first `size` batches, with the steps that lead to it from a signed checkpoint."""
 
     checkpoint: ProvenCheckpoint
     steps: tuple[tuple[int, Digest, bytes], ...] = ()
@@ -39,13 +39,13 @@ class ProvenRoot(NamedTuple):
         return self.steps[-1][1] if self.steps else self.checkpoint.root
 
     def back_to(self, size: int, root: Digest, proof: bytes) -> "ProvenRoot":
-        """An earlier root, from any arguments.  Raises VerificationFailed."""
+        """Verify an untrusted consistency proof, and return the earlier root. Raises VerificationFailed."""
         if not merkle.verify_consistency(size, root, self.size, self.root, proof):
-            raise VerificationFailed(f"the journal of {self.size} batches does not begin with these {size}")
+            raise VerificationFailed(f"the journal of {self.size} batches does not begin with these {size} batches")
         return self if size == self.size else ProvenRoot(self.checkpoint, (*self.steps, (size, root, proof)))
 
     def within(self, head: Head, size: int) -> "ProvenRoot":
-        """The root at a size within the segment that ends at this root, or right before that segment."""
+        """Return the root at a size within, or immediately before, the segment that ends at this root."""
         old = head.edge_at(size)
         return self.back_to(size, old.root, merkle.consistency_proof(old, self.size, head.subtree))
 
@@ -54,11 +54,11 @@ class ProvenRoot(NamedTuple):
 
     @classmethod
     def verify(cls, encoded: bytes, epochs: Epochs) -> "ProvenRoot":
-        """Verify any bytes.  Raises VerificationFailed."""
+        """Decode and verify untrusted bytes. Raises VerificationFailed."""
         try:
             note, steps = _read_root(encoded)
         except ValueError as error:
-            raise VerificationFailed(f"no proof of a journal's root: {error}") from error
+            raise VerificationFailed(f"malformed proof of a journal root: {error}") from error
         proven = ProvenRoot(verify_checkpoint(note, epochs))
         for step in steps:
             proven = proven.back_to(*step)
@@ -66,7 +66,10 @@ class ProvenRoot(NamedTuple):
 
 
 class TwoHistories(VerificationFailed):
-    """Two signed checkpoints give the journal of one size two roots: more replicas lied than the cluster tolerates."""
+    """Raised when signed checkpoints prove two different roots for the same journal size.
+
+    This means that more replicas have lied than the cluster can tolerate.
+    """
 
     def __init__(self, text: str, roots: tuple[ProvenRoot, ProvenRoot]) -> None:
         super().__init__(text)
@@ -81,37 +84,42 @@ class TwoHistories(VerificationFailed):
         )
 
     def encode(self, proofs: tuple[bytes, ...] = ()) -> bytes:
-        """The file.  An archive publishes it, and so leaves out the epoch-change proofs, which release 0.1 put in."""
+        """Return the contents of the proof file.
+
+        An archive publishes this file, so it omits the epoch-change proofs that release 0.1 included.
+        """
         return _KIND.wrap(pack((proofs, *[each.encode() for each in self.roots])))
 
     @classmethod
     def load(cls, path: Path, epochs: Epochs) -> Self:
-        """Verify any file.  Raises VerificationFailed if it proves nothing, or OSError."""
+        """Load and verify an untrusted file. Raises VerificationFailed if it proves nothing, or OSError."""
         try:
             proofs, *roots = _read_histories(_KIND.unwrap(_KIND.read(path), path))
         except (InvalidMessage, ValueError) as error:
-            raise VerificationFailed(f"{path} is no proof of two histories: {error}") from error
+            raise VerificationFailed(f"{path} is not a proof of two histories: {error}") from error
         epochs = with_proofs(epochs, proofs)
         one, other = [ProvenRoot.verify(each, epochs) for each in roots]
         if one.size != other.size or one.root == other.root:
-            raise VerificationFailed(f"{path} is no proof of two histories: its checkpoints do not contradict")
+            raise VerificationFailed(
+                f"{path} is not a proof of two histories: its checkpoints do not contradict each other"
+            )
         return cls.of(one, other)
 
 
 def compare(root: ProvenRoot, *others: ProvenRoot | None) -> None:
-    """Raises TwoHistories if one of the others has the same size and another root."""
+    """Raise TwoHistories if any of `others` has the same size as `root` but a different hash."""
     for other in others:
         if other is not None and other.size == root.size and other.root != root.root:
             raise TwoHistories.of(root, other)
 
 
 def with_proofs(epochs: Epochs, proofs: tuple[bytes, ...]) -> Epochs:
-    """`Epochs.including`, for all epoch-change proofs since the first cluster.toml.  Raises VerificationFailed."""
+    """Extend `epochs` with all epoch-change proofs since the original cluster.toml. Raises VerificationFailed."""
     return epochs.including(Provenance(epochs.current.cluster, epochs.configs[0].epoch + len(proofs), proofs))
 
 
 def signers_of(checkpoint: ProvenCheckpoint) -> str:
-    """The replicas that signed and their members, for people."""
+    """Describe the replicas that signed a checkpoint, and their members, for use in messages."""
     config = checkpoint.config
     replicas = ", ".join(map(str, checkpoint.signers))
     members = dict.fromkeys([config.replicas[each].member for each in checkpoint.signers])

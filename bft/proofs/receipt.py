@@ -1,9 +1,10 @@
-"""Receipts prove that a named client's operation had a certain result at a certain sequence number and time.
+"""Receipts, which prove that a named client's operation had a given result at a given sequence number and time.
 
-A receipt has the client's signed request and the signed batch results of f+1 replicas, each with the Merkle path from
-the request's outcome to the signed root, and the epoch-change proofs that lead to those replicas.
-A receipt *afterwards* has a path to a journal checkpoint in place of the batch results.
-docs/reference/files.md has the file format.
+A receipt contains the client's signed request, the signed batch results of f+1 replicas, and the epoch-change proofs
+that lead to those replicas. Each batch result comes with the Merkle path from the request's outcome to the signed root.
+A receipt for a past call contains a path to a journal checkpoint instead of the batch results.
+
+The format is specified in docs/reference/files.md.
 """
 
 from collections.abc import Iterable, Iterator
@@ -56,7 +57,7 @@ _VOUCHERS_MAX: Final = 1 << 12
 _CLAIM_FIELDS: Final = 10  # before the vouchers, or the journal's path
 _KIND: Final = ProofKind("a receipt", "bft-receipt", b"bft-receipt-v1")
 
-# The part of a reply beside the outcome: the signed root, and the outcome's index, count and path under the root.
+# A reply without its outcome: the signed root, and the outcome's index, count and path under that root.
 SignedPath: TypeAlias = tuple[Authenticated[BatchResult], int, int, bytes]
 
 
@@ -66,36 +67,36 @@ class Voucher:
 
     payload: bytes  # of a BATCH_RESULT
     signature: bytes
-    sides: int  # bit i: the i-th sibling, from the leaf on, stands to the left
+    sides: int  # bit i is set if the i-th sibling, counting from the leaf, is on the left
     path: bytes  # the siblings' hashes from leaf to root, 32 bytes each
 
     @classmethod
     def of(cls, signed: SignedPath) -> Self:
-        """Make the voucher from a reply."""
+        """Create a voucher from a reply."""
         result, index, count, path = signed
         return cls(result.payload, result.signature, sides_of(index, count), path)
 
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """The content of a verified receipt."""
+    """The facts proven by a receipt, as returned by `Receipt.verify`."""
 
     cluster: str
-    fingerprint: str  #: of the cluster.toml that verified the file
+    fingerprint: str  #: The fingerprint of the cluster.toml that the file was verified against.
     epoch: int
     client: ClientKey
-    name: str  #: of the client, as certified when the session was opened
+    name: str  #: The client's name, as certified when its session was opened.
     session: SessionId
-    number: int  #: of the request in the session
-    position: int  #: of the operation in the request
+    number: int  #: The number of the request within the session.
+    position: int  #: The index of the operation in the request.
     operation: bytes
-    is_query: bool  #: the service's `query` answered, so the operation changed nothing
+    is_query: bool  #: Whether the operation was answered by the service's `query` method, and so changed nothing.
     result: Ok | NotOk
-    seq: Seq  #: of the batch that executed the request
-    time_ns: int  #: of that batch, by the primary's wall clock, ns since 1970
-    signers: tuple[ReplicaId, ...]  #: ascending, at least f+1
-    members: tuple[str, ...]  #: for each signer, the member that runs the replica
-    retired: tuple[ReplicaId, ...]  #: the signers whose keys are known to be replaced or removed since
+    seq: Seq  #: The sequence number of the batch that executed the request.
+    time_ns: int  #: The time of that batch on the primary's wall clock, in nanoseconds since 1970.
+    signers: tuple[ReplicaId, ...]  #: The replicas that signed, in ascending order. There are at least f+1.
+    members: tuple[str, ...]  #: The member that runs each of the signers.
+    retired: tuple[ReplicaId, ...]  #: The signers whose keys are known to have been replaced or removed since.
 
     def __str__(self) -> str:
         said = self.result.value if isinstance(self.result, Ok) else f"error {self.result.code}"
@@ -108,18 +109,18 @@ class Verified:
 
 @dataclass(frozen=True, slots=True)
 class Receipt(ProofFile):
-    """A claim that can be verified offline.  Trust no field before `verify` returns."""
+    """A receipt for an operation, which can be verified offline. Do not trust any field until `verify` succeeds."""
 
     provenance: Provenance
-    request: bytes  #: payload of the REQUEST, exactly as signed by the client
-    signature: bytes  #: the client's
-    position: int  #: of the operation in the request
+    request: bytes  #: The payload of the REQUEST, exactly as the client signed it.
+    signature: bytes  #: The client's signature.
+    position: int  #: The index of the operation in the request.
     name: str
     seq: Seq
     time_ns: int
-    results: tuple[bytes, ...]  #: of the request's operations, as reported by the replicas
-    vouchers: tuple[Voucher, ...]  #: ascending by replica
-    journal: JournalPath | None = None  #: in a receipt afterwards, in place of vouchers
+    results: tuple[bytes, ...]  #: The results of the request's operations, as reported by the replicas.
+    vouchers: tuple[Voucher, ...]  #: The replicas' attestations, in ascending order of replica id.
+    journal: JournalPath | None = None  #: The path to a journal checkpoint. It replaces the vouchers for a past call.
 
     # --- from and to bytes
 
@@ -133,7 +134,9 @@ class Receipt(ProofFile):
         *provenance, request, signature, position, name, seq, time_ns, results = fields[:_CLAIM_FIELDS]
         proof = fields[_CLAIM_FIELDS:]
         if len(proof) not in (1, FIELDS):
-            raise InvalidMessage(f"content has {len(fields)} items")
+            raise InvalidMessage(
+                f"content has {len(fields)} items, expected {_CLAIM_FIELDS + 1} or {_CLAIM_FIELDS + FIELDS}"
+            )
         journal = JournalPath.decode(proof) if len(proof) == FIELDS else None
         held = blobs(results, "results", at_least=1, at_most=_RESULTS_MAX)
         vouched = () if journal else blobs(proof[0], "vouchers", at_least=1, at_most=_VOUCHERS_MAX)
@@ -158,10 +161,13 @@ class Receipt(ProofFile):
     # --- proof
 
     def verify(self, cluster: ClusterConfig | Epochs | str | Path, *, kind: RequestKind | None = None) -> Verified:
-        """Verify the receipt with the public keys in ``cluster`` (a cluster.toml, or the directory).
+        """Verify the receipt against the public keys of ``cluster``, and return the facts that it proves.
 
-        ``kind``: of the request; by default the request has calls or queries of the service.  Raises VerificationFailed
-        with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        ``cluster`` can be a configuration object, or the path of a cluster.toml or its directory. ``kind`` is the kind
+        of request to expect. By default, the request must be a call or a query of the service.
+
+        Raises VerificationFailed if the receipt is invalid, and ConfigurationError or EnvironmentFailure if ``cluster``
+        cannot be loaded.
         """
         config, epochs = keys_of("a receipt", self.provenance, cluster)
         limits = Limits.of(config.parameters)
@@ -175,7 +181,7 @@ class Receipt(ProofFile):
         try:
             result = decode_result(self.results[self.position])
         except ValueError as error:
-            raise VerificationFailed("the replicas vouch for a result that no service gives") from error
+            raise VerificationFailed("the replicas signed a malformed result, which no service could return") from error
         return Verified(
             config.cluster,
             config.fingerprint,
@@ -196,12 +202,12 @@ class Receipt(ProofFile):
         )
 
     def _verify_request(self, config: ClusterConfig, limits: Limits, kind: RequestKind | None) -> Request:
-        """The request, signed by the client and with the receipt's operation."""
+        """Return the request, checking that the client signed it and that it contains the receipt's operation."""
         request = statement_in(MessageType.REQUEST, self.request, limits, Request)
         try:
             PublicKey(request.client)
         except InvalidKey as error:
-            raise VerificationFailed(f"the client's key: {error}") from error
+            raise VerificationFailed(f"the client's key is invalid: {error}") from error
         signed = (self.request, self.signature)
         if not any(verify(request.client, domain, MessageType.REQUEST, *signed) for domain in config.domains):
             raise VerificationFailed(f"the request is not signed by client {request.client.hex()}")
@@ -218,7 +224,7 @@ class Receipt(ProofFile):
         return request
 
     def _outcome(self, request: Request) -> Outcome:
-        """The outcome that the replicas must have signed."""
+        """Reconstruct the outcome that the replicas must have signed."""
         signed = Authenticated(request, self.request, self.signature)
         return Outcome(
             request.client,
@@ -233,11 +239,11 @@ class Receipt(ProofFile):
         )
 
     def _verify_vouchers(self, leaf: bytes, config: ClusterConfig, limits: Limits) -> tuple[ReplicaId, ...]:
-        """The replicas that signed the outcome, at least f+1."""
+        """Check that at least f+1 replicas signed the outcome, and return their ids."""
         weak = Quorums.of(limits.n).weak
         if not weak <= len(self.vouchers) <= limits.n:
             raise VerificationFailed(
-                f"{len(self.vouchers)} replicas vouch for the result; it takes {weak} to {limits.n}"
+                f"{len(self.vouchers)} replicas vouch for the result, expected between {weak} and {limits.n}"
             )
         signers = tuple([_verify_voucher(voucher, leaf, config, limits) for voucher in self.vouchers])
         if len(set(signers)) < len(signers):
@@ -255,9 +261,9 @@ def make_receipt(
     position: int,
     vouched: Iterable[SignedPath],
 ) -> Receipt | None:
-    """The receipt of operation ``position``, from the first f+1 good vouchers; None if there are fewer.
+    """Create the receipt for operation ``position`` from the first f+1 valid vouchers, or return None if too few.
 
-    ``vouched`` comes from distinct replicas of the present epoch; a faulty one may have signed the outcome badly.
+    ``vouched`` must come from distinct replicas of the current epoch. A faulty one may have sent an invalid signature.
     """
     config = epochs.current
     limits = Limits.of(config.parameters)
@@ -287,7 +293,7 @@ def make_receipt(
 
 
 def calls_of(batch: JournalBatch, name: str) -> Iterator[int]:
-    """The places of the calls and ordered queries that the batch executed for the client with this name."""
+    """Yield the indices of the calls and ordered queries that the batch executed for the client `name`."""
     for place, (request, outcome) in enumerate(zip(batch.batch.requests, batch.outcomes, strict=True)):
         is_executed = isinstance(outcome, Outcome) and outcome.status is ReplyStatus.EXECUTED and outcome.name == name
         if is_executed and request.message.kind in SERVICE_KINDS:
@@ -295,7 +301,7 @@ def calls_of(batch: JournalBatch, name: str) -> Iterator[int]:
 
 
 def receipt_of_call(provenance: Provenance, signed: SignedEntry, batch: JournalBatch, place: int) -> Receipt:
-    """The receipt afterwards of the first operation of a request that `calls_of` names."""
+    """Create a journal-based receipt for the first operation of a request whose index `calls_of` yielded."""
     request = batch.batch.requests[place]
     outcome = cast("Outcome", batch.outcomes[place])
     leaves = batch.outcome_leaves
@@ -306,7 +312,7 @@ def receipt_of_call(provenance: Provenance, signed: SignedEntry, batch: JournalB
 def _verify_journal(
     journal: JournalPath, outcome: Outcome, config: ClusterConfig, epochs: Epochs
 ) -> tuple[ReplicaId, ...]:
-    """The replicas that signed a journal in which the outcome came about.  Raises VerificationFailed."""
+    """Check that a signed journal contains the outcome, and return its signers. Raises VerificationFailed."""
     entry, signers = journal.verify_entry(config, epochs)
     is_of_entry = (outcome.seq, outcome.time_ns) == (entry.seq, entry.time_ns)
     if not (is_of_entry and journal.leads(outcome.leaf, entry.outcomes)):
@@ -315,14 +321,14 @@ def _verify_journal(
 
 
 def _verify_voucher(voucher: Voucher, leaf: bytes, config: ClusterConfig, limits: Limits) -> ReplicaId:
-    """The replica that signed the root to which the path leads.  Raises VerificationFailed."""
+    """Check that the path leads to a signed root, and return the replica that signed it. Raises VerificationFailed."""
     result = statement_in(MessageType.BATCH_RESULT, voucher.payload, limits, BatchResult)
     signer = result.replica
     key = config.replica_keys[signer]
     if not verify(key, config.domain, MessageType.BATCH_RESULT, voucher.payload, voucher.signature):
-        raise VerificationFailed(f"a root that replica {signer} did not sign")
+        raise VerificationFailed(f"replica {signer} did not sign the batch result attributed to it")
     height = len(voucher.path) // DIGEST_SIZE
-    # The root does not bind the size of the tree.  A full tree of this height has exactly the siblings of the path.
+    # The root does not commit to the size of the tree. A full tree of this height has exactly the path's siblings.
     if not merkle.verify_inclusion(result.root, leaf, voucher.sides, 1 << height, voucher.path):
         raise VerificationFailed(
             f"replica {signer} signed no batch with this request, result, name, time and sequence number"
@@ -333,7 +339,7 @@ def _verify_voucher(voucher: Voucher, leaf: bytes, config: ClusterConfig, limits
 def _decode_voucher(raw: bytes) -> Voucher:
     payload, signature, sides, path = flat_items(raw, "voucher", at_least=4, at_most=4)
     if len(blob(path, "path", PATH_BYTES_MAX)) % DIGEST_SIZE:
-        raise InvalidMessage("a path is not made of digests")
+        raise InvalidMessage(f"the length of a path must be a multiple of {DIGEST_SIZE} bytes, got {len(path)}")
     return Voucher(
         blob(payload, "batch result", FILE_BYTES_MAX),
         fixed(signature, "signature", SIGNATURE_BYTES),

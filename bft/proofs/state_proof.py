@@ -1,8 +1,9 @@
-"""Proofs that a stable checkpoint holds a certain value under a key, or none.
+"""State proofs, which show that a key had a given value, or no value, at a stable checkpoint.
 
-A proof has the checkpoint's certificate and two proofs under the certified root (`bft.state.merkle_proof`): of the key,
-and of the agreed time, which tells the value's age.  If the value refers to another record of the service, as an entry
-with a long value does, there is a third proof, of that record.  docs/reference/files.md has the file format.
+A state proof contains the checkpoint's certificate and two Merkle proofs under its root (`bft.state.merkle_proof`): one
+for the key, and one for the agreed time, which determines the value's age. If the value refers to another of the
+service's records, as an entry with a long value does, a third proof covers that record. The format is specified in
+docs/reference/files.md.
 """
 
 from collections.abc import Callable
@@ -38,38 +39,37 @@ _KIND: Final = ProofKind("a proof", "bft-proof", b"bft-proof-v1")
 
 @dataclass(frozen=True, slots=True)
 class ProvenState:
-    """The content of a verified proof."""
+    """The facts proven by a state proof, as returned by `StateProof.verify`."""
 
     cluster: str
-    fingerprint: str  #: of the cluster.toml that verified the file
+    fingerprint: str  #: The fingerprint of the cluster.toml that the file was verified against.
     epoch: int
-    key: bytes  #: the service's own key
-    value: bytes | None  #: None: nothing was stored
-    seq: Seq  #: the stable checkpoint
-    time_ns: int  #: of the checkpoint's last batch, by the primary's wall clock, ns since 1970
-    signers: tuple[ReplicaId, ...]  #: ascending, a quorum
-    members: tuple[str, ...]  #: for each signer, the member that runs the replica
-    retired: tuple[ReplicaId, ...]  #: the signers whose keys are known to be replaced or removed since
-    referred: tuple[bytes, bytes] | None = (
-        None  #: key and value of the record that the replica says the value refers to
-    )
+    key: bytes  #: The key under which the service stores the value.
+    value: bytes | None  #: The stored value, or None if nothing was stored.
+    seq: Seq  #: The sequence number of the stable checkpoint.
+    time_ns: int  #: The time of the checkpoint's last batch on the primary's wall clock, in nanoseconds since 1970.
+    signers: tuple[ReplicaId, ...]  #: The quorum of replicas that signed, in ascending order.
+    members: tuple[str, ...]  #: The member that runs each of the signers.
+    retired: tuple[ReplicaId, ...]  #: The signers whose keys are known to have been replaced or removed since.
+    #: The key and value of the stored record that, according to the replica, the value refers to.
+    referred: tuple[bytes, bytes] | None = None
 
     def __str__(self) -> str:
         held = "nothing" if self.value is None else repr(self.value)
         signers = ", ".join(map(str, self.signers))
-        return f"{self.cluster}: under {self.key!r} was {held} at checkpoint {self.seq}, signed by replicas {signers}"
+        return f"{self.cluster}: {self.key!r} held {held} at checkpoint {self.seq}, signed by replicas {signers}"
 
 
 @dataclass(frozen=True, slots=True)
 class StateProof(ProofFile):
-    """A claim that can be verified offline.  Trust no field before `verify` returns."""
+    """A proof of a stored value, which can be verified offline. Do not trust any field until `verify` has succeeded."""
 
     provenance: Provenance
     key: bytes
     checkpoints: SignedCheckpoints
-    nodes: tuple[bytes, ...]  #: prove the key's value, or its absence
-    clock: tuple[bytes, ...]  #: prove the agreed time
-    referred_key: bytes = b""  #: empty: the value refers to no other record
+    nodes: tuple[bytes, ...]  #: The Merkle nodes that prove the key's value, or its absence.
+    clock: tuple[bytes, ...]  #: The Merkle nodes that prove the agreed time.
+    referred_key: bytes = b""  #: The key of the stored record that the value refers to, or empty if there is none.
     referred_nodes: tuple[bytes, ...] = ()
 
     @classmethod
@@ -81,9 +81,9 @@ class StateProof(ProofFile):
         key: bytes,
         refers_to: Callable[[bytes, bytes], bytes | None] = lambda *_: None,
     ) -> Self:
-        """Make the proof, as a replica does: without epoch-change proofs, which the client has and adds.
+        """Create a proof on a replica. It has no epoch-change proofs, because the client adds those itself.
 
-        `state` is the certified checkpoint's; `refers_to` is the service's.
+        `state` is the state at the certified checkpoint, and `refers_to` is the service's method of that name.
         """
         value = state.get(application_key(key))
         referred = b"" if value is None else refers_to(key, value) or b""
@@ -108,7 +108,7 @@ class StateProof(ProofFile):
         fields = flat_items(content, "content", at_least=7, at_most=9)
         cluster, epoch, proofs, key, checkpoints, nodes, clock, *referred = fields
         if referred and (len(referred) != 2 or not referred[0]):
-            raise InvalidMessage("the referred record lacks its key or its proof")
+            raise InvalidMessage("the referred record is missing its key or its proof")
         return cls(
             Provenance.decode(cluster, epoch, proofs),
             blob(key, "key", FILE_BYTES_MAX),
@@ -127,9 +127,11 @@ class StateProof(ProofFile):
     # --- proof
 
     def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> ProvenState:
-        """Verify the proof with the public keys in ``cluster`` (a cluster.toml, or the directory).
+        """Verify the proof against the public keys of ``cluster``, and return the facts that it proves.
 
-        Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        ``cluster`` can be a configuration object, or the path of a cluster.toml or its directory. Raises
+        VerificationFailed if the proof is invalid, and ConfigurationError or EnvironmentFailure if ``cluster`` cannot
+        be loaded.
         """
         config, epochs = keys_of("a proof", self.provenance, cluster)
         seq, root, signers = verify_certificate(self.checkpoints, config)
@@ -157,11 +159,11 @@ class StateProof(ProofFile):
             return None
         value = proven_value(root, application_key(self.referred_key), self.referred_nodes)
         if value is None:
-            raise VerificationFailed("the certified state lacks the referred record")
+            raise VerificationFailed("the certified state does not contain the referred record")
         return self.referred_key, value
 
 
 def is_state_proof(path: Path) -> bool:
-    """Whether a file begins like one that `StateProof.save` wrote.  Raises OSError."""
+    """Return whether a file begins like one written by `StateProof.save`. Raises OSError."""
     with path.open("rb") as file:
         return _KIND.begins(file.read(len(_KIND.wrap(b""))))

@@ -1,4 +1,5 @@
-"""Keys, signatures, digests, Merkle trees, a member's CA and TLS contexts: bytes in, bytes out.
+"""Cryptographic building blocks: keys, signatures, digests, Merkle trees, a member's CA and TLS contexts.
 
-Knows nothing of the protocol and never imports `bft`, so that the package can be reviewed alone.
+This package works on plain bytes. It knows nothing about the protocol and never imports `bft`, so that it can be
+reviewed on its own.
 """

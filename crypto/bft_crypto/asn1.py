@@ -1,8 +1,9 @@
-"""The parts of DER that the CA's certificates and revocation lists consist of.  X.690, RFC 5280, RFC 8410
+"""The subset of DER used by the CA's certificates and revocation lists.  X.690, RFC 5280, RFC 8410
 
-Replicas must judge a certificate or a list alike, whatever versions of libraries each replica has.  So a reader takes
-the variable fields from the input, builds the bytes that the CA writes for those fields, and compares.  The comparison
-is the check: the functions that read here are lenient, and raise only ValueError.
+All replicas must reach the same verdict on a certificate or list, whichever library versions they have installed. A
+reader therefore extracts the variable fields from its input, builds the bytes that the CA would write for those fields,
+and compares the two. That comparison is the real check, so the parsing functions here are lenient. They raise only
+ValueError.
 """
 
 import hashlib
@@ -25,7 +26,7 @@ _GENERALIZED_TIME = 0x18
 
 
 def element(tag: int, *parts: bytes) -> bytes:
-    """The element with `tag` whose content is `parts`."""
+    """Encode an element with the given `tag`, whose content is the concatenation of `parts`."""
     content = b"".join(parts)
     if len(content) < 0x80:
         return bytes((tag, len(content))) + content
@@ -34,23 +35,23 @@ def element(tag: int, *parts: bytes) -> bytes:
 
 
 def sequence(*parts: bytes) -> bytes:
-    """The SEQUENCE of the encoded `parts`."""
+    """Encode a SEQUENCE of the already encoded `parts`."""
     return element(0x30, *parts)
 
 
 def integer(number: int) -> bytes:
-    """The INTEGER of a number that is not negative."""
+    """Encode a non-negative number as an INTEGER."""
     return element(0x02, number.to_bytes(number.bit_length() // 8 + 1))
 
 
 def time(moment: datetime) -> bytes:
-    """A UTCTime from 1950 to 2049, otherwise a GeneralizedTime.  RFC 5280 §4.1.2.5"""
+    """Encode a time as a UTCTime for 1950 to 2049, and as a GeneralizedTime otherwise.  RFC 5280 §4.1.2.5"""
     digits = b"%04d%02d%02d%02d%02d%02dZ" % moment.timetuple()[:6]
     return element(_UTC_TIME, digits[2:]) if 1950 <= moment.year < 2050 else element(_GENERALIZED_TIME, digits)
 
 
 def name(common_name: str, *, unit: str) -> bytes:
-    """The distinguished name O=bft, OU=`unit`, CN=`common_name`."""
+    """Encode the distinguished name O=bft, OU=`unit`, CN=`common_name`."""
     attributes = (b"\x55\x04\x0a", ORGANIZATION), (b"\x55\x04\x0b", unit), (b"\x55\x04\x03", common_name)
     return sequence(
         *[element(0x31, sequence(element(0x06, oid), element(0x0C, text.encode()))) for oid, text in attributes]
@@ -58,22 +59,23 @@ def name(common_name: str, *, unit: str) -> bytes:
 
 
 def extension(number: int, value: bytes, *, critical: bool = False) -> bytes:
-    """The extension with the object identifier 2.5.29.`number`."""
-    return sequence(element(0x06, bytes((0x55, 0x1D, number))), b"\x01\x01\xff" * critical, element(0x04, value))
+    """Encode an extension with the object identifier 2.5.29.`number`."""
+    criticality = b"\x01\x01\xff" if critical else b""
+    return sequence(element(0x06, bytes((0x55, 0x1D, number))), criticality, element(0x04, value))
 
 
 def authority_key_identifier(identifier: bytes) -> bytes:
-    """The extension that names the issuer's key."""
+    """Encode the extension that identifies the issuer's key."""
     return extension(35, sequence(element(0x80, identifier)))
 
 
 def key_identifier(public_raw: bytes) -> bytes:
-    """The name of a key in a certificate; no security rests on the name.  RFC 5280 §4.2.1.2"""
+    """Return the identifier of a key in a certificate. Security does not depend on it.  RFC 5280 §4.2.1.2"""
     return hashlib.sha1(public_raw, usedforsecurity=False).digest()
 
 
 def signed(body: bytes, signature: bytes) -> bytes:
-    """A whole certificate or list."""
+    """Encode a complete certificate or revocation list from its body and signature."""
     return sequence(body, _SIGNATURE_HEAD, signature)
 
 
@@ -81,7 +83,7 @@ def signed(body: bytes, signature: bytes) -> bytes:
 
 
 def split(data: bytes) -> list[bytes]:
-    """The elements inside the element `data`."""
+    """Return the elements nested inside the element `data`."""
     found = []
     at = _bounds(data, 0)[0]
     while at < len(data):
@@ -92,34 +94,34 @@ def split(data: bytes) -> list[bytes]:
 
 
 def content_of(data: bytes) -> bytes:
-    """The element `data` without tag and length."""
+    """Return the content of the element `data`, without its tag and length."""
     return data[_bounds(data, 0)[0] :]
 
 
 def read_number(data: bytes) -> int:
-    """A serial number, or the number of a list: positive, and of at most 20 bytes."""
+    """Decode a serial number or a CRL number, which must be positive and at most 20 bytes long."""
     number = int.from_bytes(content_of(data))
     if not 0 < number.bit_length() <= _NUMBER_BITS_MAX:
-        raise ValueError("no positive number of at most 20 bytes")
+        raise ValueError("expected a positive number of at most 20 bytes")
     return number
 
 
 def read_time(data: bytes) -> datetime:
-    """A time of the calendar, in whole seconds."""
+    """Decode a calendar time, in whole seconds."""
     digits = content_of(data)[:-1]
     if data[0] == _UTC_TIME:
         digits = (b"20" if digits < b"50" else b"19") + digits
     if len(digits) != 14 or not digits.isdigit():
-        raise ValueError("no time")
+        raise ValueError("expected a UTCTime or GeneralizedTime in whole seconds")
     year = int(digits[:4])
     rest = [int(digits[at : at + 2]) for at in range(4, 14, 2)]
     return datetime(year, rest[0], rest[1], rest[2], rest[3], rest[4], tzinfo=UTC)
 
 
 def body_and_signature(data: bytes) -> tuple[bytes, bytes]:
-    """The arguments with which `signed` returns `data`.
+    """Split a certificate or revocation list into its body and signature. This is the inverse of `signed`.
 
-    The signature does not cover the outer encoding, so only one outer encoding is accepted.  Otherwise anybody could
+    The signature does not cover the outer encoding, so only one outer encoding is accepted. Otherwise anyone could
     give a certificate a second fingerprint.
     """
     parts = content_of(data)[: -len(_SIGNATURE_HEAD) - SIGNATURE_SIZE], data[-SIGNATURE_SIZE:]
@@ -129,7 +131,7 @@ def body_and_signature(data: bytes) -> tuple[bytes, bytes]:
 
 
 def is_signed_by(data: bytes, public_raw: bytes) -> bool:
-    """Whether the certificate or list `data` bears the signature of the key."""
+    """Return whether the certificate or revocation list `data` is signed by the given key."""
     try:
         return verify(public_raw, *body_and_signature(data))
     except ValueError:
@@ -137,7 +139,7 @@ def is_signed_by(data: bytes, public_raw: bytes) -> bool:
 
 
 def _bounds(data: bytes, at: int) -> tuple[int, int]:
-    """Where the content of the element at `at` begins and ends."""
+    """Return the start and end offsets of the content of the element at offset `at`."""
     _, length = data[at : at + 2]
     if length < 0x80:
         return at + 2, at + 2 + length

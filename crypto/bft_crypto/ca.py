@@ -1,4 +1,4 @@
-"""A member's certificate authority: one Ed25519 key in a directory, kept off the replicas."""
+"""A member's certificate authority: a single Ed25519 key, stored in a directory away from the replicas."""
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
@@ -41,13 +41,14 @@ GATEWAYS = "gateways"  # the latest certificate of each gateway, and of each cal
 GATEWAY_CA_FILE = "gateway-ca.crt"
 LEAF_DAYS = 825
 
-# RFC 5280 §4.1.2.5.  The members pin the keys of CAs and replicas, so an expiry would protect nothing, and would stop
-# all replicas on the same day.
+# RFC 5280 §4.1.2.5. The members pin the keys of CAs and replicas, so an expiry date would protect nothing and would
+# stop all replicas on the same day.
 _NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
-_BACKDATE = timedelta(hours=1)  # hosts whose clock is slow must be able to use a fresh certificate
+_BACKDATE = timedelta(hours=1)  # so that hosts with a slow clock can use a new certificate
 _BOTH_WAYS = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH)
 _CLIENT_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)
-# Its signature is a secret.  All else that a CA signs is DER, which begins with 0x30, or has the tag of `signatures`.
+# The signature of this string is a secret. Everything else that a CA signs is either DER, which begins with 0x30, or
+# begins with the tag from `signatures`.
 _GATEWAY_CA_SEED = b"bft-gateway-ca-seed-v1\0"
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
@@ -61,7 +62,10 @@ class _Issuer(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CertificateAuthority:
-    """Issues a member's certificates; made by `create` or `load`.  Signing may raise InvalidKey (`key_files`)."""
+    """Issues a member's certificates. Use `create` or `load` to get an instance.
+
+    Any method that signs may raise InvalidKey; see `key_files`.
+    """
 
     public: Authority
     certificate: x509.Certificate
@@ -70,16 +74,19 @@ class CertificateAuthority:
 
     @classmethod
     def create(cls, directory: Path, member: str, protection: Protection | None = None) -> Self:
-        """Make a CA for `member` in `directory` (ca.key and ca.crt).
+        """Create a CA for `member`, writing ca.key and ca.crt to `directory`.
 
-        Raises FileExistsError rather than overwrite, ValueError for a bad name.
+        Raises FileExistsError instead of overwriting an existing CA, and ValueError if the member name is invalid.
         """
         if not is_member_name(member):
-            raise ValueError(f"{member!r} can be no member's name: use 1 to 32 of a-z 0-9 -, and begin with a letter")
+            raise ValueError(
+                f"invalid member name {member!r}: expected 1 to 32 lower-case letters, digits or hyphens, starting "
+                "with a letter"
+            )
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         certificate_path = directory / CERTIFICATE_FILE
         if certificate_path.exists():
-            raise FileExistsError(f"{certificate_path} exists: a CA is never overwritten")
+            raise FileExistsError(f"{certificate_path} already exists: refusing to overwrite a CA")
         with no_keys_left_on_failure():
             key = create_key(directory / KEY_FILE, protection or Protection())
             certificate = _self_signed(key, member)
@@ -88,16 +95,16 @@ class CertificateAuthority:
 
     @classmethod
     def load(cls, directory: Path) -> Self:
-        """Open the CA that `create` made.  Raises InvalidKey, InvalidCertificate or OSError."""
+        """Load an existing CA from `directory`. Raises InvalidKey, InvalidCertificate or OSError."""
         key = open_key(directory / KEY_FILE)
         public = read_public(directory)
         path = directory / CERTIFICATE_FILE
         certificate = x509.load_der_x509_certificate(public.der)
         if public.public_raw != key.public.raw:
-            raise InvalidCertificate(f"{path} does not belong to {KEY_FILE}")
+            raise InvalidCertificate(f"{path} does not match the private key in {KEY_FILE}")
         now = datetime.now(UTC)
         if now < certificate.not_valid_before_utc:
-            raise InvalidCertificate(f"the clock is wrong: it says {now.date()}, when {path} was not made yet")
+            raise InvalidCertificate(f"the clock is wrong: it shows {now.date()}, which is before {path} was created")
         return cls(public, certificate, key, directory)
 
     @property
@@ -111,7 +118,7 @@ class CertificateAuthority:
 
     @property
     def gateway_pem(self) -> bytes:
-        """The certificate that the clients of this member's gateways trust, as PEM.  Signs."""
+        """The certificate that clients of this member's gateways should trust, as PEM. Computing it uses the CA key."""
         return self._gateway_issuer().certificate.public_bytes(Encoding.PEM)
 
     @property
@@ -119,25 +126,31 @@ class CertificateAuthority:
         return _Issuer(self.certificate, library_key(self._key))
 
     def _gateway_issuer(self) -> _Issuer:
-        """A second CA with a P-256 key, for libraries that cannot verify Ed25519.
+        """Derive a second CA with a P-256 key, for libraries that cannot verify Ed25519.
 
-        The key is derived from a signature of the member's CA, which is the same each time (RFC 8032 §5.1.6).  So no
-        file holds the key, and to get it one has to sign with the member's CA.  FIPS 186-5 §A.2.1
+        The key is derived from a signature by the member's CA, which is deterministic (RFC 8032 §5.1.6). It is never
+        stored in a file, and can only be obtained by signing with the member's CA.  FIPS 186-5 §A.2.1
         """
         signature = self._key.sign(_GATEWAY_CA_SEED)
         if self._key.sign(_GATEWAY_CA_SEED) != signature:
-            raise InvalidKey("the token signs at random, unlike RFC 8032: certify the gateway with a CA of your own")
+            raise InvalidKey(
+                "the token's signatures are not deterministic, as RFC 8032 requires: certify the gateway with your "
+                "own CA instead"
+            )
         seed = int.from_bytes(sha512(signature).digest())
         key = ec.derive_private_key(seed % (_P256_ORDER - 1) + 1, ec.SECP256R1())
         name = _name(f"{self.member} {self._key.public.hex()[:8]}", unit="gateway ca")
         return _Issuer(_root(key, name, self.certificate.not_valid_before_utc), key)
 
     def issue_replica(self, public: PublicKey, hosts: Sequence[str] = ()) -> bytes:
-        """PEM certificate of a replica, which may serve and connect; `hosts` are for programs that check host names."""
+        """Issue a PEM certificate that lets a replica act as both server and client.
+
+        `hosts` are included for the benefit of programs that check host names.
+        """
         return self._issue_holder(Subject.of(self.member, Role.REPLICA, public.hex()[:8]), public, hosts, None)
 
     def issue_client(self, name: str, public: PublicKey, role: Role = Role.CLIENT, *, days: int = LEAF_DAYS) -> bytes:
-        """PEM certificate of the member's client `name`, given without prefix.  Raises InvalidCertificate."""
+        """Issue a PEM certificate for the client `name`, without the member prefix. Raises InvalidCertificate."""
         return self._issue_holder(Subject.of(self.member, role, name), public, (), days)
 
     def _issue_holder(self, subject: Subject, public: PublicKey, hosts: Sequence[str], days: int | None) -> bytes:
@@ -150,49 +163,53 @@ class CertificateAuthority:
         return pem
 
     def issue_gateway(self, name: str, hosts: Sequence[str], *, days: int) -> tuple[bytes, bytes]:
-        """A new key and its `certify_gateway`, as PEM.  Many libraries know no Ed25519, so the key is a P-256 key."""
+        """Generate a key for a gateway's port, and return the key and its certificate as PEM.
+
+        The key uses P-256, because many libraries do not support Ed25519. See `certify_gateway` for the certificate.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
         pem = self.certify_gateway(name, hosts, key.public_key(), days=days)
         return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), pem
 
     def certify_gateway(self, name: str, hosts: Sequence[str], public: GatewayKey, *, days: int) -> bytes:
-        """PEM certificate for a gateway's port: a server's at `hosts`, or without hosts a client's.
+        """Issue a PEM certificate for a gateway's port: a server certificate for `hosts`, or a client one if empty.
 
-        `gateway_pem` verifies a server's certificate.  A client only passes its own certificate on.  Replicas refuse
-        both kinds.  The CA keeps the latest certificate of each holder, for a rotation and for warnings of the expiry.
+        A server certificate is verified with `gateway_pem`, whereas a client only presents its own certificate.
+        Replicas reject both kinds. The CA keeps each holder's latest certificate, for CA rotation and expiry warnings.
         """
         usages = (ExtendedKeyUsageOID.SERVER_AUTH,) if hosts else _CLIENT_ONLY
         names = [host_name(host) for host in dict.fromkeys(hosts)]
         issuer = self._gateway_issuer() if hosts else self._issuer
         pem = _issue(issuer, _name(name, unit="gateway"), x509.random_serial_number(), public, names, usages, days=days)
-        if hosts:  # a rotation needs the certificate, also if the key is lost by then
+        if hosts:  # a rotation needs this certificate even if the key has been lost by then
             replace(self._directory / GATEWAY_CA_FILE, issuer.certificate.public_bytes(Encoding.PEM), mode=0o644)
         (self._directory / GATEWAYS).mkdir(exist_ok=True)
         replace(self._directory / GATEWAYS / f"{GatewayCertificate.from_pem(pem).label}.crt", pem, mode=0o644)
         return pem
 
     def keep(self, pem: bytes, serial: int) -> None:
-        """Keep a copy of a certificate that this CA issued, durable on return."""
+        """Durably store a copy of a certificate that this CA issued."""
         (self._directory / ISSUED).mkdir(exist_ok=True)
         replace(self._directory / ISSUED / f"{serial:x}.crt", pem, mode=0o644)
 
     @property
     def revocations(self) -> RevocationList | None:
-        """The latest list that the CA signed; None before the first.  Raises InvalidCertificate or OSError."""
+        """The CA's latest revocation list, or None if it has not signed one. Raises InvalidCertificate or OSError."""
         return read_revocations(self._directory, self.public)
 
     def revoke(self, serials: Iterable[int], *, besides: RevocationList | None = None) -> RevocationList:
-        """Add `serials` to the list and sign the list anew; a list that already has all the serials stays unchanged.
+        """Add `serials` to the revocation list, sign it and store it durably.
 
-        `besides` is the cluster's own list, which the directory may have lost: the certificates on that list stay
-        revoked.  Durable on return.  Raises ValueError when the list grows too long.
+        A list that already contains all the serials is left unchanged. `besides` is the cluster's copy of the list,
+        which the directory may have lost; the certificates on it stay revoked. Raises ValueError if the list would
+        become too long.
         """
         with locked(self._directory):  # two concurrent calls would drop each other's serials
             return self._revoke(serials, besides)
 
     def _revoke(self, serials: Iterable[int], besides: RevocationList | None) -> RevocationList:
         known = [each for each in (besides, self.revocations) if each is not None]
-        latest = max(known, key=lambda each: each.number, default=None)  # of equals the cluster's
+        latest = max(known, key=lambda each: each.number, default=None)  # on a tie, the cluster's list wins
         entries = {entry.serial_number: entry for each in known for entry in x509.load_der_x509_crl(each.der)}
         now = datetime.now(UTC)
         for serial in serials:
@@ -204,7 +221,9 @@ class CertificateAuthority:
         else:
             signed = self._sign_revocations(1 + (latest.number if latest else 0), entries.values(), now)
         if len(signed) > REVOCATIONS_BYTES_MAX:
-            raise ValueError(f"{len(entries)} revoked certificates are more than replicas take: replace the CA")
+            raise ValueError(
+                f"a list of {len(entries)} revoked certificates is larger than the replicas accept: replace the CA"
+            )
         replace(self._directory / REVOCATIONS_FILE, signed, mode=0o644)
         return verify_revocations(signed, self.public)
 
@@ -225,12 +244,12 @@ class CertificateAuthority:
 
 
 def read_public(directory: Path) -> Authority:
-    """The certificate of the CA in `directory`, read without the key.  Raises InvalidCertificate or OSError."""
+    """Read the certificate of the CA in `directory`, without its key. Raises InvalidCertificate or OSError."""
     return read_authority(der_of_pem((directory / CERTIFICATE_FILE).read_bytes()))
 
 
 def read_issued(directory: Path) -> Iterator[tuple[Path, Certificate]]:
-    """Every certificate that the CA in `directory` issued, with the path.  Raises InvalidCertificate or OSError."""
+    """Yield the path and contents of every certificate that the CA issued. Raises InvalidCertificate or OSError."""
     for path in sorted((directory / ISSUED).glob("*.crt")):
         try:
             certificate = Certificate.from_pem(path.read_bytes())
@@ -240,12 +259,12 @@ def read_issued(directory: Path) -> Iterator[tuple[Path, Certificate]]:
 
 
 def read_gateway_certificates(directory: Path) -> Iterator[tuple[Path, GatewayCertificate]]:
-    """The latest certificate of each gateway and caller, with the path.  Raises InvalidCertificate or OSError."""
+    """Yield the path and latest certificate of each gateway and caller. Raises InvalidCertificate or OSError."""
     return ((path, GatewayCertificate.load(path)) for path in sorted((directory / GATEWAYS).glob("*.crt")))
 
 
 def read_revocations(directory: Path, authority: Authority) -> RevocationList | None:
-    """The latest list that the CA in `directory` signed, read without its key; None before the first.
+    """Read the latest revocation list of the CA in `directory` without using its key, or return None if it has none.
 
     Raises InvalidCertificate or OSError.
     """
@@ -264,7 +283,7 @@ def _issue(
     days: int | None,
 ) -> bytes:
     if days is not None and days < 1:
-        raise ValueError("a certificate is valid for at least one day")
+        raise ValueError(f"a certificate must be valid for at least one day, got {days}")
     now = datetime.now(UTC)
     builder = (
         x509.CertificateBuilder()
@@ -321,12 +340,12 @@ def _name(common_name: str, *, unit: str) -> x509.Name:
 
 
 def host_name(host: str) -> x509.GeneralName:
-    """A host as named in certificates: an IP address or a DNS name.  Raises ValueError."""
+    """Convert a host to the form used in certificates: an IP address or a DNS name. Raises ValueError."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
         if not host or not host.isascii() or any(character in host for character in " /:@[]"):
-            raise ValueError(f"{host!r} is no host name or address") from None
+            raise ValueError(f"{host!r} is not a valid host name or IP address") from None
         return x509.DNSName(host)
 
 

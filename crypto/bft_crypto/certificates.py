@@ -1,15 +1,16 @@
-"""X.509 certificates of the members' CAs: the holder of a key, and the holder's role.  RFC 5280, RFC 8410
+"""X.509 certificates issued by the members' CAs, which bind a key to its holder and role.  RFC 5280, RFC 8410
 
-`verify_certificate` is a pure function: no clock, no files, no trust store, so that every replica reaches the same
-verdict when executing a registration.  No library parses a certificate: a certificate has exactly the shape that a CA
-writes (see `asn1`).  After a TLS handshake `verify_issued` applies the same rules as in a registration.
+`verify_certificate` is a pure function that uses no clock, files or trust store, so that every replica reaches the same
+verdict when executing a registration. Certificates are not parsed by a library; instead they must have exactly the
+shape that a CA writes (see `asn1`). After a TLS handshake, `verify_issued` applies the same rules as a registration.
 
-A subject is the only URI among the subject alternative names:
+The subject is identified by the only URI among the subject alternative names:
 
     bft://MEMBER/replica/NAME    bft://MEMBER/client/NAME    bft://MEMBER/admin/NAME
 
-A CA speaks only for its own member.  This module enforces that rule, and not X.509's name constraints, which TLS
-libraries interpret differently.  A certificate names no cluster: it counts in each cluster that has the member's CA.
+A CA can only certify names of its own member. This module enforces that rule itself rather than relying on X.509 name
+constraints, which TLS libraries interpret differently. A certificate is not tied to a cluster: it is valid in every
+cluster that includes the member's CA.
 """
 
 import re
@@ -34,7 +35,7 @@ _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERT
 _CACHE_SIZE = 512  # parsed certificates kept, at most 8 KiB of DER each
 
 _VERSION_3 = bytes.fromhex("a003020102")
-# Basic constraints and key usage: a CA without subordinates, which signs certificates and lists; a key that only signs.
+# Basic constraints and key usage. A CA signs certificates and lists and has no subordinates; a holder's key only signs.
 _OF_AUTHORITY = (
     asn1.extension(19, bytes.fromhex("30060101ff020100"), critical=True),
     asn1.extension(15, bytes.fromhex("03020106"), critical=True),
@@ -45,15 +46,18 @@ _OF_HOLDER = (
 )
 _CLIENT_AUTH = bytes.fromhex("06082b06010505070302")
 _SERVER_AUTH = bytes.fromhex("06082b06010505070301")
-_DNS_NAME, _URI_NAME, _IP_ADDRESS = 0x82, 0x86, 0x87  # tags of subject alternative names
+# The tags of subject alternative names.
+_DNS_NAME = 0x82
+_URI_NAME = 0x86
+_IP_ADDRESS = 0x87
 
 
 class InvalidCertificate(ValueError):
-    """A certificate or revocation list that must not be trusted; the message is one line and says why."""
+    """Raised for a certificate or revocation list that must not be trusted. The message gives the reason."""
 
 
 class ExpiredCertificate(InvalidCertificate):
-    """The certificate has expired; the CA can renew the certificate."""
+    """Raised for a certificate that has expired. The CA can renew it."""
 
 
 class Role(StrEnum):
@@ -61,29 +65,30 @@ class Role(StrEnum):
 
     REPLICA = "replica"
     CLIENT = "client"
-    ADMIN = "admin"  # a client that also sees the status, and carries the administrator's proposals and approvals
+    ADMIN = "admin"  # a client that can also read the status and submit the administrator's proposals and approvals
 
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """The holder of a certificate.  Raises InvalidCertificate for a name that no CA may certify."""
+    """The holder of a certificate. Raises InvalidCertificate if the name is not one that a CA may certify."""
 
     role: Role
-    name: str  # with the member's prefix (`bft_crypto.names`); of a replica: the beginning of its key
+    name: str  # includes the member's prefix (`bft_crypto.names`); a replica is named after the start of its key
 
     def __post_init__(self) -> None:
         is_canonical = self.name == prefix_of(self.member) + self.short_name and len(self.name) <= NAME_LENGTH_MAX
         if not (is_canonical and is_member_name(self.member) and is_name(self.short_name)):
             raise InvalidCertificate(
-                f"{self.name!r} can be no name: use A-Z a-z 0-9 . _ -, and with the member's at most {NAME_LENGTH_MAX}"
+                f"invalid name {self.name!r}: expected only the characters A-Z a-z 0-9 . _ -, and at most "
+                f"{NAME_LENGTH_MAX} of them including the member's prefix"
             )
 
     @classmethod
     def of(cls, member: str, role: Role, short_name: str) -> Self:
-        """One of the member's own names.  Raises InvalidCertificate."""
+        """Create the subject for one of the member's own names. Raises InvalidCertificate."""
         subject = cls(role, prefix_of(member) + short_name)
         if subject.member != member:
-            raise InvalidCertificate(f"{short_name!r} is no name of {member}")
+            raise InvalidCertificate(f"the name {short_name!r} does not belong to member {member}")
         return subject
 
     @property
@@ -97,24 +102,24 @@ class Subject:
 
     @property
     def uri(self) -> str:
-        """The one spelling that `parse` accepts."""
+        """The subject's URI, in the only spelling that `parse` accepts."""
         return f"bft://{self.member}/{self.role}/{self.short_name}"
 
     @classmethod
     def parse(cls, uri: str) -> Self:
-        """Read a URI; a subject has exactly one spelling.  Raises InvalidCertificate."""
+        """Parse a subject's URI, which has exactly one valid spelling. Raises InvalidCertificate."""
         match = _URI.fullmatch(uri)
         if match is None:
             raise InvalidCertificate(f"{uri!r} is not of the form bft://MEMBER/ROLE/NAME")
         member, role, name = match.groups()
         if role not in tuple(Role):
-            raise InvalidCertificate(f"{role!r} is no role")
+            raise InvalidCertificate(f"invalid role {role!r}: expected replica, client or admin")
         return cls.of(member, Role(role), name)
 
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """A well-formed protocol certificate.  Only `verify_issued` and its callers prove the issuer."""
+    """A well-formed protocol certificate. Its issuer is only verified by `verify_issued` and the callers of that."""
 
     subject_identity: Subject
     public_key: PublicKey
@@ -126,7 +131,7 @@ class Certificate:
 
     @property
     def fingerprint(self) -> bytes:
-        """SHA-256 of the DER encoding."""
+        """The SHA-256 digest of the DER encoding."""
         return sha256(self.der)
 
     @property
@@ -136,37 +141,37 @@ class Certificate:
 
     @staticmethod
     def from_der(der: bytes) -> "Certificate":
-        """Read a certificate without checking its issuer.  Raises InvalidCertificate."""
+        """Parse a DER certificate without checking its issuer. Raises InvalidCertificate."""
         return _read(der)[0]
 
     @staticmethod
     def from_pem(pem: bytes) -> "Certificate":
-        """Read the one certificate in `pem` without checking its issuer.  Raises InvalidCertificate."""
+        """Parse the single certificate in `pem` without checking its issuer. Raises InvalidCertificate."""
         return _read(der_of_pem(pem))[0]
 
 
 def pem_of(der: bytes) -> bytes:
-    """A certificate as PEM."""
+    """Convert a certificate from DER to PEM."""
     lines = re.findall(rb".{1,64}", b64encode(der))
     return b"\n".join([b"-----BEGIN CERTIFICATE-----", *lines, b"-----END CERTIFICATE-----\n"])
 
 
 def der_of_pem(pem: bytes) -> bytes:
-    """The DER of the one certificate in `pem`.  Raises InvalidCertificate."""
+    """Convert the single certificate in `pem` to DER. Raises InvalidCertificate."""
     if len(pem) > 2 * CERTIFICATE_BYTES_MAX:
-        raise InvalidCertificate("PEM is too large")
+        raise InvalidCertificate(f"PEM data is too large: expected at most {2 * CERTIFICATE_BYTES_MAX} bytes")
     with malformed_is_invalid("certificate"):
         found = [b64decode(text) for text in _PEM.findall(pem)]
     if not found:
-        raise InvalidCertificate("malformed certificate: no PEM block holds a certificate")
+        raise InvalidCertificate("malformed certificate: no PEM certificate block found")
     if len(found) > 1:
-        raise InvalidCertificate(f"PEM holds {len(found)} certificates instead of one")
+        raise InvalidCertificate(f"PEM data contains {len(found)} certificates, expected exactly one")
     return found[0]
 
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """The self-signed certificate of a member's CA.  The certificate never expires: a CA is replaced, not renewed."""
+    """The self-signed certificate of a member's CA. It never expires, because a CA is replaced rather than renewed."""
 
     member: str
     public_raw: bytes
@@ -174,7 +179,7 @@ class Authority:
 
 
 def read_authority(der: bytes) -> Authority:
-    """Check the certificate of a CA, which also proves that somebody holds the key.  Raises InvalidCertificate."""
+    """Parse and verify a CA certificate, which also proves that someone holds its key. Raises InvalidCertificate."""
     with malformed_is_invalid("certificate of a CA"):
         fields = _Fields.of(der)
         fields.require_shape(asn1.name(fields.issuer, unit="ca"), *_OF_AUTHORITY, fields.subject_key_identifier)
@@ -184,14 +189,17 @@ def read_authority(der: bytes) -> Authority:
 
 
 def verify_certificate(der: bytes, authorities: Iterable[Authority], *, at_time_ns: int) -> Certificate:
-    """As `verify_issued`, and the certificate is valid at `at_time_ns`.  Raises also ExpiredCertificate."""
+    """Verify that a certificate was issued by one of the `authorities` and is valid at `at_time_ns`, and return it.
+
+    Raises InvalidCertificate, or its subclass ExpiredCertificate.
+    """
     certificate = verify_issued(der, authorities)
     require_valid(certificate, at_time_ns=at_time_ns)
     return certificate
 
 
 def require_valid(certificate: Certificate, *, at_time_ns: int) -> None:
-    """Raise InvalidCertificate before the certificate's time, and ExpiredCertificate afterwards."""
+    """Raise InvalidCertificate if the certificate is not valid yet, or ExpiredCertificate if it has expired."""
     if at_time_ns < certificate.not_before:
         raise InvalidCertificate("the certificate is not valid yet")
     if at_time_ns > certificate.not_after:
@@ -199,10 +207,10 @@ def require_valid(certificate: Certificate, *, at_time_ns: int) -> None:
 
 
 def verify_issued(der: bytes, authorities: Iterable[Authority]) -> Certificate:
-    """The certificate `der`, proven to be issued by a CA of the member whose name the certificate bears.
+    """Verify that a certificate was issued by a CA of the member named in its subject, and return it.
 
-    Deterministic: the same arguments give the same verdict everywhere.  Raises only InvalidCertificate, whatever the
-    bytes.
+    This function is deterministic: the same arguments produce the same verdict everywhere. It raises only
+    InvalidCertificate, whatever the input.
     """
     certificate, issuer = _read(der)
     member = certificate.subject_identity.member
@@ -210,7 +218,7 @@ def verify_issued(der: bytes, authorities: Iterable[Authority]) -> Certificate:
         is_named = authority.member == member and issuer == (member, asn1.key_identifier(authority.public_raw))
         if is_named and _is_signed_by(der, authority.public_raw):
             return replace(certificate, authority=authority.public_raw)
-    raise InvalidCertificate(f"no CA of a member {member} issued the certificate")
+    raise InvalidCertificate(f"the certificate was not issued by any known CA of member {member}")
 
 
 _is_signed_by = lru_cache(maxsize=_CACHE_SIZE)(asn1.is_signed_by)
@@ -218,39 +226,41 @@ _is_signed_by = lru_cache(maxsize=_CACHE_SIZE)(asn1.is_signed_by)
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def _read(der: bytes) -> tuple[Certificate, tuple[str, bytes]]:
-    """The certificate, and the name and key identifier of the issuer that the certificate claims."""
+    """Parse a certificate, and return it with the name and key identifier of its claimed issuer."""
     with malformed_is_invalid("certificate"):
         fields = _Fields.of(der)
         *_, authority_key, names = fields.extensions
         _, value = asn1.split(names)
         uri, *hosts = asn1.split(asn1.content_of(value))
         subject = Subject.parse(asn1.content_of(uri).decode("ascii"))
-        is_replica = subject.role is Role.REPLICA
+        if subject.role is Role.REPLICA:
+            usages = [_CLIENT_AUTH, _SERVER_AUTH]
+        else:
+            usages = [_CLIENT_AUTH]
+            hosts = []  # so a client's certificate that lists hosts fails the comparison below
         issuer_key = authority_key[-20:]
         fields.require_shape(
             asn1.name(subject.name, unit=subject.role),
             *_OF_HOLDER,
-            asn1.extension(37, asn1.sequence(_CLIENT_AUTH, _SERVER_AUTH * is_replica)),
+            asn1.extension(37, asn1.sequence(*usages)),
             fields.subject_key_identifier,
             asn1.authority_key_identifier(issuer_key),
-            asn1.extension(
-                17, asn1.sequence(asn1.element(_URI_NAME, subject.uri.encode()), *map(_host, hosts * is_replica))
-            ),
+            asn1.extension(17, asn1.sequence(asn1.element(_URI_NAME, subject.uri.encode()), *map(_host, hosts))),
         )
     return Certificate(subject, fields.key, *fields.validity_ns, fields.serial, der), (fields.issuer, issuer_key)
 
 
 def _host(name: bytes) -> bytes:
-    """A replica's host as the CA writes the host.  Raises ValueError."""
+    """Re-encode a replica's host in the way that the CA writes it. Raises ValueError."""
     tag = name[0]
     host = asn1.content_of(name)
     if (tag == _DNS_NAME and host and host.isascii()) or (tag == _IP_ADDRESS and len(host) in (4, 16)):
         return asn1.element(tag, host)
-    raise ValueError("no host")
+    raise ValueError("expected a DNS name or an IP address")
 
 
 class _Fields(NamedTuple):
-    """The fields that vary in every certificate.  The fields mean nothing until `require_shape` has returned."""
+    """The fields that vary between certificates. They cannot be trusted until `require_shape` has succeeded."""
 
     body: bytes
     serial: int
@@ -261,7 +271,7 @@ class _Fields(NamedTuple):
 
     @classmethod
     def of(cls, der: bytes) -> Self:
-        """Raises ValueError."""
+        """Extract the fields from a DER certificate. Raises ValueError."""
         _require_size(der)
         body, _ = asn1.body_and_signature(der)
         _, serial, _, issuer, validity, _, key_info, extensions = asn1.split(body)
@@ -269,7 +279,7 @@ class _Fields(NamedTuple):
         _, text = asn1.split(asn1.content_of(common_name))
         member = asn1.content_of(text).decode("ascii")
         if not is_member_name(member):
-            raise ValueError("no member's name")
+            raise ValueError("the issuer is not a valid member name")
         not_before, not_after = map(asn1.read_time, asn1.split(validity))
         algorithm, _ = asn1.split(key_info)
         if algorithm != asn1.ED25519:
@@ -283,7 +293,7 @@ class _Fields(NamedTuple):
 
     @property
     def validity_ns(self) -> tuple[int, int]:
-        """(not before, not after); the last second counts whole."""
+        """The validity period as (not before, not after), including the whole of the last second."""
         not_before, not_after = (int(moment.timestamp()) * 10**9 for moment in self.validity)
         return not_before, not_after + 10**9 - 1
 
@@ -304,7 +314,7 @@ class _Fields(NamedTuple):
             asn1.element(0xA3, asn1.sequence(*extensions)),
         )
         if self.body != expected:
-            raise ValueError("another shape")
+            raise ValueError("the certificate differs from what the CA would write")
 
 
 def _require_size(der: bytes) -> None:

@@ -8,23 +8,23 @@ _LENGTH = struct.Struct(">Q")
 
 
 def sha256(data: bytes) -> bytes:
-    """SHA-256 of `data`; for several parts that vary in length use `tagged`."""
+    """Return the SHA-256 digest of `data`. To hash several parts of variable length, use `tagged`."""
     return hashlib.sha256(data).digest()
 
 
 def fingerprint(digest: bytes) -> str:
-    """The first 160 bits for people to compare, in groups: so many that nobody can make two things with the same."""
+    """Format the first 160 bits of a digest in groups for people to compare. That is enough to resist collisions."""
     return digest[:20].hex(" ", 2)
 
 
 def tagged(tag: bytes, *parts: bytes) -> bytes:
-    """SHA-256 bound to a purpose and to the borders of its parts.
+    """Return a SHA-256 digest that is bound to a purpose and to the boundaries between its parts.
 
-    Hashes tag | 0x00 | (u64 length | part)*, big endian.  A tag is a constant without a zero byte (ValueError
-    otherwise), so different (tag, parts) never hash the same input.
+    The hashed input is tag | 0x00 | (u64 length | part)*, big endian. The tag must be a constant without a zero byte
+    (otherwise ValueError is raised), so different arguments never produce the same input.
     """
     if 0 in tag:
-        raise ValueError("a digest's tag has no zero byte")
+        raise ValueError("a digest's tag must not contain a zero byte")
     pieces = [tag, b"\0"]
     for part in parts:
         pieces += [_LENGTH.pack(len(part)), part]

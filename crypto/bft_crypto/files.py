@@ -1,4 +1,4 @@
-"""Key and certificate files: whole, durable, and secrets readable by their owner alone."""
+"""Reads and writes key and certificate files, keeping writes durable and secrets readable only by their owner."""
 
 import fcntl
 import os
@@ -8,17 +8,17 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from shlex import quote
 
-FILE_BYTES_MAX = 64 * 1024  # far above the cluster's PEM files; bounds the read if the path is wrong
+FILE_BYTES_MAX = 64 * 1024  # far larger than the cluster's PEM files; limits the read if the path is wrong
 
 
 class UnsafeFile(ValueError):
-    """A file that is unsafe to use; the message says how to fix the file."""
+    """Raised for a file that is unsafe to use. The message explains how to fix it."""
 
 
 def write_new(path: Path, data: bytes, *, mode: int) -> None:
-    """Create `path` with `data`, durable on return.  Raises FileExistsError rather than overwrite.
+    """Durably create a file containing `data`. Raises FileExistsError instead of overwriting an existing file.
 
-    The mode holds from the first instant (no window in which a secret is readable), whatever the umask is.
+    The file is never more accessible than `mode` allows, so a secret is not exposed even briefly, whatever the umask.
     """
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
@@ -34,12 +34,9 @@ def write_new(path: Path, data: bytes, *, mode: int) -> None:
 
 
 def replace(path: Path, data: bytes, *, mode: int) -> None:
-    """Put a file with `data` at `path`, in place of one that may be there: at every instant one of the two is whole.
-
-    Durable on return.
-    """
+    """Atomically and durably write `data` to `path`, replacing any existing file."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
-    temporary.unlink(missing_ok=True)  # of a process that had this number and was killed
+    temporary.unlink(missing_ok=True)  # left over from a killed process with the same pid
     write_new(temporary, data, mode=mode)
     try:
         temporary.replace(path)
@@ -51,10 +48,10 @@ def replace(path: Path, data: bytes, *, mode: int) -> None:
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Wait until no other process or thread is in a block with this `directory`."""
+    """Hold an exclusive lock on `directory` for the duration of a block, waiting for other processes and threads."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        with suppress(OSError):  # some network file systems lock no directories
+        with suppress(OSError):  # some network file systems cannot lock directories
             fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
     finally:
@@ -62,9 +59,9 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def read_secret(path: Path) -> bytes:
-    """Return the bytes of a file that is open to no other user.  Raises UnsafeFile or OSError.
+    """Read a file, checking that no other user has access to it. Raises UnsafeFile or OSError.
 
-    The checks are made on the opened file, so that the file cannot be exchanged between check and read.
+    The checks are made on the open file, so that it cannot be swapped between the check and the read.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # a FIFO must not block the open
     with os.fdopen(descriptor, "rb") as file:
@@ -72,10 +69,13 @@ def read_secret(path: Path) -> bytes:
         if not stat.S_ISREG(status.st_mode):
             raise UnsafeFile(f"{path} is not a regular file")
         mode = stat.S_IMODE(status.st_mode)
-        if mode & (stat.S_IRWXG | stat.S_IRWXO) & ~(stat.S_IRGRP if _is_provided_by_root(status) else 0):
+        forbidden = stat.S_IRWXG | stat.S_IRWXO
+        if _is_provided_by_root(status):
+            forbidden &= ~stat.S_IRGRP
+        if mode & forbidden:
             is_read_only = os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
             advice = "mount the file with mode 0400" if is_read_only else f"run chmod 600 {quote(str(path))}"
-            raise UnsafeFile(f"{path} is open to group or others (mode {mode:04o}): {advice}")
+            raise UnsafeFile(f"{path} is accessible by group or others (mode {mode:04o}): {advice}")
         data = file.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
         raise UnsafeFile(f"{path} is larger than {FILE_BYTES_MAX} bytes")
@@ -83,15 +83,15 @@ def read_secret(path: Path) -> bytes:
 
 
 def _is_provided_by_root(status: os.stat_result) -> bool:
-    """Whether root owns the file and this process is not meant to write the file, as with a Secret of Kubernetes.
+    """Return whether root owns the file and this process is not meant to write it, as with a Kubernetes Secret.
 
-    Such a file reaches the process through the file's group, so the group may read.  PostgreSQL allows the same.
+    The process reads such a file through its group, so group read permission is allowed. PostgreSQL does the same.
     """
     return status.st_uid == 0 and (os.geteuid() != 0 or not status.st_mode & stat.S_IWUSR)
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in `directory` durable."""
+    """Flush the entries of `directory` to disk."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -1,4 +1,4 @@
-"""The certificates of gateways and of their callers, which any TLS library reads and no replica accepts."""
+"""Certificates for gateways and their callers. Any TLS library can read them, but replicas do not accept them."""
 
 from pathlib import Path
 from typing import Final, NamedTuple, Self, TypeAlias
@@ -18,7 +18,7 @@ _RSA_BITS_MIN: Final = 2048
 
 
 class GatewayCertificate(NamedTuple):
-    """A gateway's certificate, or without hosts a caller's."""
+    """The certificate of a gateway or, if it lists no hosts, of a caller."""
 
     name: str
     hosts: tuple[str, ...]
@@ -29,7 +29,7 @@ class GatewayCertificate(NamedTuple):
 
     @classmethod
     def from_pem(cls, pem: bytes) -> Self:
-        """Checks no signature.  Raises ValueError."""
+        """Parse a PEM certificate without checking its signature. Raises ValueError."""
         parsed = x509.load_pem_x509_certificate(pem)
         (name,) = parsed.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
         lists = [each.value for each in parsed.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
@@ -41,25 +41,27 @@ class GatewayCertificate(NamedTuple):
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Raises InvalidCertificate or OSError."""
+        """Load a certificate from a file. Raises InvalidCertificate or OSError."""
         try:
             return cls.from_pem(path.read_bytes())
         except ValueError as error:
-            raise InvalidCertificate(f"{path} is no certificate of `bft ca gateway`: remove the file") from error
+            raise InvalidCertificate(
+                f"{path} is not a certificate issued by `bft ca gateway`: remove the file"
+            ) from error
 
     @property
     def label(self) -> str:
-        """Names the holder, as `alice` or `gateway@10.0.0.5`.  A later certificate with this label replaces this."""
+        """The holder's label, such as `alice` or `gateway@10.0.0.5`. The CA keeps one certificate per label."""
         return "@".join([self.name, *self.hosts[:1]])
 
     @property
     def raw_key(self) -> bytes:
-        """The key in DER."""
+        """The public key, encoded as DER."""
         return self.key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
 def read_gateway_key(pem: bytes) -> GatewayKey:
-    """A public key, as `openssl pkey -pubout` prints it.  Raises InvalidKey."""
+    """Parse a public key in the format printed by `openssl pkey -pubout`. Raises InvalidKey."""
     try:
         key = load_pem_public_key(pem)
     except (ValueError, UnsupportedAlgorithm) as error:
@@ -75,4 +77,4 @@ def _usable(key: object) -> GatewayKey:
         return key
     if isinstance(key, rsa.RSAPublicKey) and key.key_size >= _RSA_BITS_MIN:
         return key
-    raise InvalidKey(f"not a key of P-256, P-384, Ed25519, or RSA with at least {_RSA_BITS_MIN} bits")
+    raise InvalidKey(f"unsupported key: expected P-256, P-384, Ed25519, or RSA with at least {_RSA_BITS_MIN} bits")

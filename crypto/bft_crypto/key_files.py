@@ -1,11 +1,11 @@
-"""The file of a CA's or an administrator's key: plain, encrypted with a passphrase, or naming a key in a token.
+"""Key files for CAs and administrators. A key is stored in plain form, encrypted with a passphrase, or in a token.
 
     plain       PRIVATE KEY                           PKCS#8 in PEM
     passphrase  PUBLIC KEY, ENCRYPTED PRIVATE KEY     PKCS#8 with scrypt and AES-256-CBC.  RFC 8018 §6.2, RFC 7914 §7
     token       PUBLIC KEY, a line with a URI         RFC 7512
 
-So the public key never needs a secret, and `openssl pkey` reads the first two forms.  Every form has mode 0600: the URI
-is no secret, but the URI names a module that the process loads.
+Reading the public key never requires a secret, and `openssl pkey` can read the first two forms. All forms have mode
+0600. The URI is not secret, but it specifies a module that the process will load.
 """
 
 import base64
@@ -48,19 +48,19 @@ _SCRYPT_COST: Final = (2**14, 8, 5)
 
 
 class SigningKey(Protocol):
-    """A key that signs, wherever the secret is.  `PrivateKey` is one."""
+    """A key that can sign, regardless of where its secret is stored. `PrivateKey` is one implementation."""
 
     @property
     def public(self) -> PublicKey:
-        """The public key, which needs no passphrase and no token."""
+        """The public key, which is available without a passphrase or token."""
 
     def sign(self, data: bytes) -> bytes:
-        """A signature of exactly `data` that is valid under `public`.  May ask on the terminal.  Raises InvalidKey."""
+        """Sign exactly `data` with the key for `public`, prompting on the terminal if needed. Raises InvalidKey."""
 
 
 @dataclass(frozen=True, slots=True)
 class Protection:
-    """What guards a key besides the mode of the key's file.  Raises InvalidKey."""
+    """How a key is protected, in addition to its file permissions. Raises InvalidKey if the options are invalid."""
 
     passphrase: bool = False
     token: str | None = None  # a PKCS#11 URI with token= and module-path=, without a PIN
@@ -69,13 +69,13 @@ class Protection:
         if self.token is None:
             return
         if self.passphrase:
-            raise InvalidKey("a key has a passphrase or stays in a token, not both")
+            raise InvalidKey("a key can be protected by a passphrase or stored in a token, but not both")
         Uri.parse(self.token)
 
 
 def create_key(path: Path, protection: Protection = Protection()) -> SigningKey:
-    """Make a key and the key's file, durable on return.  Raises InvalidKey, FileExistsError or OSError."""
-    if os.path.lexists(path):  # before anybody types a secret, and before a token gets a key that no file names
+    """Generate a key and durably create its file. Raises InvalidKey, FileExistsError or OSError."""
+    if os.path.lexists(path):  # check before anyone types a secret, and before a token gets a key that has no file
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
     if protection.token is not None:
         with no_keys_left_on_failure():
@@ -89,12 +89,12 @@ def create_key(path: Path, protection: Protection = Protection()) -> SigningKey:
 
 
 def open_key(path: Path) -> SigningKey:
-    """The key of a file.  The first `sign` asks for the passphrase or PIN.  Raises InvalidKey or OSError."""
+    """Open a key file. The passphrase or PIN is requested on the first `sign`. Raises InvalidKey or OSError."""
     return _read(path)
 
 
 def protection_of(path: Path) -> Protection:
-    """The protection with which `create_key` makes a key like the one at `path`.  Raises InvalidKey or OSError."""
+    """Return the protection of the key at `path`, for creating another like it. Raises InvalidKey or OSError."""
     key = _read(path)
     if isinstance(key, TokenKey):
         return Protection(token=str(key.uri.token))
@@ -102,17 +102,24 @@ def protection_of(path: Path) -> Protection:
 
 
 def protect_key(path: Path, *, passphrase: bool) -> None:
-    """Set, change or remove the passphrase of a key, atomically.  Raises InvalidKey or OSError."""
+    """Atomically set, change or remove the passphrase of a key. Raises InvalidKey or OSError."""
     key = _read(path)
     if isinstance(key, TokenKey):
-        raise InvalidKey(f"the key of {path} is in a token and has no passphrase: change the PIN with the token's tool")
-    plain, variable = (key.decrypted, NEW_PASSPHRASE) if isinstance(key, _EncryptedKey) else (key, PASSPHRASE)
+        raise InvalidKey(
+            f"the key for {path} is stored in a token and has no passphrase: change the PIN with the token's own tool"
+        )
+    if isinstance(key, _EncryptedKey):
+        plain = key.decrypted
+        variable = NEW_PASSPHRASE
+    else:
+        plain = key
+        variable = PASSPHRASE
     text = _encrypt(plain, choose_passphrase(path, variable)) if passphrase else plain.to_pem()
-    replace(path.resolve(), text, mode=0o600)  # replacing a symbolic link would leave the old file as it is
+    replace(path.resolve(), text, mode=0o600)  # replacing a symbolic link would leave the old file unchanged
 
 
 def library_key(key: SigningKey) -> Ed25519PrivateKey:
-    """`key` as the builders of certificates and revocation lists in `cryptography` take a key."""
+    """Wrap `key` for use with the certificate and revocation list builders in `cryptography`."""
     return _LibraryKey(key)
 
 
@@ -120,7 +127,7 @@ def library_key(key: SigningKey) -> Ed25519PrivateKey:
 
 
 class _EncryptedKey:
-    """A key that is decrypted when the key first signs."""
+    """A key that is decrypted the first time it is used to sign."""
 
     def __init__(self, path: Path, public: PublicKey, pem: bytes) -> None:
         self.public = public
@@ -134,7 +141,7 @@ class _EncryptedKey:
     def decrypted(self) -> PrivateKey:
         key = with_passphrase(self._path, self._decrypt)
         if key.public != self.public:
-            raise InvalidKey(f"the public key in {self._path} does not belong to the private key: restore the file")
+            raise InvalidKey(f"the public key in {self._path} does not match the private key: restore the file")
         return key
 
     def _decrypt(self, passphrase: bytes) -> PrivateKey | None:
@@ -160,10 +167,12 @@ def _read(path: Path) -> PrivateKey | _EncryptedKey | TokenKey:
         if rest.startswith(SCHEME.encode()):
             uri = Uri.parse(rest.decode(errors="replace"))
             if not uri.key_id:
-                raise InvalidKey("the URI lacks the id of the key")
+                raise InvalidKey("the URI is missing the id of the key")
             return TokenKey(uri, PublicKey.from_pem(public + end))
         if _BEGIN_ENCRYPTED in text:
-            raise InvalidKey("put the public key, as `openssl pkey -pubout` prints it, before the encrypted key")
+            raise InvalidKey(
+                "the encrypted key must be preceded by its public key: insert the output of `openssl pkey -pubout`"
+            )
         return PrivateKey.from_pem(text)
     except InvalidKey as error:
         raise InvalidKey(f"private key {path}: {error}") from error
@@ -174,9 +183,10 @@ def _public_pem(public: PublicKey) -> bytes:
 
 
 def _encrypt(key: PrivateKey, passphrase: bytes) -> bytes:
-    """The file of `key` under `passphrase`, in the format of `openssl pkcs8 -topk8 -scrypt`.
+    """Return the file contents for `key`, encrypted with `passphrase` as `openssl pkcs8 -topk8 -scrypt` would.
 
-    `cryptography` reads this format, but writes PKCS#8 only with 2,048 rounds of PBKDF2, which hardly slow a guesser.
+    `cryptography` can read this format, but only writes PKCS#8 with 2,048 iterations of PBKDF2, which does little to
+    slow down guessing.
     """
     salt = secrets.token_bytes(16)
     iv = secrets.token_bytes(16)
@@ -195,7 +205,7 @@ def _encrypt(key: PrivateKey, passphrase: bytes) -> bytes:
 
 
 class _LibraryKey(Ed25519PrivateKey):
-    """Signs with a `SigningKey`, and gives no secret away."""
+    """An adapter that signs with a `SigningKey` and never reveals the secret."""
 
     def __init__(self, key: SigningKey) -> None:
         self._key = key
@@ -210,7 +220,7 @@ class _LibraryKey(Ed25519PrivateKey):
         self.private_bytes_raw()
 
     def private_bytes_raw(self) -> NoReturn:
-        raise TypeError("this key only signs")
+        raise TypeError("this key can only sign, and cannot be exported")
 
     def __copy__(self) -> Self:
         return self

@@ -1,4 +1,7 @@
-"""Ed25519 keys, by libsodium and in PKCS#8 files; `bft_crypto.verifier` verifies signatures.  RFC 8032, RFC 8410"""
+"""Ed25519 keys, backed by libsodium and stored in PKCS#8 files.  RFC 8032, RFC 8410
+
+Signatures are verified by `bft_crypto.verifier`.
+"""
 
 import secrets
 from dataclasses import dataclass
@@ -37,15 +40,15 @@ _SMALL_ORDER_Y = frozenset(
 
 
 class InvalidKey(ValueError):
-    """A key or key file that must not be used; the message is one line and says why."""
+    """Raised for a key or key file that must not be used. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class PublicKey:
     """An Ed25519 public key that is safe to verify with.
 
-    Holds only canonical encodings of points of the prime-order subgroup: one key has one encoding, and no
-    signature verifies under a key nobody owns.  Raises InvalidKey.
+    Only canonical encodings of points in the prime-order subgroup are accepted; anything else raises InvalidKey. Each
+    key therefore has exactly one encoding, and no signature can verify under a key that nobody owns.
     """
 
     raw: bytes  # 32 bytes
@@ -58,17 +61,17 @@ class PublicKey:
     def from_hex(cls, text: str) -> Self:
         """Parse 64 hexadecimal digits.  Raises InvalidKey."""
         if len(text) != 2 * PUBLIC_KEY_SIZE:
-            raise InvalidKey(f"a public key has {2 * PUBLIC_KEY_SIZE} hexadecimal digits, not {len(text)}")
+            raise InvalidKey(f"a public key must be {2 * PUBLIC_KEY_SIZE} hexadecimal digits, got {len(text)}")
         try:
             return cls(bytes.fromhex(text))
         except InvalidKey:
             raise
         except ValueError as error:
-            raise InvalidKey("a public key has hexadecimal digits only") from error
+            raise InvalidKey("a public key must contain only hexadecimal digits") from error
 
     @classmethod
     def from_pem(cls, pem: bytes) -> Self:
-        """Parse a PEM public key, as `openssl pkey -pubout` writes it.  Raises InvalidKey."""
+        """Parse a PEM public key, as written by `openssl pkey -pubout`. Raises InvalidKey."""
         try:
             key = load_pem_public_key(pem)
         except (ValueError, UnsupportedAlgorithm) as error:
@@ -78,7 +81,7 @@ class PublicKey:
         return cls(key.public_bytes_raw())
 
     def hex(self) -> str:
-        """The 64 lower-case hexadecimal digits that `from_hex` reads."""
+        """Return the key as 64 lower-case hexadecimal digits, the format that `from_hex` reads."""
         return self.raw.hex()
 
     def __str__(self) -> str:
@@ -86,12 +89,12 @@ class PublicKey:
 
 
 def _refusal(raw: bytes) -> str | None:
-    """Why `raw` is no acceptable public key, or None."""
+    """Return the reason why `raw` is not an acceptable public key, or None if it is acceptable."""
     if len(raw) != PUBLIC_KEY_SIZE:
-        return f"a public key is {PUBLIC_KEY_SIZE} bytes"
+        return f"a public key must be {PUBLIC_KEY_SIZE} bytes long, got {len(raw)}"
     y = int.from_bytes(raw, "little") & _Y_MASK
     if y % _P in _SMALL_ORDER_Y:
-        return "public key of small order"
+        return "public key is a point of small order"
     if y >= _P:
         return "public key is not canonically encoded"
     if not crypto_core_ed25519_is_valid_point(raw):
@@ -100,28 +103,28 @@ def _refusal(raw: bytes) -> str | None:
 
 
 class PrivateKey:
-    """An Ed25519 private key.  The secret never shows in repr, is not pickled and not compared."""
+    """An Ed25519 private key. The secret is never shown by repr(), pickled or compared."""
 
     __slots__ = ("_expanded", "_seed", "public")
 
     public: PublicKey
 
     def __init__(self, seed: bytes) -> None:
-        """The key of a 32-byte seed, the private key of RFC 8032.  Raises InvalidKey."""
+        """Create a key from a 32-byte seed, which RFC 8032 calls the private key. Raises InvalidKey."""
         if len(seed) != SEED_SIZE:
-            raise InvalidKey(f"a private key's seed is {SEED_SIZE} bytes")
+            raise InvalidKey(f"a private key's seed must be {SEED_SIZE} bytes long, got {len(seed)}")
         raw, self._expanded = crypto_sign_seed_keypair(seed)
         self._seed = seed
         self.public = PublicKey(raw)
 
     @classmethod
     def generate(cls) -> Self:
-        """Make a fresh key from the system's randomness."""
+        """Generate a new key using the operating system's random number generator."""
         return cls(secrets.token_bytes(SEED_SIZE))
 
     @classmethod
     def from_pem(cls, pem: bytes) -> Self:
-        """Parse an unencrypted PKCS#8 PEM.  Raises InvalidKey."""
+        """Parse an unencrypted PKCS#8 private key in PEM format. Raises InvalidKey."""
         try:
             key = load_pem_private_key(pem, password=None)
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
@@ -132,7 +135,7 @@ class PrivateKey:
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Read a key that `save` wrote.  Raises InvalidKey (also when others can read the file) or OSError."""
+        """Load a key written by `save`. Raises InvalidKey if it is malformed or readable by others, or OSError."""
         try:
             pem = read_secret(path)
         except UnsafeFile as error:
@@ -143,20 +146,20 @@ class PrivateKey:
             raise InvalidKey(f"private key {path}: {error}") from error
 
     def save(self, path: Path) -> None:
-        """Write the key to a new file of mode 0600, durable on return.  Raises FileExistsError or OSError."""
+        """Durably write the key to a new file with mode 0600. Raises FileExistsError or OSError."""
         write_new(path, self.to_pem(), mode=0o600)
 
     def to_pem(self) -> bytes:
-        """The secret as unencrypted PKCS#8 PEM."""
+        """Return the secret key as unencrypted PKCS#8 PEM."""
         key = Ed25519PrivateKey.from_private_bytes(self._seed)
         return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
     def sign(self, data: bytes) -> bytes:
-        """The 64-byte signature of exactly `data`; callers go through `bft_crypto.signatures` for domain separation."""
+        """Return the 64-byte signature of exactly `data`. For domain separation, use `bft_crypto.signatures`."""
         return crypto_sign(data, self._expanded)[:SIGNATURE_SIZE]
 
     def __repr__(self) -> str:
         return f"PrivateKey(public={self.public.hex()})"
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a private key is not pickled")
+        raise TypeError("a private key cannot be pickled")

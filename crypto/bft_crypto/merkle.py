@@ -1,7 +1,8 @@
 """Binary Merkle tree with inclusion and consistency proofs, hashed as in Certificate Transparency.  RFC 9162 §2.1
 
-Built bottom-up: a level of odd length hands its last node up unchanged, which yields the RFC's tree (split at the
-largest power of two).  Leaves and inner nodes are hashed under different prefixes, so neither passes for the other.
+The tree is built bottom-up. A level of odd length passes its last node up unchanged, which yields the same tree as the
+RFC (split at the largest power of two). Leaves and inner nodes are hashed with different prefixes, so that one cannot
+be mistaken for the other.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,24 +18,24 @@ Subtree: TypeAlias = Callable[[int, int], bytes]  # the hash of the tree's node 
 
 
 def root(leaves: Sequence[bytes]) -> bytes:
-    """The tree's root hash; of no leaves SHA-256 of nothing."""
+    """Return the root hash of the tree. For an empty tree, this is the SHA-256 digest of the empty string."""
     return root_above(_leaf_hashes(leaves)) if leaves else sha256().digest()
 
 
 def leaf_hash(leaf: bytes) -> bytes:
-    """The hash of a leaf's node."""
+    """Return the hash of the node for a leaf."""
     return sha256(_LEAF + leaf).digest()
 
 
 def root_above(nodes: list[bytes]) -> bytes:
-    """The root above the hashes of one level's nodes, of which there is at least one."""
+    """Return the root hash above one level of the tree, given that level's hashes. There must be at least one."""
     while len(nodes) > 1:
         nodes = _parents(nodes)
     return nodes[0]
 
 
 def all_proofs(leaves: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
-    """The root and every leaf's inclusion proof: the siblings' hashes on the way up, 32 bytes each, joined."""
+    """Return the root and each leaf's inclusion proof, which is its siblings' 32-byte hashes from the bottom up."""
     if not leaves:
         return root(leaves), []
     levels = [_leaf_hashes(leaves)]
@@ -48,9 +49,9 @@ def all_proofs(leaves: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
 
 
 def verify_inclusion(root: bytes, leaf: bytes, index: int, count: int, proof: bytes) -> bool:
-    """Whether `leaf` is number `index` of the `count` leaves under `root`; hostile arguments are simply False.
+    """Return whether `leaf` is at `index` among the `count` leaves under `root`. Malicious input just returns False.
 
-    The proof must have exactly the length that (index, count) needs.  `count` must come from a trusted or signed
+    The proof must have exactly the length required by (index, count). `count` must come from a trusted or signed
     source, because the root alone does not determine it.
     """
     if not 0 <= index < count:
@@ -74,7 +75,7 @@ def verify_inclusion(root: bytes, leaf: bytes, index: int, count: int, proof: by
 
 
 class Edge(NamedTuple):
-    """A tree's right edge, which is all that the root and further leaves need."""
+    """The right edge of a tree, which is all that is needed to compute its root and to append leaves."""
 
     size: int = 0
     hashes: tuple[bytes, ...] = ()  # of the full subtrees from left to right: one for each set bit of the size
@@ -84,16 +85,16 @@ class Edge(NamedTuple):
         return _fold(self.hashes[:-1], self.hashes[-1]) if self.size else root(())
 
     def extended(self, leaf: bytes) -> "Edge":
-        """The tree with one leaf more."""
+        """Return the edge of the tree with `leaf` appended."""
         return self.extended_by(sha256(_LEAF + leaf).digest(), 1)
 
     def extended_by(self, node: bytes, width: int) -> "Edge":
-        """The tree with one more full subtree, of `width` leaves: a power of two that divides the size."""
+        """Return the edge with a full subtree appended. Its `width` must be a power of two that divides the size."""
         kept = (self.size + width).bit_count() - 1
         return Edge(self.size + width, (*self.hashes[:kept], _fold(self.hashes[kept:], node)))
 
     def subtree(self, start: int, leaf: bytes) -> bytes:
-        """The hash of the node that begins with leaf number `start` and ends with the next leaf, which is `leaf`."""
+        """Return the hash of the node that starts at leaf number `start` and ends with `leaf`, the next leaf."""
         return _fold(self.hashes[start.bit_count() :], sha256(_LEAF + leaf).digest())
 
     def encode(self) -> bytes:
@@ -101,20 +102,20 @@ class Edge(NamedTuple):
 
     @classmethod
     def decode(cls, encoded: bytes) -> Self:
-        """Read any bytes.  Raises ValueError."""
+        """Decode untrusted bytes. Raises ValueError."""
         size = int.from_bytes(encoded[:_SIZE_BYTES])
         if len(encoded) != _SIZE_BYTES + _HASH_SIZE * size.bit_count():
-            raise ValueError("a tree's edge has a hash for each set bit of the size")
+            raise ValueError("a tree's edge must contain exactly one hash for each set bit of its size")
         return cls(size, tuple(split(encoded[_SIZE_BYTES:])))
 
 
 def subtree_widths(size: int) -> list[int]:
-    """The numbers of leaves in the full subtrees on the edge of a tree, from left to right."""
+    """Return the number of leaves in each full subtree on the edge of a tree, from left to right."""
     return [1 << bit for bit in reversed(range(size.bit_length())) if size >> bit & 1]
 
 
 def full_subtrees(start: int, end: int, node: Callable[[int, int], bytes]) -> tuple[bytes, ...]:
-    """The hashes of the full subtrees below the node from `start` up to `end`.  `node` takes a start and a width."""
+    """Return the hashes of the full subtrees from leaf `start` to `end`, calling `node(start, width)` for each."""
     hashes = []
     for width in subtree_widths(end - start):
         hashes.append(node(start, width))
@@ -123,9 +124,9 @@ def full_subtrees(start: int, end: int, node: Callable[[int, int], bytes]) -> tu
 
 
 def inclusion_proof(before: Edge, size: int, subtree: Subtree) -> bytes:
-    """The proof for the leaf after `before` in the tree of `size` leaves.  RFC 9162 §2.1.3.1
+    """Return the inclusion proof for the leaf that follows `before`, in a tree of `size` leaves.  RFC 9162 §2.1.3.1
 
-    `subtree` is asked only for nodes to the right of that leaf.
+    `subtree` is only called for nodes to the right of that leaf.
     """
     if not before.size < size:
         raise ValueError(f"a tree of {size} leaves has no leaf {before.size}")
@@ -133,27 +134,31 @@ def inclusion_proof(before: Edge, size: int, subtree: Subtree) -> bytes:
 
 
 def consistency_proof(old: Edge, size: int, subtree: Subtree) -> bytes:
-    """The proof that the tree of `size` leaves begins with `old`; empty if that has all leaves or none.  §2.1.4.1
+    """Return the proof that the tree of `size` leaves begins with `old`.  RFC 9162 §2.1.4.1
 
-    `subtree` is asked only for nodes to the right of `old`.
+    The proof is empty if `old` has no leaves or all of them. `subtree` is only called for nodes to the right of `old`.
     """
     if size < old.size:
-        raise ValueError(f"a tree of {size} leaves does not begin with {old.size}")
+        raise ValueError(f"a tree of {size} leaves cannot begin with a larger tree of {old.size} leaves")
     if old.size in (0, size):
         return b""
     siblings = _siblings(Edge(old.size - 1, old.hashes), size, subtree, lambda _, end: end == old.size)
-    return b"".join([*old.hashes[-1:] * (len(old.hashes) > 1), *siblings[::-1]])
+    if len(old.hashes) > 1:  # otherwise this node is the old root, which the verifier already has
+        siblings.append(old.hashes[-1])
+    return b"".join(siblings[::-1])
 
 
 def verify_consistency(old_size: int, old_root: bytes, size: int, new_root: bytes, proof: bytes) -> bool:
-    """Whether the tree with `new_root` begins with the old one; hostile arguments are simply False.  RFC 9162 §2.1.4.2
+    """Return whether the tree with `new_root` begins with the tree with `old_root`.  RFC 9162 §2.1.4.2
 
-    Both sizes must come from a trusted or signed source.
+    Malicious input just returns False. Both sizes must come from a trusted or signed source.
     """
     if not 0 < old_size < size or len(proof) % _HASH_SIZE:
         expected = new_root if old_size == size else root(())
         return old_size in (0, size) and size >= 0 and not proof and old_root == expected
-    path = [old_root] * (old_size.bit_count() == 1) + split(proof)
+    path = split(proof)
+    if old_size.bit_count() == 1:  # the old tree is a full subtree, so the proof omits its root
+        path.insert(0, old_root)
     shift = (old_size & -old_size).bit_length() - 1
     index = (old_size - 1) >> shift
     last = (size - 1) >> shift
@@ -173,7 +178,7 @@ def verify_consistency(old_size: int, old_root: bytes, size: int, new_root: byte
 
 
 def _siblings(left: Edge, size: int, subtree: Subtree, is_end: Callable[[int, int], bool]) -> list[bytes]:
-    """From the root down towards leaf number `left.size`, as far as the node that `is_end` names."""
+    """Return the siblings on the way from the root down to leaf `left.size`, stopping where `is_end` is true."""
     siblings = []
     start = 0
     end = size
@@ -195,7 +200,7 @@ def _fold(lefts: Sequence[bytes], node: bytes) -> bytes:
 
 
 def split(joined: bytes) -> list[bytes]:
-    """The hashes of a proof, or of any other joined hashes."""
+    """Split a proof, or any other concatenation of hashes, into individual hashes."""
     return [joined[at : at + _HASH_SIZE] for at in range(0, len(joined), _HASH_SIZE)]
 
 

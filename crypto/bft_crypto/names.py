@@ -1,45 +1,48 @@
 """The names of members and of their clients.
 
-A client's name begins with the member whose CA certified the client: `north/alice`.  In the cluster of a single
-organisation that member is `OWNER`, whose clients have no prefix: `alice`.
+A client's name is prefixed with the member whose CA certified it, as in `north/alice`. In a cluster run by a single
+organisation, that member is `OWNER` and its clients have no prefix, as in `alice`.
 """
 
 import re
 from typing import Final
 
 OWNER: Final = "owner"
-NAME_LENGTH_MAX: Final = 64  # with the prefix; the most that a certificate's common name holds
+NAME_LENGTH_MAX: Final = 64  # including the prefix; the maximum length of a certificate's common name
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
-# Without capitals: OpenSSL compares the names of CAs without regard to case, and so do people.
+# No capitals, because OpenSSL compares CA names case-insensitively, and so do people.
 _MEMBER: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
 
 
 def is_name(text: str) -> bool:
-    """Whether `text` can name a cluster, or a client of a member: 1 to 64 of A-Z a-z 0-9 . _ -, no path component."""
+    """Return whether `text` is a valid name for a cluster or a member's client.
+
+    A name consists of 1 to 64 characters from A-Z a-z 0-9 . _ -, and must not be "." or "..".
+    """
     return _NAME.fullmatch(text) is not None and text not in {".", ".."}
 
 
 def is_member_name(text: str) -> bool:
-    """Whether `text` can name a member: 1 to 32 of a-z 0-9 -, beginning with a letter."""
+    """Return whether `text` is a valid member name: 1 to 32 characters from a-z 0-9 -, starting with a letter."""
     return _MEMBER.fullmatch(text) is not None
 
 
 def prefix_of(member: str) -> str:
-    """The beginning of the name of each of the member's clients."""
+    """Return the prefix shared by the names of all of the member's clients."""
     return "" if member == OWNER else f"{member}/"
 
 
 def member_of(name: str) -> str:
-    """The member whose CA certifies the client's name."""
+    """Return the member whose CA certifies the given client name."""
     member, slash, _ = name.partition("/")
     return member if slash else OWNER
 
 
 def tenant_of(name: str) -> str:
-    """The tenant that has the limits and the fair share: `north/` for `north/alice`, and `alice` for `alice`.
+    """Return the tenant to which a client's limits and fair share apply: `north/` for `north/alice`, or `alice` itself.
 
-    A member issues names without asking anybody, so a share for each name would give a member any number of shares.
+    A member can issue names without anyone's approval, so a share per name would give it any number of shares.
     """
     member, slash, _ = name.partition("/")
     return member + slash

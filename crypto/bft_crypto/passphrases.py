@@ -1,6 +1,7 @@
-"""Where passphrases and PINs come from: a variable of the environment if the variable is set, otherwise the terminal.
+"""Obtains passphrases and PINs from an environment variable if it is set, and from the terminal otherwise.
 
-A process remembers each typed secret that was right, so that one command asks once for both keys of a member.
+The process remembers each secret that was typed correctly, so that a command prompts only once for both of a member's
+keys.
 """
 
 import os
@@ -18,28 +19,31 @@ SECRET_VARIABLES: Final = frozenset({PASSPHRASE, NEW_PASSPHRASE, PIN})
 
 _T = TypeVar("_T")
 
-_passphrases: dict[str, bytes] = {}  # by the variable in whose place the passphrase was typed
-_pins: dict[str, bytes] = {}  # by token: a token counts wrong PINs, so no token is offered the PIN of another
+_passphrases: dict[str, bytes] = {}  # by the environment variable that the typed passphrase stands in for
+_pins: dict[str, bytes] = {}  # by token; tokens count wrong PINs, so one token's PIN is never tried on another
 
 
 def choose_passphrase(path: Path, variable: str) -> bytes:
-    """The passphrase with which to encrypt the key at `path`; typed twice on a terminal.  Raises InvalidKey."""
+    """Return the passphrase for encrypting the key at `path`, prompting twice if it is typed. Raises InvalidKey."""
     if given := _given(variable):
         return given
     if variable not in _passphrases:
         typed = _ask(f"new passphrase for {path}", variable)
         if _ask("same passphrase again", variable) != typed:
-            raise InvalidKey("the two passphrases differ: try again")
+            raise InvalidKey("the passphrases do not match: try again")
         _passphrases[variable] = typed
     return _passphrases[variable]
 
 
 def with_passphrase(path: Path, decrypt: Callable[[bytes], _T | None]) -> _T:
-    """The result of `decrypt`, which returns None for a wrong passphrase.  Raises InvalidKey."""
+    """Call `decrypt` with the passphrase, and return its result.
+
+    `decrypt` must return None if the passphrase is wrong. Raises InvalidKey.
+    """
     if given := _given(PASSPHRASE):
         result = decrypt(given)
         if result is None:
-            raise InvalidKey(f"the passphrase in {PASSPHRASE} does not open {path}")
+            raise InvalidKey(f"could not decrypt {path} with the passphrase in {PASSPHRASE}")
         return result
     for remembered in _passphrases.values():
         result = decrypt(remembered)
@@ -48,13 +52,13 @@ def with_passphrase(path: Path, decrypt: Callable[[bytes], _T | None]) -> _T:
     typed = _ask(f"passphrase for {path}", PASSPHRASE)
     result = decrypt(typed)
     if result is None:
-        raise InvalidKey(f"this passphrase does not open {path}")
+        raise InvalidKey(f"could not decrypt {path} with this passphrase")
     _passphrases[PASSPHRASE] = typed
     return result
 
 
 def with_pin(token: str, log_in: Callable[[bytes], _T]) -> _T:
-    """The result of `log_in`, which is called once and raises for a wrong PIN.  Raises InvalidKey."""
+    """Call `log_in` once with the PIN, and return its result. It must raise if the PIN is wrong. Raises InvalidKey."""
     if given := _given(PIN):
         return log_in(given)
     pin = _pins.pop(token, None) or _ask(f"PIN of {token}", PIN)
@@ -69,7 +73,7 @@ def _given(variable: str) -> bytes:
 
 def _ask(what: str, variable: str) -> bytes:
     if not (os.isatty(0) or os.isatty(2)):
-        raise InvalidKey(f"there is no terminal on which to ask for the {what}: set {variable}")
+        raise InvalidKey(f"cannot prompt for the {what} because there is no terminal: set {variable}")
     try:
         typed = getpass(f"Enter the {what}: ")
     except EOFError:

@@ -1,6 +1,6 @@
-"""Ed25519 keys that are made inside a PKCS#11 token and never leave the token.  RFC 7512, PKCS#11 3.0 §2.3
+"""Ed25519 keys that are generated inside a PKCS#11 token and never leave it.  RFC 7512, PKCS#11 3.0 §2.3
 
-The only importer of python-pkcs11, which is the extra `pkcs11`.
+This is the only module that imports python-pkcs11, which is installed by the `pkcs11` extra.
 """
 
 import os
@@ -29,20 +29,20 @@ _REASONS: Final = {
     "PinIncorrect": "the PIN is wrong",
     "PinInvalid": "the PIN is wrong",
     "PinLenRange": "the PIN is wrong",
-    "PinExpired": "the PIN has expired: change the PIN with the token's own tool",
-    "PinLocked": "the PIN is locked: unlock the PIN with the token's own tool",
+    "PinExpired": "the PIN has expired: change it with the token's own tool",
+    "PinLocked": "the PIN is locked: unlock it with the token's own tool",
     "MechanismInvalid": "the token does not support Ed25519",
     "NoSuchKey": "the key is not in this token",
 }
 
-# A login holds for the whole process, and the end of one session would log out the others.
+# A login applies to the whole process, so closing one session would log out all the others.
 _one_session: Final = threading.Lock()
 _made: Final[ContextVar[list["Uri"]]] = ContextVar("made")  # the keys of the innermost `no_keys_left_on_failure`
 
 
 @dataclass(frozen=True, slots=True)
 class Uri:
-    """A PKCS#11 URI: a module, one of the module's tokens, and perhaps a key in the token."""
+    """A PKCS#11 URI, which identifies a module, one of its tokens, and optionally a key in that token."""
 
     module: str
     selectors: tuple[tuple[str, str], ...]
@@ -50,9 +50,9 @@ class Uri:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Raises InvalidKey, whose message never repeats a value of `text`, because a value may be a PIN."""
+        """Parse a URI. Raises InvalidKey, whose message never quotes a value from `text` because it may be a PIN."""
         if not text.startswith(SCHEME):
-            raise InvalidKey(f"a token is named by a URI such as {_EXAMPLE}")
+            raise InvalidKey(f"invalid token URI: expected a URI such as {_EXAMPLE}")
         path, _, query = text.removeprefix(SCHEME).partition("?")
         attributes: dict[str, str] = {}
         for attribute in filter(None, [*path.split(";"), *query.split("&")]):
@@ -60,19 +60,22 @@ class Uri:
             if name in ("pin-value", "pin-source"):
                 raise InvalidKey(f"remove {name} from the token's URI, because the URI is stored: type the PIN instead")
             if name in attributes or name not in (*_SELECTORS, "id", "module-path"):
-                raise InvalidKey(f"a token's URI takes {', '.join(_SELECTORS)} and module-path, each once: {_EXAMPLE}")
+                raise InvalidKey(
+                    f"a token's URI may only contain {', '.join(_SELECTORS)} and module-path, each at most once, as "
+                    f"in {_EXAMPLE}"
+                )
             attributes[name] = value
         module = unquote(attributes.get("module-path", ""))
         if not module.startswith("/"):  # otherwise the current directory would decide which code gets the PIN
-            raise InvalidKey(f"a token's URI needs the absolute path of the token's module: {_EXAMPLE}")
+            raise InvalidKey(f"a token's URI must contain the absolute path of the token's module, as in {_EXAMPLE}")
         selectors = tuple((name, unquote(value)) for name, value in attributes.items() if name in _SELECTORS)
         if not selectors:
-            raise InvalidKey(f"a token's URI has to say which token: {_EXAMPLE}")
+            raise InvalidKey(f"a token's URI must specify which token to use, as in {_EXAMPLE}")
         return cls(module, selectors, unquote_to_bytes(attributes.get("id", "")))
 
     @property
     def token(self) -> Self:
-        """The URI of the token alone."""
+        """The URI of the token itself, without the key id."""
         return replace(self, key_id=b"")
 
     def __str__(self) -> str:
@@ -91,9 +94,9 @@ class TokenKey:
 
     @classmethod
     def generate(cls, token: Uri, label: str) -> Self:
-        """Have the token make a key that cannot be extracted, and check that the key signs.  Raises InvalidKey."""
+        """Generate a non-extractable key in the token, and check that it can sign. Raises InvalidKey."""
         if token.key_id:
-            raise InvalidKey("remove id from the token's URI: a new key gets an id of its own")
+            raise InvalidKey("remove id from the token's URI: a new key is assigned an id automatically")
         uri = replace(token, key_id=secrets.token_bytes(_ID_BYTES))
         pkcs11 = _library()
         attribute = pkcs11.Attribute
@@ -111,13 +114,13 @@ class TokenKey:
             if made is not None:
                 made.append(uri)
             point = bytes(public[attribute.EC_POINT])
-        # Some tokens wrap the point in DER.  The length tells, because a bare point may begin with the same two bytes.
+        # Some tokens wrap the point in DER. Go by the length, because a bare point may begin with the same two bytes.
         key = cls(uri, PublicKey(point if len(point) == PUBLIC_KEY_SIZE else point.removeprefix(_OCTET_STRING)))
         key.sign(b"bft-token-check-v1\0")
         return key
 
     def sign(self, data: bytes) -> bytes:
-        """The token's signature of `data`, verified.  Raises InvalidKey."""
+        """Sign `data` with the token, and verify the signature before returning it. Raises InvalidKey."""
         pkcs11 = _library()
         with _session(self.uri.token, writable=False) as session:
             key = session.get_key(pkcs11.ObjectClass.PRIVATE_KEY, id=self.uri.key_id)
@@ -129,7 +132,7 @@ class TokenKey:
 
 @contextmanager
 def no_keys_left_on_failure() -> Iterator[None]:
-    """If the block raises, destroy the keys that it made in tokens, and no others.  Blocks may be nested."""
+    """Destroy the keys that the block generated in tokens, and no others, if it raises. Blocks may be nested."""
     made: list[Uri] = []
     outer = _made.get([])
     before = _made.set(made)
@@ -137,7 +140,7 @@ def no_keys_left_on_failure() -> Iterator[None]:
         yield
     except BaseException:
         for uri in made:
-            # A token that is gone keeps the key, and the first error is the one to tell.
+            # If the token has been removed it keeps the key, and the original error is the one to report.
             with suppress(InvalidKey), _session(uri.token, writable=True) as session:
                 for half in list(session.get_objects({_library().Attribute.ID: uri.key_id})):
                     half.destroy()
@@ -151,15 +154,17 @@ def _library() -> Any:
     try:
         import pkcs11  # noqa: PLC0415 (an extra)
     except ImportError as error:
-        raise InvalidKey("a key in a token needs the extra `pkcs11`: pip install 'bft-service[pkcs11]'") from error
+        raise InvalidKey(
+            "using a key in a token requires the `pkcs11` extra: pip install 'bft-service[pkcs11]'"
+        ) from error
     return pkcs11
 
 
 @contextmanager
 def _session(uri: Uri, *, writable: bool) -> Iterator[Any]:
-    """A new session, logged in.
+    """Open a new session and log in.
 
-    No session is kept, because a session may never sign again after a failed call: findings/python-pkcs11-session.sh.
+    Sessions are not reused, because one may never sign again after a failed call: findings/python-pkcs11-session.sh.
     """
     with _one_session:
         try:
@@ -169,7 +174,8 @@ def _session(uri: Uri, *, writable: bool) -> Iterator[Any]:
                 yield session
         except _library().PKCS11Error as error:
             kind = type(error).__name__
-            raise InvalidKey(f"{uri}: {_REASONS.get(kind, f'the token refused ({kind})')}") from error
+            reason = _REASONS.get(kind, f"the token refused the operation ({kind})")
+            raise InvalidKey(f"{uri}: {reason}") from error
 
 
 def _find_token(uri: Uri) -> Any:
@@ -177,8 +183,8 @@ def _find_token(uri: Uri) -> Any:
     try:
         module = pkcs11.lib(os.path.realpath(uri.module))  # a process can load a module under one name only
     except pkcs11.PKCS11Error as error:
-        reason = str(error).split(": ", 2)[-1] or type(error).__name__  # the library begins with the path, twice
-        raise InvalidKey(f"cannot load the PKCS#11 module {uri.module}: {reason}") from error
+        reason = str(error).split(": ", 2)[-1] or type(error).__name__  # the message starts with the path, twice
+        raise InvalidKey(f"could not load the PKCS#11 module {uri.module}: {reason}") from error
     tokens = [
         token
         for token in module.get_tokens(token_flags=pkcs11.TokenFlag.TOKEN_INITIALIZED)

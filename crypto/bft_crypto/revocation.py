@@ -1,7 +1,7 @@
-"""The list of revoked certificates: a standard CRL, signed by a member's CA.  RFC 5280 §5
+"""Certificate revocation lists: standard CRLs, signed by a member's CA.  RFC 5280 §5
 
-`verify_revocations` is a pure function of its arguments, like `verify_certificate`, and accepts exactly the shape that
-the CA writes.  A list's number says which of two lists is newer; the dates are for other tools.
+Like `verify_certificate`, `verify_revocations` is a pure function that accepts only the exact shape that the CA writes.
+The CRL number determines which of two lists is newer. The dates are only there for other tools.
 """
 
 from dataclasses import dataclass
@@ -15,31 +15,31 @@ REVOCATIONS_BYTES_MAX = 128 * 1024  # about 3300 certificates
 
 @dataclass(frozen=True, slots=True)
 class RevocationList:
-    """All certificates that the CA had revoked when it signed the list."""
+    """The serial numbers of all certificates that the CA had revoked when it signed the list."""
 
     number: int  # positive; higher than the number of every earlier list of the CA
     serials: frozenset[int]
     der: bytes
 
 
-@lru_cache(maxsize=4)  # a client that sends one list again and again costs little
+@lru_cache(maxsize=4)  # makes it cheap when a client sends the same list repeatedly
 def verify_revocations(der: bytes, authority: Authority) -> RevocationList:
-    """The list `der`, proven to be signed by the CA.
+    """Verify that the revocation list `der` was signed by the CA, and return it.
 
-    Deterministic: the same arguments give the same verdict everywhere.  Raises InvalidCertificate, and nothing else,
-    whatever the bytes.
+    This function is deterministic: the same arguments produce the same verdict everywhere. It raises only
+    InvalidCertificate, whatever the input.
     """
     if len(der) > REVOCATIONS_BYTES_MAX:
         raise InvalidCertificate(f"the list of revoked certificates is larger than {REVOCATIONS_BYTES_MAX} bytes")
-    # The signature comes first: after the check, only bytes that the CA wrote are read.
+    # Check the signature first, so that only bytes written by the CA are parsed.
     if not asn1.is_signed_by(der, authority.public_raw):
-        raise InvalidCertificate("the list of revoked certificates is not issued by this CA")
+        raise InvalidCertificate("the list of revoked certificates was not issued by this CA")
     with malformed_is_invalid("list of revoked certificates"):
         return _read(der, authority)
 
 
 def _read(der: bytes, authority: Authority) -> RevocationList:
-    """Raises ValueError unless the list is, byte for byte, what the CA writes for the number, entries and dates."""
+    """Parse a list. Raises ValueError unless it is, byte for byte, what the CA writes for these values."""
     body, _ = asn1.body_and_signature(der)
     _, _, _, this_update, next_update, *listed, extensions = asn1.split(body)
     crl_number, _ = asn1.split(asn1.content_of(extensions))
@@ -58,15 +58,15 @@ def _read(der: bytes, authority: Authority) -> RevocationList:
         asn1.element(0xA0, asn1.sequence(asn1.extension(20, asn1.integer(number)), authority_key)),
     )
     if body != expected or len(serials) != len(entries):
-        raise ValueError("another shape")
+        raise ValueError("the list differs from what the CA would write")
     return RevocationList(number, serials, der)
 
 
 @lru_cache(maxsize=8192)  # each list repeats the entries of the earlier lists
 def _serial_of(entry: bytes) -> int:
-    """Raises ValueError unless the entry is a serial number and a date, as the CA writes both."""
+    """Return an entry's serial number. Raises ValueError unless the entry is exactly what the CA would write."""
     number, date = asn1.split(entry)
     serial = asn1.read_number(number)
     if entry != asn1.sequence(asn1.integer(serial), asn1.time(asn1.read_time(date))):
-        raise ValueError("another shape")
+        raise ValueError("an entry differs from what the CA would write")
     return serial

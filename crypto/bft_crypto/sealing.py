@@ -14,7 +14,7 @@ _SUITE: Final = hpke.Suite(hpke.KEM.X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_
 
 
 class SealingKey:
-    """A member's private key for sealed values.  It is unrelated to the keys that sign.
+    """A member's private key for decrypting sealed values. It is unrelated to the signing keys.
 
     >>> len(SealingKey.generate().public)
     32
@@ -22,7 +22,7 @@ class SealingKey:
 
     def __init__(self, key: X25519PrivateKey) -> None:
         self._key: Final = key
-        self.public: Final = key.public_key().public_bytes_raw()  #: 32 bytes, for the clients that seal values
+        self.public: Final = key.public_key().public_bytes_raw()  #: The 32-byte public key that clients seal values to.
 
     @classmethod
     def generate(cls) -> Self:
@@ -31,7 +31,7 @@ class SealingKey:
 
     @classmethod
     def load(cls, path: Path | str) -> Self:
-        """Read a file that `save` or `openssl genpkey -algorithm X25519` has written.  Raises OSError or ValueError."""
+        """Load a key written by `save` or by `openssl genpkey -algorithm X25519`. Raises OSError or ValueError."""
         try:
             key = load_pem_private_key(files.read_secret(Path(path)), password=None)
         except (TypeError, UnsupportedAlgorithm):
@@ -41,12 +41,12 @@ class SealingKey:
         return cls(key)
 
     def save(self, path: Path | str) -> None:
-        """Write a new file that only its owner can read.  Raises OSError, also if the file exists."""
+        """Write the key to a new file that only its owner can read. Raises OSError, for example if it exists."""
         pem = self._key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         files.write_new(Path(path), pem, mode=0o600)
 
     def decrypt(self, box: bytes, info: bytes) -> bytes | None:
-        """Return the plaintext; None unless `encrypt` has made the box for this key and this `info`."""
+        """Return the plaintext, or None if `box` was not created by `encrypt` for this key and this `info`."""
         try:
             return _SUITE.decrypt(box, self._key, info=info)
         except (InvalidTag, ValueError):
@@ -54,5 +54,5 @@ class SealingKey:
 
 
 def encrypt(plaintext: bytes, public: bytes, info: bytes) -> bytes:
-    """Return the encapsulated key and the ciphertext.  Raises ValueError for bytes that are no usable public key."""
+    """Return the encapsulated key followed by the ciphertext. Raises ValueError if `public` is not a usable key."""
     return _SUITE.encrypt(plaintext, X25519PublicKey.from_public_bytes(public), info=info)

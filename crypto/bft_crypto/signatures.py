@@ -1,10 +1,10 @@
-r"""Domain-separated signatures: a signature of one cluster, epoch or message kind means nothing in another.
+r"""Domain-separated signatures: a signature for one cluster, epoch or message kind is not valid for any other.
 
-Signed bytes, integers big endian:
+The signed bytes are as follows, with integers in big-endian order:
 
     "bft-signature-v1\0" | u16 length of cluster | cluster (UTF-8) | u64 epoch | u8 kind | payload
 
-Every part before the payload has a fixed or a stated length, so two different inputs never encode alike.
+Every part before the payload has a fixed or explicit length, so two different inputs never have the same encoding.
 """
 
 from dataclasses import dataclass, field
@@ -19,7 +19,7 @@ _EPOCH_MAX = 2**64 - 1
 
 
 class MemberStatement(IntEnum):
-    """The kinds under which a member signs outside the protocol; no message has the same kind."""
+    """The kinds of statement that a member signs outside the protocol. They are distinct from all message kinds."""
 
     FIRST_START = 251  # by the administrator's key: a replica on this volume has never signed anything
     POSSESSION = 252  # by a replica's key: the member holds the key
@@ -29,7 +29,7 @@ class MemberStatement(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Domain:
-    """The (cluster, epoch) in which a signature is valid.  Raises ValueError when a part does not fit its field."""
+    """The cluster and epoch in which a signature is valid. Raises ValueError if either is too large to encode."""
 
     cluster: str
     epoch: int  # 0 <= epoch < 2**64
@@ -38,24 +38,24 @@ class Domain:
     def __post_init__(self) -> None:
         cluster = self.cluster.encode()
         if len(cluster) > _CLUSTER_BYTES_MAX:
-            raise ValueError(f"a cluster id has at most {_CLUSTER_BYTES_MAX} bytes")
+            raise ValueError(f"a cluster id must be at most {_CLUSTER_BYTES_MAX} bytes long, got {len(cluster)}")
         if not 0 <= self.epoch <= _EPOCH_MAX:
-            raise ValueError("an epoch is an unsigned 64-bit number")
+            raise ValueError(f"an epoch must be an unsigned 64-bit number, got {self.epoch}")
         prefix = _TAG + len(cluster).to_bytes(2, "big") + cluster + self.epoch.to_bytes(8, "big")
         object.__setattr__(self, "_prefix", prefix)
 
     def signing_input(self, kind: int, payload: bytes) -> bytes:
-        """The exact bytes to sign for a message of `kind` (0..255, otherwise ValueError)."""
+        """Return the exact bytes to sign for a message of `kind`. Raises ValueError unless `kind` is 0 to 255."""
         if not 0 <= kind <= 255:
-            raise ValueError("a message kind is one byte")
+            raise ValueError(f"a message kind must fit in one byte, got {kind}")
         return self._prefix + bytes((kind,)) + payload
 
 
 def sign(key: PrivateKey, domain: Domain, kind: int, payload: bytes) -> bytes:
-    """`key`'s 64-byte signature of `payload` as a message of `kind` in `domain`."""
+    """Sign `payload` as a message of `kind` in `domain`, and return the 64-byte signature."""
     return key.sign(domain.signing_input(kind, payload))
 
 
 def verify(public_raw: bytes, domain: Domain, kind: int, payload: bytes, signature: bytes) -> bool:
-    """Whether `signature` is `public_raw`'s over `payload` as a message of `kind` in `domain`."""
+    """Return whether `signature` is a valid signature by `public_raw` of `payload`, for this `kind` and `domain`."""
     return verify_raw(public_raw, domain.signing_input(kind, payload), signature)

@@ -1,15 +1,17 @@
-"""TLS contexts: both sides certified by a member's CA, and protocol connections with TLS 1.3 only.
+"""TLS contexts for mutual authentication with certificates from the members' CAs. Protocol connections use TLS 1.3.
 
-The handshake proves that the peer holds the key in its certificate.  Before the first application byte the caller
-checks the issuer (`verify_issued`) and, for a replica, the key that the members pinned.  A host name would add nothing.
+The handshake proves that the peer holds the key in its certificate. Before exchanging any application data, the caller
+checks the issuer (`verify_issued`) and, for a replica, the key that the members pinned. Checking a host name would add
+nothing.
 
-OpenSSL also checks a dialler's chain and time, but not a listener's.  So a dialler that knows none of the present CAs
-can still read the epoch-change proofs that introduce the CAs; a proof counts whoever sends it.
+OpenSSL also checks the chain and validity period of a dialler's certificate, but not of a listener's. A dialler that
+knows none of the current CAs can therefore still read the epoch-change proofs that introduce them. Such a proof is
+valid no matter who sends it.
 
-In TLS 1.3 a client's handshake ends before the server has judged the client's certificate.  So a refused client
-connects, and fails at its first read.  No application byte passes.
+In TLS 1.3, a client's handshake completes before the server has checked the client's certificate. A rejected client
+therefore appears to connect, and fails on its first read. No application data is exchanged.
 
-Sessions are not resumed: every connection proves its certificate anew.
+Sessions are never resumed, so every connection has to present its certificate again.
 """
 
 import ssl
@@ -28,16 +30,16 @@ _POST_QUANTUM_OPENSSL: Final = (3, 5)  # from this version on, the default key e
 def server_context(
     *, certificate: Path, key: Path, authorities: Iterable[Authority], protocols: Sequence[str] = ()
 ) -> ssl.SSLContext:
-    """Context of a listening protocol port: clients must hold a certificate of one of the `authorities`.
+    """Create the context for a protocol listener, which requires a client certificate from one of the `authorities`.
 
-    ALPN selects the first of the `protocols` that the client offers, or nothing if there is no such protocol.
+    ALPN selects the first of the `protocols` that the client offers, or none if there is no match.
     Raises InvalidKey, InvalidCertificate or OSError.
     """
     return _listening(_context(ssl.PROTOCOL_TLS_SERVER, protocols), certificate, key, authorities)
 
 
 def client_context(*, certificate: Path, key: Path, protocols: Sequence[str] = ()) -> ssl.SSLContext:
-    """Context of an outgoing protocol connection; the caller must verify `peer_certificate`.
+    """Create the context for an outgoing protocol connection. The caller must verify the `peer_certificate`.
 
     The context offers the `protocols` through ALPN.  Raises InvalidKey, InvalidCertificate or OSError.
     """
@@ -49,10 +51,10 @@ def client_context(*, certificate: Path, key: Path, protocols: Sequence[str] = (
 
 
 def gateway_context(*, certificate: Path, key: Path, authorities: Iterable[Authority], http2: bool) -> ssl.SSLContext:
-    """Context of a gateway's port: clients must hold a certificate of one of the `authorities`.
+    """Create the context for a gateway's port, which requires a client certificate from one of the `authorities`.
 
-    A gateway's clients are not ours, so the context takes TLS 1.2, as etcd does, and OpenSSL's own list of groups.
-    Raises InvalidKey, InvalidCertificate or OSError.
+    A gateway serves third-party clients, so like etcd it also accepts TLS 1.2, and it uses OpenSSL's default list of
+    groups. Raises InvalidKey, InvalidCertificate or OSError.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -63,7 +65,7 @@ def gateway_context(*, certificate: Path, key: Path, authorities: Iterable[Autho
 
 
 def trust(context: ssl.SSLContext, authorities: Iterable[Authority]) -> None:
-    """Let a listening context take the certificates of these `authorities` too."""
+    """Make a listening context also accept certificates issued by these `authorities`."""
     for authority in authorities:
         # As PEM: with DER, Python 3.11.7 raises an error that an earlier, unrelated call left in OpenSSL's queue:
         # findings/python-cadata-stale-error.sh.
@@ -71,13 +73,13 @@ def trust(context: ssl.SSLContext, authorities: Iterable[Authority]) -> None:
 
 
 def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> bytes:
-    """The peer's certificate in DER, for `verify_issued`.  Raises InvalidCertificate if there is none, or none yet."""
+    """Return the peer's DER certificate for `verify_issued`. Raises InvalidCertificate if it has not sent one."""
     try:
         der = ssl_object.getpeercert(binary_form=True)
     except ValueError as error:
         raise InvalidCertificate("the TLS handshake is not complete") from error
     if der is None:
-        raise InvalidCertificate("the peer has no certificate")
+        raise InvalidCertificate("the peer did not present a certificate")
     return der
 
 
@@ -98,11 +100,11 @@ def _context(side: ssl._SSLMethod, protocols: Sequence[str]) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.maximum_version = ssl.TLSVersion.TLSv1_3
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_TICKET
-    # With its own long list of groups OpenSSL 3.0 needs three times the CPU time for each handshake, and replicas that
-    # restart or begin an epoch connect to everybody at once.  A newer OpenSSL keeps its list, because pinning X25519
-    # would switch off the post-quantum key exchange.  That list has X25519 too, so old and new versions connect.
+    # With its long default list of groups, OpenSSL 3.0 needs three times the CPU time per handshake, and replicas that
+    # restart or begin an epoch connect to everyone simultaneously. A newer OpenSSL keeps its default list, because
+    # pinning X25519 would disable the post-quantum key exchange. That list includes X25519, so old and new can connect.
     if ssl.OPENSSL_VERSION_INFO < _POST_QUANTUM_OPENSSL:
-        with suppress(ssl.SSLError):  # Python 3.11.2 does not take this name, and goes on with the long list
+        with suppress(ssl.SSLError):  # Python 3.11.2 rejects this name, and keeps using the long list
             context.set_ecdh_curve("X25519")
     if side == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0
@@ -116,7 +118,9 @@ def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> Non
         raise InvalidKey(f"private key {error}") from error
     certificate.stat()  # so that a missing file is reported with its name
     try:
-        # Without a password, OpenSSL would stop at the terminal to ask for one.
+        # Without a password, OpenSSL would block to prompt for one on the terminal.
         context.load_cert_chain(certificate, key, password="")
     except (ssl.SSLError, ValueError) as error:
-        raise InvalidCertificate(f"{certificate} and {key} are no certificate and its private key") from error
+        raise InvalidCertificate(
+            f"could not load {certificate} and {key}: expected a certificate and its matching private key"
+        ) from error

@@ -1,14 +1,14 @@
-"""The one Ed25519 verifier of replicas, clients and offline checks: libsodium, by PyNaCl.
+"""The single Ed25519 verifier shared by replicas, clients and offline checks. It uses libsodium through PyNaCl.
 
-Everybody has to accept the same signatures.  Otherwise a client could sign a request that the primary accepts and the
-backups refuse.  RFC 8032 §5.1.7 leaves choices, and libraries choose differently, so the rules stand here:
+Everyone must accept exactly the same signatures. Otherwise a client could sign a request that the primary accepts but
+the backups reject. RFC 8032 §5.1.7 leaves some choices open, and libraries differ, so the rules are spelled out here:
 
 1. The key is the canonical encoding of a point of the prime-order subgroup, and not the neutral element.
    `bft_crypto.keys.PublicKey` checks that.
 2. S is below the order of that subgroup, and R is not the neutral element.  `verify` checks that.
 3. R is the encoding of [S]B - [k]A, without the cofactor.  The library checks that.
 
-By rules 1 and 3, R can be no other point of small order.  No third party can turn a valid signature into another one.
+By rules 1 and 3, R cannot be any other point of small order. No third party can turn a valid signature into another.
 """
 
 from functools import lru_cache
@@ -21,11 +21,11 @@ from bft_crypto.keys import SIGNATURE_SIZE, InvalidKey, PublicKey
 
 _ORDER: Final = (2**252 + 27742317777372353535851937790883648493).to_bytes(32, "big")  # S is compared backwards
 _NEUTRAL: Final = (1).to_bytes(32, "little")
-_KEYS_CACHED_MAX: Final = 16_384  # checked, so that a signer pays for that once
+_KEYS_CACHED_MAX: Final = 16_384  # keys that have been checked, so that the cost is paid once per signer
 
 
 def verify(public_raw: bytes, data: bytes, signature: bytes) -> bool:
-    """Whether `signature` is `public_raw`'s over `data`; an invalid key or a malformed signature is simply False."""
+    """Return whether `signature` is a valid signature of `data` by `public_raw`. Malformed input returns False."""
     if len(signature) != SIGNATURE_SIZE or signature[:32] == _NEUTRAL or signature[:31:-1] >= _ORDER:
         return False
     if not _is_key(public_raw):
@@ -39,7 +39,7 @@ def verify(public_raw: bytes, data: bytes, signature: bytes) -> bool:
 
 @lru_cache(maxsize=_KEYS_CACHED_MAX)
 def _is_key(raw: bytes) -> bool:
-    """Whether the key follows rule 1."""
+    """Return whether the key satisfies rule 1."""
     try:
         PublicKey(raw)
     except InvalidKey:

@@ -58,7 +58,7 @@ LINES: Final = (
     ("evidence list", "", 0),
     ("kv put greeting hello --receipt receipt", "", 0),
     ("receipt verify receipt", "valid", 0),
-    ("receipt get --seq 1 --out afterwards", "has no call or ordered query of", 1),
+    ("receipt get --seq 1 --out afterwards", "no call or ordered query from", 1),
     ("kv get greeting", "hello", 0),
     ("call nonsense", "", 1),
     ("backup take --out backup", "at checkpoint", 0),

@@ -79,7 +79,7 @@ def test_the_cluster_and_a_replicas_directory_give_the_same_archive(working: Clu
 
 def test_a_client_without_the_right_is_told_which_rule_it_lacks(working: Cluster, tmp_path: Path) -> None:
     said = journal(working, "sync", tmp_path, "--as", "default", code=ExitCode.CONFIGURATION)
-    assert "read_journal; while access control is off, only an admin certificate will do" in said
+    assert "read_journal; while access control is disabled, an admin certificate is required" in said
     with sync.connect(working.directory, session=False) as client, pytest.raises(NotAuthorised, match="read_journal"):
         next(client.journal())
 

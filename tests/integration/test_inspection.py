@@ -33,7 +33,7 @@ async def test_no_client_reads_the_status(tmp_path):
     cluster = make_cluster(tmp_path)
     async with running_cluster(tmp_path):
         client = identity_of(tmp_path, "test")
-        with pytest.raises(BadResponse, match="administrator"):
+        with pytest.raises(BadResponse, match="requires an admin certificate"):
             await inspect(cluster, 0, client)
 
 

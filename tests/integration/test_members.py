@@ -100,7 +100,7 @@ async def test_a_client_has_saved_the_proofs_when_it_is_closed_however_slow_the_
 
 @pytest.mark.parametrize(
     ("lacking", "reason"),
-    [({"approvers": 2}, "2 members approved"), ({"signers": 2}, "it takes 3"), (None, "no CA of a member")],
+    [({"approvers": 2}, "2 members approved"), ({"signers": 2}, "expected between 3"), (None, "any known CA")],
     ids=["no threshold", "no quorum", "no proof"],
 )
 async def test_strangers_at_all_addresses_get_no_request_from_a_client(rotated, tmp_path, lacking, reason):

@@ -149,6 +149,6 @@ async def test_the_command_line_says_when_what_it_did_cannot_be_proven(tmp_path,
     captured = capfd.readouterr()
     printed = "revision" if commands[0] == "put" else "v"
     assert captured.out.startswith(printed)
-    assert "executed, but cannot be proven" in captured.err
+    assert "executed, but no receipt" in captured.err
     assert captured.err.count("\n") == 1
     assert not (tmp_path / "r").exists()

@@ -128,7 +128,7 @@ async def test_several_operations_of_one_batch_are_listed_to_choose_from(client,
 
 def test_a_number_that_lies_ahead_is_refused_without_waiting(command, tmp_path):
     said = command("receipt", "get", "--seq", 10**6, "--out", tmp_path / "file", code=ExitCode.FAILED)
-    assert "has not come to batch 1000000" in said
+    assert "has not reached batch 1000000" in said
 
 
 # --- HTTP

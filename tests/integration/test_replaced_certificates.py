@@ -126,7 +126,7 @@ async def test_a_client_returns_to_its_certificate_if_the_new_one_is_revoked(tmp
         await revoke(tmp_path, serial)
         async with busy_client(tmp_path):
             file.write_bytes(revoked)
-            await until(lambda: "not taken: this client's certificate is revoked" in caplog.text)
+            await until(lambda: any("could not use" in line and "has been revoked" in line for line in caplog.messages))
 
 
 async def test_a_revoked_client_works_again_with_a_new_certificate(tmp_path):

@@ -261,7 +261,7 @@ async def test_a_client_of_an_unknown_ca_is_told_the_likely_reason_why_it_gets_n
     make_member(tmp_path, "west")
     async with FakeReplicas(tmp_path, cluster) as replicas:
         identity = tmp_path / "west" / "clients" / "test"
-        await assert_no_quorum(tmp_path, "no CA of a member west issued the certificate of west/test", identity)
+        await assert_no_quorum(tmp_path, "certificate of west/test .* any known CA of member west", identity)
         assert replicas.received == [0] * 4
 
 

@@ -97,7 +97,7 @@ async def test_an_identity_with_too_many_connections_is_told_so_and_gets_in_when
     async with running_cluster(tmp_path) as nodes:
         async with client_of(tmp_path):
             await until(lambda: all(len(node.rounds.connections.of_clients) == 1 for node in nodes))
-            await assert_no_quorum(tmp_path, r"of 4 .*: this identity has as many conn")
+            await assert_no_quorum(tmp_path, r"of 4 .*: this identity has reached its conn")
             next_one = asyncio.ensure_future(client_of(tmp_path).__aenter__())
             await asyncio.sleep(0.1)
         await (await next_one).close()

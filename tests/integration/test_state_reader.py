@@ -122,6 +122,6 @@ async def test_only_an_administrator_is_served(tmp_path):
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
         who = identity_of(tmp_path, "test")
-        with pytest.raises(NotAuthorised, match="not an administrator's"):
+        with pytest.raises(NotAuthorised, match="requires an admin certificate"):
             await StateReader(cluster, who, open_certificate, lambda *_: None).read()
         await until(lambda: nodes[0].rounds.gate.invalid["FETCH_STATE"] > 0)

@@ -1434,7 +1434,9 @@ MUTANTS = (
         "if vote in self._large or not is_digest(vote):",
         "if True:",
     ),
-    Mutant("reads: a replica votes in each attempt", _READ_COLLECTOR, "set())).add(replica)", "set())).add(id(said))"),
+    Mutant(
+        "reads: a replica votes in each attempt", _READ_COLLECTOR, "agreeing.add(replica)", "agreeing.add(id(said))"
+    ),
     Mutant(
         "reads: one replica's attempts make a quorum",
         _READ_COLLECTOR,
@@ -1748,14 +1750,14 @@ MUTANTS = (
     Mutant(
         "keys sign beyond the end of their epoch",
         "bft/proofs/epochs.py",
-        "if seq > (end := begins.get(config.epoch + 1, seq)):",
-        "if seq > (end := seq):",
+        "end = begins.get(config.epoch + 1, seq)",
+        "end = seq",
     ),
     Mutant(
         "keys certify a checkpoint before their epoch",
         "bft/proofs/epochs.py",
-        "if is_checkpoint and seq < (first",
-        "if False and seq < (first",
+        "if is_checkpoint:",
+        "if False:",
     ),
     Mutant(
         "a retired key passes for the key that replaced it",

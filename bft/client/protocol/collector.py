@@ -1,4 +1,4 @@
-"""A client accepts an outcome that f+1 replicas report, or that a quorum foretells in one view."""
+"""Accepts an outcome once f+1 replicas have reported it, or a quorum has sent matching early replies in one view."""
 
 from collections.abc import Collection
 
@@ -12,11 +12,11 @@ class AcceptedOutcome(Struct, frozen=True):
     """An outcome that at least one correct replica reported."""
 
     outcome: Outcome
-    replies: tuple[Reply, ...]  # equal replies of f+1 replicas, the material for receipts; none if accepted early
+    replies: tuple[Reply, ...]  # matching replies from f+1 replicas, used for receipts; empty if accepted early
 
 
 class ReplyCollector:
-    """The replies to one request, at most one of each replica.
+    """Collects the replies to one request, keeping at most one from each replica.
 
     The connection's pinned TLS key identifies the sender, so signatures are verified only for receipts.
     """
@@ -28,7 +28,7 @@ class ReplyCollector:
         *,
         earlier: Collection[Authenticated[Request]] = (),
     ) -> None:
-        """`earlier`: the same request as signed in earlier epochs, where the request may have executed."""
+        """`earlier` contains the same request as signed in earlier epochs, in which it may already have executed."""
         self._request = request.message
         self.signed = {each.digest: each for each in earlier} if earlier else {}
         self.signed[request.digest] = request
@@ -39,10 +39,10 @@ class ReplyCollector:
         self._early: dict[ReplicaId, EarlyReply] = {}
 
     def add(self, sender: ReplicaId, reply: Reply) -> AcceptedOutcome | None:
-        """Take the reply that came on ``sender``'s connection; return the outcome once enough replicas agree.
+        """Add a reply received on ``sender``'s connection, and return the outcome once enough replicas agree.
 
-        A replica's later reply replaces the earlier reply, because a request that is ordered again after the session
-        was evicted has two outcomes.  Every correct replica reports both in the same order.
+        A replica's later reply replaces its earlier one, because a request that is ordered again after its session was
+        evicted has two outcomes. Every correct replica reports both in the same order.
         """
         if not 0 <= sender < self._n or reply.result.message.replica != sender:
             return None
@@ -54,9 +54,10 @@ class ReplyCollector:
         return AcceptedOutcome(outcome, tuple(equal)) if len(equal) >= self._needed else None
 
     def add_early(self, sender: ReplicaId, reply: EarlyReply) -> AcceptedOutcome | None:
-        """As `add`: the outcome once a quorum has sent equal early replies, and so has prepared the batch in one view.
+        """Add an early reply, and return the outcome once a quorum has sent matching early replies.
 
-        Early replies of different views do not add up, as COMMITs do not, and no early reply counts as a reply.
+        That quorum has then prepared the batch in the same view. Like COMMITs, early replies from different views are
+        not counted together, and an early reply is never counted as a regular reply.
         """
         if not 0 <= sender < self._n or not self._answers(reply.outcome):
             return None
@@ -76,7 +77,7 @@ class ReplyCollector:
 
 
 class ViewTracker:
-    """The highest view that f+1 replicas report. So f faulty replicas move the client neither forward nor back."""
+    """Tracks the highest view reported by f+1 replicas, which f faulty replicas can neither raise nor lower."""
 
     def __init__(self, quorums: Quorums, first: View = 0) -> None:
         self._quorums = quorums
@@ -88,7 +89,7 @@ class ViewTracker:
         return self._quorums.primary(self.view)
 
     def report(self, replica: ReplicaId, view: View) -> bool:
-        """Note a replica's view; return whether the believed view changed."""
+        """Record the view that a replica reports, and return whether the tracked view changed."""
         if view <= self._reported[replica]:
             return False
         self._reported[replica] = view

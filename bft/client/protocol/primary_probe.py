@@ -1,15 +1,16 @@
-"""Chooses the requests that a client sends to all replicas at once, so that the backups can measure the primary.
+"""Chooses which requests a client sends to all replicas immediately, so that the backups can time the primary.
 
-A primary may delay a request that no backup knows of, until the client retransmits.  When the backups know the request
-too, they measure the delay, and replace a primary that is slow without a reason (`slow_primary` in `bft.core`).
-A request to all costs n - 1 messages more each way, so only a random sample goes to all: few requests while all is
-well, more while requests take longer than before.  Of many concurrent requests about one is enough, so
-an overloaded cluster gets no more load than before.
+A primary can delay a request that no backup knows about until the client retransmits it. If the backups have the
+request too, they measure the delay and replace a primary that is slow for no reason (`slow_primary` in `bft.core`).
+Sending a request to all replicas costs n - 1 extra messages in each direction, so only a random sample is sent that
+way: a few requests while all is well, and more while requests are taking longer than before. When many requests are
+outstanding, sampling about one of them is enough, so an overloaded cluster receives no additional load.
 
-A primary that is fast only while the backups watch gains nothing: requests to all are then much faster than other
-requests, so the client sends nearly every request to all.  After a retransmission the next few requests go to all as
-well, because the backups saw the retransmitted request late and took the primary for prompt.  Here too about one of
-many concurrent requests is enough: in an overloaded cluster many are retransmitted.
+A primary gains nothing by being fast only while the backups are watching. Requests sent to all replicas are then much
+faster than the others, so the client starts sending nearly every request to all. The next few requests after a
+retransmission are also sent to all, because the backups saw the retransmitted request late and concluded that the
+primary was prompt. Here too, about one of many concurrent requests is enough, since an overloaded cluster causes many
+retransmissions.
 """
 
 from collections.abc import Callable
@@ -25,10 +26,10 @@ _NEVER_SLOW_S: Final = 0.05
 
 
 class PrimaryProbe:
-    """Chooses for one client; times in seconds."""
+    """Chooses the requests that one client sends to all replicas. Times are in seconds."""
 
     def __init__(self, chance: Callable[[], float] | None = None) -> None:
-        self._chance = chance or SystemRandom().random  # no primary can foresee the choice
+        self._chance = chance or SystemRandom().random  # so that the primary cannot predict the choice
         self._quickest: float | None = None  # of the recent requests
         self._latest = 0.0
         self._after_retry = 0  # how many of the next requests count as coming after a retransmission
@@ -36,7 +37,7 @@ class PrimaryProbe:
 
     @property
     def fraction(self) -> float:
-        """The fraction of requests that go to all now."""
+        """The fraction of requests that are currently sent to all replicas."""
         known = self._smoothed.get(True)
         unknown = self._smoothed.get(False)
         if known is not None and unknown is not None and _is_longer(unknown, known):
@@ -44,14 +45,15 @@ class PrimaryProbe:
         return _SLOW if self._quickest is not None and _is_longer(self._latest, self._quickest) else _USUAL
 
     def chooses(self, *, outstanding: int = 1) -> bool:
-        """Whether the next request goes to all. `outstanding` counts that request and all unanswered requests."""
-        self._after_retry, is_after_retry = max(0, self._after_retry - 1), self._after_retry > 0
+        """Decide whether to send the next request to all. `outstanding` counts it and all unanswered requests."""
+        is_after_retry = self._after_retry > 0
+        self._after_retry = max(0, self._after_retry - 1)
         fraction = self.fraction
         most = 1.0 if fraction == _SUSPECTED else 1 / outstanding
         return self._chance() < min(1.0 if is_after_retry else fraction, most)
 
     def observe(self, took: float, *, to_all: bool, retried: bool) -> None:
-        """Note the latency of a request, from the first transmission to the outcome."""
+        """Record the latency of a request, from its first transmission to its outcome."""
         if retried:
             self._after_retry = _AFTER_RETRY
         self._latest = took

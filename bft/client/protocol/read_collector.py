@@ -1,8 +1,8 @@
-"""A client accepts the result of a query that f + 1 replicas give from recent enough states.
+"""Accepts the result of a query once f + 1 replicas have returned it from sufficiently recent states.
 
-A replica answers only after executing every batch that it had prepared.  So any quorum of answers has one from a state
-that shows all completed writes.  The newest state of the least advanced quorum is the *floor*, and an answer counts
-only from the floor on.  docs/internals/fast-reads.md has the proof.
+A replica answers only after executing every batch that it had prepared, so any quorum of answers includes one from a
+state that reflects all completed writes. The newest state in the least advanced quorum is called the *floor*, and
+answers from states below the floor are ignored. The proof is in docs/internals/fast-reads.md.
 """
 
 from collections.abc import Sequence
@@ -12,35 +12,35 @@ from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
 from bft.service.results import SHORT_RESULT_BYTES_MAX, abridge, is_digest
 
-ATTEMPTS_MAX: Final = 4  # of a read on which the replicas do not agree; then the read is ordered
+ATTEMPTS_MAX: Final = 4  # for a read on which the replicas disagree; after that the read is ordered
 CHEAP_ATTEMPTS: Final = 2  # in later attempts every replica sends large results in full
 
 
 def sends_in_full(replica: ReplicaId, *, designated: ReplicaId, failed_attempts: int) -> bool:
-    """Whether the client asks this replica for large results in full, and not for digests.  TOCS'02 §6.1"""
+    """Return whether to ask this replica for large results in full, rather than for their digests.  TOCS'02 §6.1"""
     return replica == designated or failed_attempts >= CHEAP_ATTEMPTS
 
 
 class ReadCollector:
-    """The answers to some reads, of all attempts.  The replicas got each QUERY after the reads began.
+    """Collects the answers to a group of reads across all attempts. Every QUERY must be sent after the reads began.
 
     An answer stays valid when the client asks again, so the client need not wait for a replica that may never answer.
     """
 
     def __init__(self, quorums: Quorums, reads: int, *, floor: Seq | None = None) -> None:
-        """`reads`: how many there are.  `floor`: from other answers that were given after these reads began."""
+        """`reads` is the number of reads. `floor` may come from other answers given after these reads began."""
         self._quorums = quorums
         self._answers: list[tuple[ReplicaId, Seq, dict[int, bytes]]] = []  # by place; digests for large results
-        self._lowest: dict[ReplicaId, Seq] = {}  # of each replica's answers
-        self._large: dict[bytes, bytes] = {}  # results that came in full, by digest
-        self.floor = floor  # never rises, so that asking again does not chase a cluster that keeps writing
+        self._lowest: dict[ReplicaId, Seq] = {}  # the lowest sequence number among each replica's answers
+        self._large: dict[bytes, bytes] = {}  # results received in full, by digest
+        self.floor = floor  # never rises, so that retries do not chase a cluster that keeps writing
         self.undecided = list(range(reads))  # places of the reads, ascending
-        self.lacks_result = False  # whether f + 1 replicas agree on a digest whose result has not come
+        self.lacks_result = False  # whether f + 1 replicas agree on a digest whose result has not arrived
 
     def add(
         self, sender: ReplicaId, seq: Seq, results: Sequence[bytes], places: Sequence[int]
     ) -> list[tuple[int, bytes]]:
-        """Take a replica's results for the first of the reads at `places`; return the reads that are now decided."""
+        """Add a replica's results for the first few reads at `places`, and return the reads that are now decided."""
         self._answers.append((sender, seq, dict(zip(places, self._abridged(results), strict=False))))
         self._lowest[sender] = min(seq, self._lowest.get(sender, seq))
         if len(self._lowest) >= self._quorums.quorum:
@@ -52,7 +52,7 @@ class ReadCollector:
 
     @property
     def is_disputed(self) -> bool:
-        """Whether f + 1 replicas answered a read that is undecided.  Otherwise the answers were only cut short."""
+        """Whether f + 1 replicas have answered an undecided read. If not, the answers were merely truncated."""
         first = self.undecided[0]
         return len({replica for replica, _, said in self._answers if first in said}) >= self._quorums.weak
 
@@ -73,7 +73,8 @@ class ReadCollector:
             for replica, said in recent:
                 vote = said.get(place)
                 if vote is not None:
-                    (agreeing := voters.setdefault(vote, set())).add(replica)
+                    agreeing = voters.setdefault(vote, set())
+                    agreeing.add(replica)
                     if len(agreeing) >= needed:
                         if vote in self._large or not is_digest(vote):
                             decided.append((place, self._large.get(vote, vote)))

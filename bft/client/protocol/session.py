@@ -1,17 +1,17 @@
-"""The client's half of a session: the request numbers in use, and the numbers with an outcome."""
+"""The client's side of a session: which request numbers are in use, and which have an outcome."""
 
 from bft.protocol.messages import SessionId
 
 
 class SessionWindow:
-    """Request numbers 1, 2, 3, ... of one session.
+    """Allocates the request numbers 1, 2, 3, ... of one session.
 
     Invariant: every number in use is at most ``acked + size``, so replicas never see a number outside the window.
     """
 
     def __init__(self, session: SessionId, size: int) -> None:
         if size < 1:
-            raise ValueError("a session window holds at least one number")
+            raise ValueError(f"the size of a session window must be at least 1, got {size}")
         self.session = session
         self.acked = 0  # every number up to here has an accepted outcome
         self._size = size
@@ -23,7 +23,7 @@ class SessionWindow:
         return self._next <= self.acked + self._size
 
     def allocate(self) -> int:
-        """The next number. The caller must send the number, because the replicas need every number of a session."""
+        """Allocate the next number. The caller must send it, because the replicas need every number in a session."""
         if not self.is_open:
             raise RuntimeError("the session window is full")
         number = self._next
@@ -31,7 +31,7 @@ class SessionWindow:
         return number
 
     def accept(self, number: int) -> None:
-        """Note that ``number`` has an outcome, and advance ``acked`` to the last number before a gap."""
+        """Record that ``number`` has an outcome, and advance ``acked`` to the last number before a gap."""
         if not self.acked < number < self._next:
             return
         self._accepted.add(number)

@@ -302,7 +302,7 @@ def test_the_certificate_of_another_ca_is_one_line(bft, cluster, tmp_path):
 def test_a_clock_that_is_not_set_yet_is_no_wrong_setting(cluster, monkeypatch):
     config = load_replica(cluster / "replica-0")
     monkeypatch.setattr(time, "time_ns", lambda: 0)
-    with pytest.raises(EnvironmentFailure, match="the clock is wrong: it says 1970-01-01"):
+    with pytest.raises(EnvironmentFailure, match="the clock is wrong: it shows 1970-01-01"):
         OwnIdentity(config)
 
 

@@ -51,7 +51,7 @@ def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path:
     certificate.write_text("nothing")
     options = ["--listen", "10.0.0.5:2379", "--certificate", str(certificate), "--key", str(key)]
     assert main.run(["etcd", str(cluster), *options, "--admit", str(certificate)]) == ExitCode.CONFIGURATION
-    assert f"{certificate} and {key} are no certificate and its private key" in capsys.readouterr().err
+    assert f"could not load {certificate} and {key}" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("order", [1, -1])

@@ -50,7 +50,7 @@ def test_a_client_that_names_no_identity_is_told_which_one_it_has(bft, cluster):
     (cluster / "clients" / "default").rename(cluster / "clients" / "alice")
     result = bft("kv", "get", "x", "--cluster", cluster)
     assert_one_line(result.err)
-    assert "the identities here are admin, alice" in result.err
+    assert "existing identities (admin, alice" in result.err
 
 
 @pytest.mark.parametrize(

@@ -190,7 +190,7 @@ def test_keys_with_a_passphrase_sign_nothing_without_it_until_it_is_removed(bft,
     assert bft("member", "init", north, "--passphrase").code == ExitCode.OK
     assert all(b"ENCRYPTED" in (north / name).read_bytes() for name in ("administrator.key", "ca/ca.key"))
     monkeypatch.setenv("BFT_PASSPHRASE", "wrong")
-    assert "does not open" in refused(bft("ca", "issue", north, "alice"), ExitCode.CONFIGURATION)
+    assert "could not decrypt" in refused(bft("ca", "issue", north, "alice"), ExitCode.CONFIGURATION)
     assert not (north / "clients" / "alice").exists()
     monkeypatch.setenv("BFT_PASSPHRASE", "right")
     assert bft("member", "passphrase", north, "--remove").code == ExitCode.OK

@@ -155,4 +155,4 @@ def test_a_proof_shows_a_long_value_and_is_refused_without_the_record_of_that_va
 def test_a_proof_with_too_few_signers_exits_with_8(bft, cluster):
     result = bft("receipt", "verify", write_proof(cluster, b"greeting", signers=(0, 1)), "--cluster", cluster)
     assert result.code == ExitCode.VERIFICATION
-    assert "proves nothing: 2 replicas signed the checkpoint; it takes 3 to 4" in result.err
+    assert "proves nothing: 2 replicas signed the checkpoint, expected between 3 and 4" in result.err

@@ -99,7 +99,7 @@ def test_an_old_answer_adds_nothing():
 )  # fmt: skip
 def test_an_answer_that_no_correct_replica_gives_is_refused(wrong):
     merging = merger(3)
-    with pytest.raises(ValueError, match=r"event|backwards"):
+    with pytest.raises(ValueError, match=r"out of order|ends before"):
         merging.add(0, 3, *wrong)
     assert merging.wants(0)
 

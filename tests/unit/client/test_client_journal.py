@@ -71,7 +71,7 @@ async def test_a_replica_that_lags_still_gives_the_old_segments_that_only_it_has
 
 
 async def test_a_gap_says_where_to_resume_and_which_replica_was_down(history):
-    with pytest.raises(JournalGap, match="batches 10 to 64 of the journal: replica 0: is down") as raised:
+    with pytest.raises(JournalGap, match="batches 10 to 64 .*: replica 0: is down") as raised:
         await read([Down(history), *history.replicas(65)[1:]], 10)
     assert (raised.value.since, raised.value.resume) == (10, 65)
 
@@ -147,7 +147,7 @@ async def test_a_slow_replica_gets_no_more_than_its_share_of_the_time(history, m
 
 
 async def test_the_answer_of_a_single_replica_does_not_pass_for_the_end_of_the_journal(history):
-    with pytest.raises(NoQuorum, match="too few replicas say how far"):
+    with pytest.raises(NoQuorum, match="too few replicas reported"):
         await read([Down(history), Down(history), Down(history), Replica(history, last=32)])
 
 

@@ -116,11 +116,11 @@ async def test_a_receipt_that_comes_late_still_counts(world):
 @pytest.mark.parametrize(
     ("answers", "error", "text"),
     [
-        ((NOT_SIGNED, DENIED, DENIED, DENIED), bft.ApplicationError, "no event at offset 6 that the service lets"),
-        ((NOT_KEPT, DENIED, None, DENIED), bft.ApplicationError, "no event at offset 6 that the service lets"),
+        ((NOT_SIGNED, DENIED, DENIED, DENIED), bft.ApplicationError, "no event at offset 6 that the service allows"),
+        ((NOT_KEPT, DENIED, None, DENIED), bft.ApplicationError, "no event at offset 6 that the service allows"),
         ((DENIED, NOT_KEPT, NOT_KEPT, NOT_KEPT), bft.ReceiptGone, "no longer keep offset 6"),
         ((NOT_SIGNED, NOT_KEPT, NOT_KEPT, NOT_KEPT), bft.ReceiptGone, "no longer keep offset 6"),
-        ((DENIED, NOT_HAPPENED, NOT_HAPPENED, NOT_HAPPENED), bft.ApplicationError, "has not come to offset 6"),
+        ((DENIED, NOT_HAPPENED, NOT_HAPPENED, NOT_HAPPENED), bft.ApplicationError, "has not reached offset 6"),
     ],
 )
 async def test_a_liar_does_not_change_the_reason(world, answers, error, text):
@@ -133,7 +133,7 @@ async def test_a_liar_does_not_change_the_reason(world, answers, error, text):
     [
         ((DENIED, NOT_SIGNED, NOT_SIGNED, NOT_SIGNED), bft.NotSignedYet, "fresh"),
         ((DENIED, DENIED, None, None), bft.NoQuorum, "replicas 2, 3: no answer in time"),
-        ((NOT_HAPPENED, NOT_HAPPENED, NOT_SIGNED, None), bft.NoQuorum, "replicas 0, 1: has not come so far"),
+        ((NOT_HAPPENED, NOT_HAPPENED, NOT_SIGNED, None), bft.NoQuorum, "replicas 0, 1: has not reached that point"),
     ],
 )
 async def test_without_a_quorum_of_refusals_the_client_asks_until_its_timeout(world, answers, error, text):
@@ -174,7 +174,7 @@ async def test_a_liar_can_neither_hide_a_request_nor_double_one(world):
 async def test_a_receipt_of_another_batch_or_name_is_passed_over(world):
     others = [world.afterwards(world.receipt(seq=99), at=99), world.afterwards(world.receipt(name="eve"))]
     for other in others:
-        with pytest.raises(bft.ApplicationError, match="batch 100 has no call or ordered query of north/alice"):
+        with pytest.raises(bft.ApplicationError, match="batch 100 contains no call or ordered query from north/alice"):
             await Replicas(world, other, DENIED, DENIED, DENIED).calls()
 
 

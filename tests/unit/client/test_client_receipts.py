@@ -99,7 +99,7 @@ async def test_without_enough_well_signed_replies_the_error_has_the_result(scene
     scene.reply(request, 1, bad=True, results=stored)
     scene.reply(request, 2, results=stored, seq=6)  # another outcome
     scene.world.dispatcher.on_replies(2, (signed_reply(outcome_of(request, results=stored), 3),), 0)  # another's name
-    with pytest.raises(bft.NoReceipt, match="executed, but cannot be proven") as raised:
+    with pytest.raises(bft.NoReceipt, match="executed, but no receipt") as raised:
         await put
     assert (raised.value.result, raised.value.exit_code) == (17, ExitCode.VERIFICATION)
 
@@ -131,5 +131,5 @@ async def test_a_count_that_takes_several_requests_has_no_receipt(scene):
 
 
 async def test_a_stale_read_has_no_receipt(scene):
-    with pytest.raises(ValueError, match="`prove` gives a state proof"):
+    with pytest.raises(ValueError, match="not available for stale reads"):
         await scene.with_receipt.get(b"k", consistency="stale")

@@ -69,7 +69,7 @@ async def test_one_good_answer_is_enough_and_its_age_is_told():
 
 
 async def test_replicas_with_the_same_reason_for_no_proof_are_reported_together():
-    with pytest.raises(NoProof, match=r"it: replica 0: not a proof.*; replicas 1, 2, 3: has no stable") as caught:
+    with pytest.raises(NoProof, match=r"replica: replica 0: not a proof.*; replicas 1, 2, 3: sent no proof") as caught:
         await Replicas(b"", b"", b"", b"\x94").prove()
     assert str(caught.value).count("no stable checkpoint") == 1
 
@@ -116,7 +116,7 @@ async def test_replicas_that_cannot_be_reached_are_named(monkeypatch):
     monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     replicas = Replicas(b"", b"")
     replicas.down = {0, 3}
-    with pytest.raises(NoProof, match=r"replicas 0, 3: not connected; replicas 1, 2: has no stable"):
+    with pytest.raises(NoProof, match=r"replicas 0, 3: not connected; replicas 1, 2: sent no proof"):
         await replicas.prove()
 
 

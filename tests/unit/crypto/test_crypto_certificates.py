@@ -263,7 +263,7 @@ class TestIssued:
 
 class TestVerdict:
     def test_a_certificate_of_another_ca_of_the_same_name_is_refused(self, authority, other_authority):
-        with pytest.raises(InvalidCertificate, match="no CA of a member north issued"):
+        with pytest.raises(InvalidCertificate, match="any known CA of member north"):
             check(authority, other_authority.issue_client("alice", KEY.public))
 
     def test_the_time_given_decides_and_both_ends_count(self, authority):
@@ -377,11 +377,11 @@ class TestProfile:
             forge.verify(names=(names, False))
 
     def test_another_issuer_name_is_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="no CA of a member north issued"):
+        with pytest.raises(InvalidCertificate, match="any known CA of member north"):
             forge.verify(issuer=ca._name("x", unit="ca"))
 
     def test_another_issuer_key_identifier_is_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="no CA of a member north issued"):
+        with pytest.raises(InvalidCertificate, match="any known CA of member north"):
             forge.verify(issuer_key=(x509.AuthorityKeyIdentifier(bytes(20), None, None), False))
 
     def test_a_key_that_is_not_ed25519_is_refused(self, forge):
@@ -411,11 +411,11 @@ class TestMembers:
         own, other = (CertificateAuthority.create(tmp_path / name, name) for name in (forger, victim))
         forged = impersonation(own, other, KEY.public, claims)
         assert Certificate.from_der(forged).subject_identity == Subject.of(victim, Role.CLIENT, "alice")
-        with pytest.raises(InvalidCertificate, match=f"no CA of a member {victim} issued"):
+        with pytest.raises(InvalidCertificate, match=f"any known CA of member {victim}"):
             verify_certificate(forged, [own.public, other.public], at_time_ns=NOW_NS)
 
     def test_the_ca_of_owner_issues_no_name_with_a_prefix(self, tmp_path):
-        with pytest.raises(InvalidCertificate, match="no name of owner"):
+        with pytest.raises(InvalidCertificate, match="does not belong to member owner"):
             CertificateAuthority.create(tmp_path, "owner").issue_client("north/alice", KEY.public)
 
     def test_of_a_members_two_cas_the_verdict_names_the_issuer(self, authority, other_authority):
@@ -446,7 +446,7 @@ class TestAuthority:
 
     @pytest.mark.parametrize("name", ["a/b", "North", "", "1st", "x" * 33])
     def test_a_bad_name_of_a_member_is_refused(self, tmp_path, name):
-        with pytest.raises(ValueError, match="no member's name"):
+        with pytest.raises(ValueError, match="invalid member name"):
             CertificateAuthority.create(tmp_path, name)
         assert not list(tmp_path.iterdir())
 
@@ -459,7 +459,7 @@ class TestAuthority:
     def test_a_ca_whose_files_do_not_belong_together_is_refused(self, tmp_path, other_authority):
         CertificateAuthority.create(tmp_path, MEMBER)
         (tmp_path / "ca.crt").write_bytes(other_authority.pem)
-        with pytest.raises(InvalidCertificate, match="does not belong"):
+        with pytest.raises(InvalidCertificate, match="does not match"):
             CertificateAuthority.load(tmp_path)
 
     @pytest.mark.parametrize(("path_length", "is_own"), [(0, True), (None, True), (1, True), (0, False)])

@@ -149,7 +149,7 @@ def test_an_existing_file_is_refused_before_a_secret_is_asked_for(path, wanted):
 
 
 def test_the_key_for_the_library_gives_no_secret_away():
-    with pytest.raises(TypeError, match="only signs"):
+    with pytest.raises(TypeError, match="can only sign"):
         library_key(PrivateKey.generate()).private_bytes_raw()
 
 
@@ -171,7 +171,7 @@ def test_a_wrong_passphrase_in_the_environment_is_named(path, monkeypatch):
     monkeypatch.setenv("BFT_PASSPHRASE", "right")
     create_key(path, PASSPHRASE)
     monkeypatch.setenv("BFT_PASSPHRASE", "wrong")
-    assert refusal(signs, path) == f"the passphrase in BFT_PASSPHRASE does not open {path}"
+    assert refusal(signs, path) == f"could not decrypt {path} with the passphrase in BFT_PASSPHRASE"
 
 
 def test_without_a_terminal_the_refusal_names_the_variable(path):
@@ -196,11 +196,11 @@ def test_a_key_that_the_remembered_passphrase_does_not_open_asks_for_its_own(tmp
         typed += [name, name]
         create_key(tmp_path / name, PASSPHRASE)
     typed += ["wrong", "one"]
-    assert "does not open" in refusal(signs, tmp_path / "one")
+    assert "could not decrypt" in refusal(signs, tmp_path / "one")
     assert signs(tmp_path / "one")
 
 
-@pytest.mark.parametrize(("lines", "reason"), [(["one", "two"], "differ"), ([""], "nothing was entered")])
+@pytest.mark.parametrize(("lines", "reason"), [(["one", "two"], "do not match"), ([""], "nothing was entered")])
 def test_a_mistyped_or_empty_passphrase_creates_no_key(path, typed, lines, reason):
     typed += lines
     assert reason in refusal(create_key, path, PASSPHRASE)
@@ -212,7 +212,7 @@ def test_an_encrypted_key_beside_another_public_key_does_not_sign(path, tmp_path
     create_key(path, PASSPHRASE)
     create_key(tmp_path / "other", PASSPHRASE)
     take_public_key(path, tmp_path / "other")
-    assert "does not belong" in refusal(signs, path)
+    assert "does not match" in refusal(signs, path)
 
 
 def test_a_passphrase_is_set_changed_and_removed_and_the_key_stays(path, monkeypatch):
@@ -222,7 +222,7 @@ def test_a_passphrase_is_set_changed_and_removed_and_the_key_stays(path, monkeyp
     assert refusal(protect_key, path, passphrase=True).endswith("set BFT_NEW_PASSPHRASE")
     monkeypatch.setenv("BFT_NEW_PASSPHRASE", "second")
     protect_key(path, passphrase=True)
-    assert "does not open" in refusal(protect_key, path, passphrase=False)
+    assert "could not decrypt" in refusal(protect_key, path, passphrase=False)
     monkeypatch.setenv("BFT_PASSPHRASE", "second")
     protect_key(path, passphrase=False)
     assert PrivateKey.load(path).public == public
@@ -260,8 +260,8 @@ def test_a_passphrase_that_is_set_through_a_link_leaves_no_plain_key(path, tmp_p
         ("pkcs11:token=north", "absolute path"),
         ("pkcs11:token=north?module-path=module.so", "absolute path"),
         ("pkcs11:?module-path=/module.so", "which token"),
-        ("pkcs11:token=north;token=south?module-path=/module.so", "each once"),
-        ("pkcs11:token=north;pin=1234?module-path=/module.so", "takes token, serial"),
+        ("pkcs11:token=north;token=south?module-path=/module.so", "each at most once"),
+        ("pkcs11:token=north;pin=1234?module-path=/module.so", "only contain token, serial"),
         ("pkcs11:token=north?module-path=/module.so&pin-value=1234", "remove pin-value"),
     ],
 )
@@ -279,7 +279,7 @@ def test_a_uri_keeps_reserved_characters():
 def test_a_key_cannot_have_a_passphrase_and_be_in_a_token(path, token):
     assert "not both" in refusal(Protection, passphrase=True, token=token.token)
     create_key(path, token)
-    assert "is in a token" in refusal(protect_key, path, passphrase=True)
+    assert "is stored in a token" in refusal(protect_key, path, passphrase=True)
 
 
 def test_a_key_in_a_token_cannot_be_extracted_and_is_hidden_without_the_pin(path, token, softhsm):
@@ -372,7 +372,7 @@ def test_a_signature_that_does_not_verify_is_not_returned(path, tmp_path, token)
         ("token=north", "token=west", "no such token"),
         ("token=north", "model=SoftHSM%20v2", "2 tokens match"),
         (";id=", ";id=%00", "the key is not in this token"),
-        (MODULE, "/nowhere.so", "cannot load the PKCS#11 module /nowhere.so: cannot open"),
+        (MODULE, "/nowhere.so", "could not load the PKCS#11 module /nowhere.so: cannot open"),
     ],
 )
 def test_a_missing_module_token_or_key_is_named(path, token, old, new, reason):

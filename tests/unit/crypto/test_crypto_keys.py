@@ -217,7 +217,7 @@ def test_the_group_may_read_only_a_key_that_root_provides(tmp_path, monkeypatch,
     fstat = os.fstat
     monkeypatch.setattr(os, "fstat", lambda file: os.stat_result((*fstat(file)[:4], owner, *fstat(file)[5:])))
     monkeypatch.setattr(os, "geteuid", lambda: process)
-    with nullcontext() if is_safe else pytest.raises(InvalidKey, match="open to group or others"):
+    with nullcontext() if is_safe else pytest.raises(InvalidKey, match="accessible by group or others"):
         PrivateKey.load(tmp_path / "link")
 
 

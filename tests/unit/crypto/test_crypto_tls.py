@@ -195,7 +195,7 @@ async def test_no_application_byte_passes_to_a_client_of_another_ca(files, stran
 async def test_a_dialler_reaches_a_listener_of_an_unknown_ca_and_is_left_to_judge_the_certificate(files, stranger):
     async with serving(stranger.listening(trusting=[files])) as (port, _):
         _, ssl_object = await talk(port, client_context(**files.of("client")))
-    with pytest.raises(InvalidCertificate, match="no CA of a member north"):
+    with pytest.raises(InvalidCertificate, match="any known CA of member north"):
         verify_issued(peer_certificate(ssl_object), [files.authority.public])
 
 
@@ -255,7 +255,7 @@ class TestFiles:
             make(**(files.of("client") | {part: absent}))
 
     def test_a_key_of_another_certificate_is_refused(self, files, make):
-        with pytest.raises(InvalidCertificate, match="are no certificate"):
+        with pytest.raises(InvalidCertificate, match="matching private key"):
             make(**(files.of("client") | {"key": files.of("replica")["key"]}))
 
     def test_an_encrypted_key_is_refused_without_asking_for_a_password(self, files, make, tmp_path):

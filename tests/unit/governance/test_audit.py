@@ -127,7 +127,7 @@ def test_lines_that_the_cluster_gave_up_before_they_were_saved_are_a_gap_and_no_
     trail.change(*[b"%d" % number for number in range(10)])
     found, *_ = verified([*saved, trail.save(5)], CLUSTER)
     assert changes(found) == [b"a", b"b", b"c", b"d", b"e", Gap(6, 12), b"7", b"8", b"9"]
-    with pytest.raises(VerificationFailed, match="left out"):
+    with pytest.raises(VerificationFailed, match="are missing"):
         verified([*saved[:2], trail.save(5)], CLUSTER)
 
 

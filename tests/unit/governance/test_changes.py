@@ -192,7 +192,7 @@ def test_only_each_members_own_signature_counts_and_the_old_threshold(four, thir
         *proposal.approvals.items(),
         (third, approval("centre" if third == "centre" else "north", proposal, four.domain)),
     ]
-    with pytest.raises(InvalidMessage, match="2 members approved the change, and it takes 3"):
+    with pytest.raises(InvalidMessage, match="2 members approved the change, expected at least 3"):
         approved_change(pack(("north", 1, 2, int(proposal.kind), proposal.command, b"", b"", approvals)), four)
 
 

@@ -128,7 +128,7 @@ def test_a_changed_byte_outside_the_signed_part_is_refused(signer: Signer, kind:
 
 def test_a_certificate_that_names_another_issuer_is_refused(signer: Signer) -> None:
     name = signer.authority.member.encode()
-    with pytest.raises(InvalidCertificate, match="no CA of"):
+    with pytest.raises(InvalidCertificate, match="any known CA"):
         signer.read("client", signer.sign(signer.body("client").replace(name, name[::-1], 1)))
 
 

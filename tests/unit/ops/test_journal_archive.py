@@ -207,7 +207,7 @@ def test_a_replica_with_keys_of_an_ended_epoch_neither_adds_to_the_archive_nor_s
     replicas = Replicas([Replica(other, last=96, signers=(0, 3)), *history.replicas(kept)[1:]], are_present=True)
     synced = sync_archive(tmp_path, Origin(history.epochs, history.world.config.dump().encode(), replicas))
     assert synced.added == SIZE + 1 - kept
-    assert synced.failures == "replica 0: shows a checkpoint of epoch 0, which has ended"
+    assert synced.failures == "replica 0: sent a checkpoint of epoch 0, which has ended"
 
 
 def test_the_hashes_over_a_gap_prove_the_range_before_it_with_the_present_keys(first, with_gaps):
@@ -445,7 +445,7 @@ def test_the_checkpoint_of_another_history_is_not_taken_for_the_archives(history
 def test_a_signed_entry_that_contradicts_its_record_is_found(history, first, tmp_path):
     lie = History(history.world, 32, alter=lambda entry: entry._replace(outcomes=bytes(32)))
     sync(tmp_path, lie.replicas())
-    with pytest.raises(VerificationFailed, match="signed an entry 1 that contradicts its record's outcomes"):
+    with pytest.raises(VerificationFailed, match="entry for batch 1 contradicts its record's outcomes"):
         verify_archive(tmp_path, first)
 
 

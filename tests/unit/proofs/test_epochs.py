@@ -116,18 +116,18 @@ def test_the_proofs_of_all_epochs_lead_to_the_present_replicas(world, tmp_path):
 
 
 def test_the_approvals_of_all_members_are_not_enough_without_a_quorum_of_replicas(world, change):
-    with pytest.raises(VerificationFailed, match="it takes 3"):
+    with pytest.raises(VerificationFailed, match="expected between 3"):
         follow(world, world.proposal(world.config, change, world.config.members), signers=2)
 
 
 def test_the_keys_of_all_replicas_are_not_enough_without_the_threshold_of_members(world, change):
     """An attacker with the old keys of replicas that were replaced long ago cannot forge a next epoch."""
-    with pytest.raises(VerificationFailed, match="2 members approved the change, and it takes 3"):
+    with pytest.raises(VerificationFailed, match="2 members approved the change, expected at least 3"):
         follow(world, world.proposal(world.config, change, world.config.members[:2]), signers=4)
 
 
 def test_a_change_cannot_lower_the_threshold_for_itself(world):
-    with pytest.raises(VerificationFailed, match="1 members approved the change, and it takes 3"):
+    with pytest.raises(VerificationFailed, match="1 members approved the change, expected at least 3"):
         follow(world, world.proposal(world.config, MemberChange(1), world.config.members[:1]))
 
 
@@ -170,7 +170,7 @@ def test_an_administrators_key_counts_only_in_the_epochs_that_name_the_key(world
 
 def test_an_epoch_ends_at_one_checkpoint_only(world, change):
     """An earlier or later checkpoint has the approved change, too, but not the last state."""
-    with pytest.raises(VerificationFailed, match="goes on after checkpoint 128"):
+    with pytest.raises(VerificationFailed, match="does not end at checkpoint 128"):
         follow(world, world.proposal(world.config, change), ends_at=2 * SEQUENCE)
 
 

@@ -39,7 +39,7 @@ def test_two_replicas_of_four_prove_a_checkpoint_of_their_epoch(size, signers, e
 
 @pytest.mark.parametrize(("size", "signers"), [(128, (0,)), (128, (0, 0)), (128, (4, 5)), (384, (0, 1)), (256, (0, 4))])
 def test_lines_count_once_and_only_within_one_epoch(size, signers):
-    with pytest.raises(VerificationFailed, match="it takes 2"):
+    with pytest.raises(VerificationFailed, match="expected at least 2"):
         verify_checkpoint(note(size, *signers), EPOCHS)
 
 
@@ -54,7 +54,7 @@ def test_the_line_of_a_witness_is_passed_over():
 
 
 def test_the_same_keys_sign_nothing_for_another_cluster():
-    with pytest.raises(VerificationFailed, match="not of bft/d"):
+    with pytest.raises(VerificationFailed, match="not to bft/d"):
         verify_checkpoint(note(128, 0, 1), Epochs((replace(EPOCHS.configs[0], cluster="d"),)))
 
 

@@ -50,5 +50,5 @@ def test_each_hash_of_an_entry_must_fit_the_record(history, field):
 
 @pytest.mark.parametrize("field", ["seq", "epoch"])
 def test_an_entry_must_name_its_own_place(history, field):
-    with pytest.raises(VerificationFailed, match="the entry of batch 1 in epoch 0 says"):
+    with pytest.raises(VerificationFailed, match="batch 1 in epoch 0 claims"):
         validate_entry(changed(JournalEntry.decode(history.leaves[0]), field, 7), 1, history.epochs)

@@ -106,7 +106,9 @@ def test_each_replica_may_have_executed_it_in_another_batch_of_replies():
 
 def test_a_receipt_of_another_cluster_or_epoch_is_refused():
     receipt = receipt_of()
-    assert "'test' in epoch 0, not of 'other'" in refused(receipt, cluster_of(Parameters(n=4), "other"))
+    assert "'test' in epoch 0, but the known cluster is 'other'" in refused(
+        receipt, cluster_of(Parameters(n=4), "other")
+    )
     assert "not of 'test' in epoch 1" in refused(receipt, cluster_of(Parameters(n=4), epoch=1))
 
 
@@ -310,7 +312,7 @@ def test_a_file_of_another_format_version_says_so():
 
 
 def test_an_endless_file_is_refused_unread():
-    with pytest.raises(VerificationFailed, match=f"more than {FILE_BYTES_MAX} bytes"):
+    with pytest.raises(VerificationFailed, match=f"larger than {FILE_BYTES_MAX} bytes"):
         Receipt.load("/dev/zero")
 
 

@@ -78,7 +78,7 @@ def test_a_proof_cut_short_is_refused(cut):
 @pytest.mark.parametrize("signers", [(), (0,), (0, 1)])
 def test_a_checkpoint_with_fewer_signers_than_a_quorum_proves_nothing(signers):
     checkpoints = tuple((each.payload, each.signature) for each in certificate(*signers).checkpoints)
-    with pytest.raises(VerificationFailed, match="takes 3 to 4"):
+    with pytest.raises(VerificationFailed, match="between 3 and 4"):
         replace(PROOF, checkpoints=checkpoints).verify(CLUSTER)
 
 
@@ -104,7 +104,7 @@ def test_a_forged_signature_is_refused():
 
 @pytest.mark.parametrize("wrong", [cluster_of(Parameters(n=4), "other"), cluster_of(Parameters(n=4), epoch=1)])
 def test_another_cluster_or_epoch_is_refused(wrong):
-    with pytest.raises(VerificationFailed, match="not of"):
+    with pytest.raises(VerificationFailed, match="but the known cluster is"):
         PROOF.verify(wrong)
     with pytest.raises(VerificationFailed, match="did not sign"):  # also if the proof is made to say so
         replace(PROOF, provenance=Provenance(wrong.cluster, wrong.epoch)).verify(wrong)
@@ -145,5 +145,5 @@ def test_the_referred_record_has_to_be_that_of_the_certified_state():
 
 
 def test_a_referred_record_has_to_exist():
-    with pytest.raises(VerificationFailed, match="lacks the referred record"):
+    with pytest.raises(VerificationFailed, match="does not contain the referred record"):
         StateProof.of(CLUSTER, certificate(0, 1, 2), STATE, b"k7", lambda *_: b"nothing").verify(CLUSTER)

@@ -322,7 +322,7 @@ def _forged_receipts(w: Consortium) -> Named:
         yield name, w.forged(replace(true, **fields), refusal)
     yield "an operation left over", w.forged(replace(w.receipt(0, w.request(PUT, PUT)), position=1), "not executed")
     yield "more results than operations", w.forged(w.receipt(results=(STORED, STORED)), "more results")
-    yield "a result that is none", w.forged(w.receipt(results=(b"\x02",)), "no service gives")
+    yield "a result that is none", w.forged(w.receipt(results=(b"\x02",)), "no service could return")
     yield "a registration", w.forged(w.receipt(0, w.request(PUT, kind=m.RequestKind.REGISTER)), "of kind")
     yield "a no-op", w.forged(w.receipt(0, w.request(PUT, kind=m.RequestKind.NO_OP)), "of kind")
     yield "a request from a later epoch", w.forged(w.receipt(0, w.request(PUT, epoch=1)), "not signed by client")
@@ -372,7 +372,7 @@ def _events(w: Consortium) -> Named:
         yield f"an event with another {name}", w.forged(replace(true, leaf=PAID._replace(**changed).leaf), absent)
     yield "an event among the outcomes", w.forged(w.event(events=_A), absent)
     for name, leaf in {"nothing": b"", "half a head": PAID.leaf[:33], "half a topic": PAID.leaf[:40]}.items():
-        yield f"a signed event with {name}", w.forged(w.event(leaf), "no service emits")
+        yield f"a signed event with {name}", w.forged(w.event(leaf), "no service could emit")
 
 
 def _journals(w: Consortium) -> Named:
@@ -390,21 +390,21 @@ def _journals(w: Consortium) -> Named:
         "a line of a later replica": (first + stranger, too_few),
         "a forged line": (first + forged, "replica 1 did not sign"),
         "a forged line beside good ones": (lines + forged, "replica 1 did not sign"),
-        "a short line": (first + second[:-5] + b"\n", "did not sign|other lines"),
-        "lines out of order": (second + first, "other lines"),
-        "a line again": (lines + second, "other lines"),
-        "a stranger's line too": (lines + stranger, "other lines"),
-        "a witness's line too": (lines + "\u2014 witness AAAAAAAA\n".encode(), "other lines"),
-        "spare bits in a line": (first + spare_bits, "other lines"),
+        "a short line": (first + second[:-5] + b"\n", "did not sign|only its signers' lines"),
+        "lines out of order": (second + first, "only its signers' lines"),
+        "a line again": (lines + second, "only its signers' lines"),
+        "a stranger's line too": (lines + stranger, "only its signers' lines"),
+        "a witness's line too": (lines + "\u2014 witness AAAAAAAA\n".encode(), "only its signers' lines"),
+        "spare bits in a line": (first + spare_bits, "only its signers' lines"),
         "no last line feed": (lines[:-1], "not a signed note"),
-        "no line": (b"", "not a signed note|other lines"),
+        "no line": (b"", "not a signed note|only its signers' lines"),
     }
     changes: dict[str, tuple[dict[str, Any], str]] = {
         **{name: ({"note": text + b"\n\n" + some}, refusal) for name, (some, refusal) in notes.items()},
         "another size": ({"note": path.note.replace(b"\n104\n", b"\n103\n")}, "did not sign"),
         "a size with a zero": ({"note": path.note.replace(b"\n104\n", b"\n0104\n")}, "not a signed note"),
         "a byte order mark": ({"note": b"\xef\xbb\xbf" + path.note}, "not a signed note"),
-        "another cluster's note": ({"note": w.note(0, JournalCheckpoint("bft/x", 104, _A), (0, 1))}, "of bft/x, not"),
+        "another cluster's note": ({"note": w.note(0, JournalCheckpoint("bft/x", 104, _A), (0, 1))}, "to bft/x, not"),
         "another time": ({"entry": JournalEntry.decode(path.entry)._replace(time_ns=1).encode()}, absent),
         "a short inclusion proof": ({"inclusion": path.inclusion[:-32]}, absent),
         "a long inclusion proof": ({"inclusion": path.inclusion + _A}, absent),
@@ -488,7 +488,7 @@ def _epochs(w: Consortium) -> Named:
     yield "retired keys beyond their epoch", w.forged(w.receipt(seq=129), "that epoch ended at 128", knows=True)
     yield (
         "an end that the verifier does not know",
-        w.true(w.receipt(seq=129), "Only the cluster's present cluster.epochs"),
+        w.true(w.receipt(seq=129), "Only the cluster's current cluster.epochs"),
     )
     rival = Epochs((first,)).extended((w.epoch_proof(first, MemberChange(1, card=w.card("rival"))),))
     yield "a conflicting change", w.forged(w.receipt(rival), "conflicts with the known epoch 1", knows=True)
@@ -506,7 +506,7 @@ def _forged_changes(w: Consortium) -> Named:
     taken = w.card("centre", replicas=[CardReplica.of(first.replicas[1])])
     many = w.card("centre", replicas=[CardReplica.new(w.key(), "centre", *_NOWHERE) for _ in range(3)])
     changes: dict[str, tuple[MemberChange | PendingCommand | bytes, str]] = {
-        "too few approvals": (two, "2 members approved the change, and it takes 3"),
+        "too few approvals": (two, "2 members approved the change, expected at least 3"),
         "an approval twice": (msgpack.packb(repeated), "2 members approved"),
         "approvals of another change": (replace(approved, command=MemberChange(1).encode()), "0 members approved"),
         "approvals of another epoch": (w.proposal(replace(first, epoch=1), joining), "0 members approved"),
@@ -522,9 +522,12 @@ def _forged_changes(w: Consortium) -> Named:
         "a new replica leads": (MemberChange(3, 4, card=card), "cannot lead"),
     }
     proofs = {name: (w.epoch_proof(first, change), refusal) for name, (change, refusal) in changes.items()} | {
-        "a change without a quorum": (w.epoch_proof(first, joining, signers=(0, 1)), "it takes 3"),
+        "a change without a quorum": (
+            w.epoch_proof(first, joining, signers=(0, 1)),
+            "signed the checkpoint, expected (between|at least) 3",
+        ),
         "a change that one replica signs twice": (w.epoch_proof(first, joining, signers=(0, 1, 1)), "distinct"),
-        "a checkpoint before the epoch's end": (w.epoch_proof(first, joining, early=128), "goes on after"),
+        "a checkpoint before the epoch's end": (w.epoch_proof(first, joining, early=128), "does not end at"),
     }
     for name, (proof, refusal) in proofs.items():
         yield name, w.forged(replace(w.receipt(1), provenance=Provenance(first.cluster, 1, (proof,))), refusal)
@@ -558,7 +561,10 @@ def _state_proofs(w: Consortium) -> Named:
         "an earlier key as the last": ({"nodes": path_to(b"k098")}, nowhere),
         "another state's time": ({"clock": later}, nowhere),
         "checkpoints out of order": ({"checkpoints": true.checkpoints[::-1]}, "ascending"),
-        "a referred record that is absent": ({"referred_key": b"w", "referred_nodes": absent}, "lacks the referred"),
+        "a referred record that is absent": (
+            {"referred_key": b"w", "referred_nodes": absent},
+            "does not contain the referred",
+        ),
         "checkpoints that differ": (
             {"checkpoints": (*true.checkpoints[:2], (elsewhere.payload, elsewhere.signature))},
             "different checkpoints",
@@ -567,13 +573,22 @@ def _state_proofs(w: Consortium) -> Named:
     for name, (fields, refusal) in changes.items():
         yield name, w.forged(replace(true, **fields), refusal)
     other = w.state_proof(b"v" + (5 << 16).to_bytes(8))
-    yield "another long value", w.forged(replace(long, referred_key=other.key, referred_nodes=other.nodes), "no entry")
-    yield "a long value left out", w.forged(replace(long, referred_key=b"", referred_nodes=()), "no entry")
-    yield "a record that is no entry", w.forged(w.state_proof(b"kshort"), "no entry")
+    yield (
+        "another long value",
+        w.forged(replace(long, referred_key=other.key, referred_nodes=other.nodes), "entry of the key-value service"),
+    )
+    yield (
+        "a long value left out",
+        w.forged(replace(long, referred_key=b"", referred_nodes=()), "entry of the key-value service"),
+    )
+    yield "a record that is no entry", w.forged(w.state_proof(b"kshort"), "entry of the key-value service")
     empty = snapshot_of({})
     timeless = StateProof.of(w.configs[0], w.certificate(w.configs[0], 128, empty.root), empty, b"k")
     yield "a state without a time", w.forged(timeless, "no agreed time")
-    yield "a state without a quorum", w.forged(w.state_proof(b"k100", signers=(0, 1)), "it takes 3")
+    yield (
+        "a state without a quorum",
+        w.forged(w.state_proof(b"k100", signers=(0, 1)), "signed the checkpoint, expected (between|at least) 3"),
+    )
     yield "a state before its epoch", w.forged(w.state_proof(b"k100", epoch=2), "that epoch began at 256")
     yield "a state beyond its epoch", w.forged(w.state_proof(b"k100", seq=256), "that epoch ended at 128", knows=True)
 

@@ -90,7 +90,7 @@ def test_a_key_that_signs_at_random_certifies_no_gateway(tmp_path, monkeypatch):
     """Otherwise NAME-ca.crt would not verify NAME.crt."""
     ca = CertificateAuthority.create(tmp_path, "test")
     monkeypatch.setattr(PrivateKey, "sign", lambda *_: os.urandom(64))
-    with pytest.raises(InvalidKey, match="signs at random"):
+    with pytest.raises(InvalidKey, match="not deterministic"):
         ca.issue_gateway("gateway", ["127.0.0.1"], days=1)
 
 

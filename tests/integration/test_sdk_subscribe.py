@@ -61,7 +61,7 @@ async def test_a_subscription_begins_now_and_a_late_one_pages_past_other_topics_
             assert (await event).data == b"after"
         async with aclosing(client.subscribe("a", offset=1)) as events:
             assert (await anext(events)).data == b"before"
-        with pytest.raises(TypeError, match="offset.*`subscribe`"):
+        with pytest.raises(TypeError, match=r"offset.*`subscribe`"):
             await anext(client.watch(since=await client.next_offset() + 1))
         with pytest.raises(ValueError, match="at most 256 bytes"):
             await anext(client.subscribe(bytes(257)))

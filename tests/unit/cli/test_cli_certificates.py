@@ -152,7 +152,7 @@ def test_a_client_with_an_expired_certificate_is_told_how_to_renew_it(bft, clust
     monkeypatch.setattr(time, "time_ns", lambda: later)
     result = bft("kv", "get", "x", "--cluster", cluster)
     assert result.code == ExitCode.CONFIGURATION
-    assert f"the certificate has expired: `bft ca renew {cluster} default`" in result.err
+    assert f"has expired: renew it by running `bft ca renew {cluster} default`" in result.err
 
 
 def test_a_replica_starts_decades_later_and_so_needs_no_renewal(bft, cluster, monkeypatch):

@@ -71,7 +71,7 @@ async def test_a_replica_that_lags_still_gives_the_old_segments_that_only_it_has
 
 
 async def test_a_gap_says_where_to_resume_and_which_replica_was_down(history):
-    with pytest.raises(JournalGap, match="batches 10 to 64 .*: replica 0: is down") as raised:
+    with pytest.raises(JournalGap, match=r"batches 10 to 64 .*: replica 0: is down") as raised:
         await read([Down(history), *history.replicas(65)[1:]], 10)
     assert (raised.value.since, raised.value.resume) == (10, 65)
 

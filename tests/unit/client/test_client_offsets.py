@@ -40,6 +40,6 @@ def test_an_event_has_an_offset_and_a_subscriber_resumes_with_it_or_with_the_sto
     ],
 )
 async def test_an_offset_in_place_of_a_revision_is_refused_before_anything_is_sent(use):
-    with pytest.raises(TypeError, match="offset.*`subscribe`"):
+    with pytest.raises(TypeError, match=r"offset.*`subscribe`"):
         await use(sdk := Sdk())
     assert sdk.calls == 0

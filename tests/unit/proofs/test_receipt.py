@@ -109,7 +109,7 @@ def test_a_receipt_of_another_cluster_or_epoch_is_refused():
     assert "'test' in epoch 0, but the known cluster is 'other'" in refused(
         receipt, cluster_of(Parameters(n=4), "other")
     )
-    assert "not of 'test' in epoch 1" in refused(receipt, cluster_of(Parameters(n=4), epoch=1))
+    assert "known cluster is 'test' in epoch 1" in refused(receipt, cluster_of(Parameters(n=4), epoch=1))
 
 
 def test_a_cluster_that_merely_has_the_same_name_does_not_vouch():

@@ -366,7 +366,7 @@ def _events(w: Consortium) -> Named:
     yield "an event that is no text", w.true(event(topic=b"\xff", data=b"\xfe\0"), "0xff", "0xfe00")
     yield "a hostile event", w.true(event(topic=HOSTILE.encode(), data=HOSTILE.encode()), "\\u202e\\n'")
     yield "an event with the largest numbers", w.true(event(offset=2**64 - 1, operation=2**32 - 1), str(2**64 - 1))
-    yield "an event of many brackets", w.true(event(data=b"[" * 30_000 + b"]" * 30_000), "cut here")
+    yield "an event of many brackets", w.true(event(data=b"[" * 30_000 + b"]" * 30_000), "(truncated: ")
     for name, value in {"salt": bytes(16), "offset": 7, "request": 1, "topic": b"entries/east/", "data": b"{}"}.items():
         changed: dict[str, Any] = {name: value}
         yield f"an event with another {name}", w.forged(replace(true, leaf=PAID._replace(**changed).leaf), absent)

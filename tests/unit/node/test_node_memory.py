@@ -17,7 +17,7 @@ from bft.state.system_records import SystemRecords
 from tests.traced import traced
 from tests.unit.execution.test_sessions import execute, opened, request, table
 
-PAGE = Path(__file__).parents[3] / "docs/operating/disks.md"
+PAGE = Path(__file__).parents[3] / "docs/internals/memory.md"
 
 
 def test_the_manual_has_each_part_with_its_size_for_the_defaults() -> None:

@@ -1,4 +1,4 @@
-"""A pytest plugin for `make mutants`: prints the first test that fails for a reason that counts, and stops."""
+"""A pytest plugin for `make mutants`: prints the first test that catches the mutant, and stops."""
 
 from typing import Any, Final
 
@@ -15,8 +15,14 @@ def is_broken_code(error: BaseException) -> bool:
     return isinstance(error, _BROKEN) or (error.__cause__ is not None and is_broken_code(error.__cause__))
 
 
+def is_timeout(error: BaseException) -> bool:
+    """Whether pytest-timeout ended the test.  That proves nothing, because a busy machine can cause it too."""
+    return "from pytest-timeout" in str(error)
+
+
 def pytest_exception_interact(node: pytest.Item | pytest.Collector, call: pytest.CallInfo[Any]) -> None:
-    if call.excinfo is not None and not is_broken_code(call.excinfo.value):
-        # A timeout may also be the fault of a busy machine, so the reader has to see it.
-        how = "[timed out]" if "from pytest-timeout" in str(call.excinfo.value) else ""
-        pytest.exit(f"{CAUGHT_BY}{node.nodeid}{how}", returncode=pytest.ExitCode.TESTS_FAILED)
+    if call.excinfo is None:
+        return
+    error = call.excinfo.value
+    if not is_broken_code(error) and not is_timeout(error):
+        pytest.exit(f"{CAUGHT_BY}{node.nodeid}", returncode=pytest.ExitCode.TESTS_FAILED)

@@ -2,8 +2,10 @@
 
 A mutant is caught by the unit tests of the weakened file's package, otherwise by the tests of the protocol, otherwise
 by the simulator within `--seeds` seeds of each n = 4, 7.  A NameError, AttributeError, ImportError or SyntaxError
-catches nothing: such a mutant is broken code, and has to be mended.  A test that has caught a mutant has to pass
-without it.  Slow tests are left out.
+catches nothing: such a mutant is broken code, and has to be mended.  A test that only times out catches nothing
+either.  A test that has caught a mutant has to pass without it.  Slow tests are left out.
+
+The test that caught a mutant last time runs first.  `--remember` updates that list, caught_by.json.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from tests.mutants.catalogue import MUTANTS, Mutant
 from tests.mutants.first_failure import CAUGHT_BY
 
 _ROOT = Path(__file__).resolve().parents[2]
+_CAUGHT_BY_FILE = Path(__file__).with_name("caught_by.json")
 _QUICK_TESTS = ("tests/paper", "tests/datadriven")
 _PROTOCOL_TESTS = [f"tests/unit/{name}" for name in ("governance", "rounds", "execution", "scheduling", "core")]
 _NEIGHBOURS = 6  # how many of the latest verdicts suggest a test file for the next mutant
@@ -62,15 +65,22 @@ class Verdict:
         return self.caught_by.partition("[")[0] if self.caught_by and self.caught_by.startswith("tests/") else None
 
 
-def judge(mutant: Mutant, seeds: int, likely: Sequence[str] = ()) -> Verdict:
-    """Apply the mutant to a copy of the tree and look for something that fails.
+def judge(mutant: Mutant, seeds: int, likely: Sequence[str] = (), last_test: str | None = None) -> Verdict:
+    """Apply the mutant to a copy of the tree and look for something that fails, beginning with `last_test`.
 
     Raises ValueError if its text does not stand in the file exactly once: the catalogue is out of date.
     """
     with tempfile.TemporaryDirectory(prefix="bft-mutant-") as directory:
         tree = Path(directory)
         weakened_copy(mutant, tree)
-        return Verdict(mutant, failing_test(tree, stages_for(mutant.path, likely)) or failing_seed(tree, seeds))
+        caught_by = None
+        if last_test is not None:
+            caught_by = _first_failure(tree, "not slow", [last_test])
+        if caught_by is None:
+            caught_by = failing_test(tree, stages_for(mutant.path, likely))
+        if caught_by is None:
+            caught_by = failing_seed(tree, seeds)
+        return Verdict(mutant, caught_by)
 
 
 def weakened_copy(mutant: Mutant, tree: Path) -> None:
@@ -126,10 +136,28 @@ def failing_test(tree: Path, stages: list[list[str]]) -> str | None:
     """The first test that fails other than by broken code.  The long tests of all stages come last."""
     every = [file for files in stages for file in files]
     for marks, files in (*(("not campaign", files) for files in stages), ("campaign", every)):
-        done = _pytest(tree, "-m", f"not slow and {marks}", "-p", "tests.mutants.first_failure", "--tb=no", *files)
-        if CAUGHT_BY in done.stdout:
-            return done.stdout.rpartition(CAUGHT_BY)[2].splitlines()[0].rstrip("! ")
+        if test := _first_failure(tree, f"not slow and {marks}", files):
+            return test
     return None
+
+
+def _first_failure(tree: Path, marks: str, tests: Sequence[str]) -> str | None:
+    done = _pytest(tree, "-m", marks, "-p", "tests.mutants.first_failure", "--tb=no", *tests)
+    if CAUGHT_BY not in done.stdout:
+        return None
+    return done.stdout.rpartition(CAUGHT_BY)[2].splitlines()[0].rstrip("! ")
+
+
+def last_tests() -> dict[str, str]:
+    """Return the test that caught each mutant last time, by the mutant's name.  The test may no longer exist."""
+    tests: dict[str, str] = json.loads(_CAUGHT_BY_FILE.read_text())
+    return tests
+
+
+def _remember(verdicts: Sequence[Verdict]) -> None:
+    tests = last_tests() | {verdict.mutant.name: verdict.test for verdict in verdicts if verdict.test}
+    in_catalogue = {mutant.name: tests[mutant.name] for mutant in MUTANTS if mutant.name in tests}
+    _CAUGHT_BY_FILE.write_text(json.dumps(in_catalogue, indent=1) + "\n")
 
 
 def _pytest(tree: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -157,10 +185,12 @@ def spread(mutants: Sequence[Mutant], count: int) -> list[Mutant]:
 def _verdicts(mutants: Sequence[Mutant], seeds: int, jobs: int) -> Generator[list[Verdict], None, None]:
     """A few at a time.  Neighbours in the catalogue mostly weaken one feature, so the same test files catch them."""
     judged: list[Verdict] = []
+    tests = last_tests()
 
     def judge_like_neighbours(mutant: Mutant) -> Verdict:
         likely = [each.test.partition("::")[0] for each in reversed(judged[-_NEIGHBOURS:]) if each.test]
-        judged.append(verdict := judge(mutant, seeds, likely))
+        verdict = judge(mutant, seeds, likely, tests.get(mutant.name))
+        judged.append(verdict)
         if not _INTERRUPTED.is_set():
             sys.stdout.write(f"{len(judged)}/{len(mutants)} {mutant.name}: {verdict.caught_by or 'NOT CAUGHT'}\n")
             sys.stdout.flush()
@@ -184,6 +214,7 @@ def main() -> int:
     parser.add_argument("--only", default="", help="only mutants whose name contains this")
     parser.add_argument("--spread", type=int, default=len(MUTANTS), metavar="N", help="only N, from all over the list")
     parser.add_argument("--keep", type=Path, metavar="FILE", help="note the caught mutants there, and skip those noted")
+    parser.add_argument("--remember", action="store_true", help="write the catching tests to caught_by.json")
     parser.add_argument("--jobs", type=int, default=2)
     options = parser.parse_args()
     chosen = spread([mutant for mutant in MUTANTS if options.only in mutant.name], options.spread)
@@ -199,6 +230,8 @@ def main() -> int:
                 sys.stderr.write(f"{output}error: a test fails without any mutant: mend that first\n")
                 return 1
             caught |= {verdict.mutant.name: verdict.caught_by for verdict in verdicts if verdict.caught_by}
+            if options.remember:
+                _remember(verdicts)
             if options.keep:
                 options.keep.write_text(json.dumps(caught, indent=1))
     survivors = [mutant.name for mutant in chosen if mutant.name not in caught]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mutants import first_failure
+from tests.mutants import first_failure, run
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.run import Verdict, failing_test, failure_without_mutant, spread, stages_for
 
@@ -50,6 +50,23 @@ def test_a_test_that_does_not_pass_without_the_mutant_has_caught_nothing():
     assert failure_without_mutant([Verdict(MUTANTS[0], "tests/spec/test_spec.py::test_that_is_gone")]) is not None
 
 
+@pytest.mark.parametrize(("still_catches", "runs"), [("test_last", 1), ("test_other", 2)])
+def test_the_test_that_caught_a_mutant_last_time_runs_first_and_the_others_only_if_it_passes(
+    monkeypatch, still_catches, runs
+):
+    asked = []
+
+    def first_failure_of(_tree, _marks, tests):
+        asked.append(tests)
+        return still_catches if still_catches in tests else None
+
+    monkeypatch.setattr(run, "weakened_copy", lambda *_: None)
+    monkeypatch.setattr(run, "stages_for", lambda *_: [["test_other"]])
+    monkeypatch.setattr(run, "_first_failure", first_failure_of)
+    assert run.judge(MUTANTS[0], seeds=0, last_test="test_last").caught_by == still_catches
+    assert asked == [["test_last"], ["test_other"]][:runs]
+
+
 @pytest.mark.campaign
 @pytest.mark.parametrize(
     ("source", "caught_by"),
@@ -58,11 +75,11 @@ def test_a_test_that_does_not_pass_without_the_mutant_has_caught_nothing():
         ("import a_missing_module", None),
         ("def (", None),
         (_BROKEN + "def test_claim():\n    assert False", "test_it.py::test_claim"),
-        (_HANGS, "test_it.py::test_claim[timed out]"),
+        (_HANGS, None),
     ],
     ids=["in tests", "import", "syntax", "and a failed claim", "a hang"],
 )
-def test_broken_code_alone_catches_no_mutant(tmp_path, source, caught_by):
+def test_neither_broken_code_nor_a_timeout_catches_a_mutant(tmp_path, source, caught_by):
     plugins = tmp_path / "tests/mutants"
     plugins.mkdir(parents=True)
     shutil.copy(Path(first_failure.__file__), plugins)

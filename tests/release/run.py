@@ -1,7 +1,7 @@
 """Run the checks that CI leaves out, and print one table in Markdown: `make release-check`.
 
-A part that has passed is kept, so the same command goes on after an interruption or a repair.  Logs are in
-build/release-check.  The exit code is 0 only if all the chosen steps have passed.
+Results are kept for each commit, so the same command continues after an interruption, and starts afresh after a change
+of the code.  Logs are in build/release-check/COMMIT.  The exit code is 0 only if all the chosen steps have passed.
 """
 
 import argparse
@@ -23,6 +23,8 @@ FOLDER: Final = ROOT / "build" / "release-check"
 _MINUTE: Final = 60
 _SEEDS_IN_A_PART: Final = 25
 _SIZES: Final = "-n 4 -n 5 -n 6 -n 7"
+_DENSE_SEEDS: Final = 5000
+_DENSE_SEEDS_IN_A_PART: Final = 1000
 _SOAK_MINUTES: Final = 3
 _PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-m", "slow")
 # Other steps do what the slow tests of these files do, and CI runs test_install.py.
@@ -92,7 +94,7 @@ def _make(target: str, *variables: str) -> Part:
     return Part(re.sub(r"\w*ARGS=", "", " ".join((target, *variables))), ("make", target, *variables))
 
 
-def steps(jobs: int, seeds: int, slow: list[str]) -> list[Step]:
+def steps(jobs: int, seeds: int, slow: list[str], commit: str) -> list[Step]:
     """The short steps and those that need a program come first, so that their failures show early."""
     spec = [_make("spec", f"ARGS=--part {part}") for part in ("instances", "rules", "runs", "mutants")]
     other = [_make("test-other-python")]
@@ -100,7 +102,11 @@ def steps(jobs: int, seeds: int, slow: list[str]) -> list[Step]:
         _make("sim", f"SEEDS={min(_SEEDS_IN_A_PART, seeds - start)}", f"SIM_ARGS=--start {start} {_SIZES}")
         for start in range(0, seeds, _SEEDS_IN_A_PART)
     ]
-    caught = FOLDER / "mutants.json"
+    dense = [
+        _make("sim", f"SEEDS={_DENSE_SEEDS_IN_A_PART}", f"SIM_ARGS=--kind dense --start {start}")
+        for start in range(0, _DENSE_SEEDS, _DENSE_SEEDS_IN_A_PART)
+    ]
+    caught = FOLDER / commit / "mutants.json"
     mutants = Part("mutants", ("make", "mutants", f"ARGS=--jobs {jobs} --keep {caught.relative_to(ROOT)}"), caught)
     attacks = [_make("attacks", f"ARGS=--short {name}") for name in ATTACKS]
     soak = _make("soak", f"MINUTES={_SOAK_MINUTES}")
@@ -116,20 +122,20 @@ def steps(jobs: int, seeds: int, slow: list[str]) -> list[Step]:
         Step("crash", "kills at random moments", 15 * _MINUTE, [_make("crash")], tally),
         Step("upgrade", "upgrade from 0.1.0", 30 * _MINUTE, [_make("test-upgrade")], tally),
         Step("soak", f"soak of {_SOAK_MINUTES} minutes", 10 * _MINUTE, [soak], tally),
+        Step("dense", f"simulator, {_DENSE_SEEDS:,} dense seeds", 45 * _MINUTE, dense, _runs),
         Step("sim", f"simulator, {seeds:,} seeds with 4 to 7 replicas", 5 * _MINUTE + 40 * seeds, sim, _runs),
         Step("slow", "slow tests", 60 * _MINUTE, [Part(file, (*_PYTEST, file)) for file in slow], tally, jobs),
-        Step("mutants", "mutants", 60 * _MINUTE, [mutants], _mutant_counts),
+        Step("mutants", "mutants", 120 * _MINUTE, [mutants], _mutant_counts),
         Step("attacks", "attacks, with `--short`", 30 * _MINUTE, attacks, _lines(r"  ok$", "withstood")),
     ]
 
 
-def _commit() -> str:
-    command = ("git", "describe", "--always", "--dirty", "--exclude=*")
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip() or "no commit"
+def _git(*arguments: str) -> str:
+    return subprocess.run(("git", *arguments), cwd=ROOT, capture_output=True, text=True, check=True).stdout.strip()
 
 
 def main() -> int:
-    names = [step.name for step in steps(1, 1, [])]
+    names = [step.name for step in steps(1, 1, [], "")]
     parser = argparse.ArgumentParser(
         prog="make release-check", usage="%(prog)s ARGS='[OPTION ...] [STEP ...]'", description=__doc__
     )
@@ -142,21 +148,25 @@ def main() -> int:
         parser.error(f"no such step: {', '.join(unknown)}; there are {', '.join(names)}")
     if min(options.jobs, options.seeds) < 1:
         parser.error("--jobs and --seeds have to be at least 1")
+    if _git("status", "--porcelain"):
+        parser.error("there are uncommitted changes, and the results have to belong to one commit: commit them first")
+    commit = _git("rev-parse", "--short=8", "HEAD")
     wanted = options.steps or names
-    every = steps(options.jobs, options.seeds, slow_files() if "slow" in wanted else [])
+    every = steps(options.jobs, options.seeds, slow_files() if "slow" in wanted else [], commit)
     chosen = [step for step in every if step.name in wanted]
     # Otherwise make would hand our own ARGS to `make test`.
     environment = {name: value for name, value in os.environ.items() if not re.match("ARGS$|MAKE", name)}
-    runner = Runner(FOLDER, _commit(), environment | {REQUIRE: "1"})
+    runner = Runner(FOLDER, commit, environment | {REQUIRE: "1"})
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     try:
-        for step in chosen if options.again else ():
-            runner.forget(step)
+        if options.again:
+            for step in chosen:
+                runner.forget(step)
         for step in chosen:
             runner.run(step)
     except KeyboardInterrupt:
-        sys.stderr.write("\ninterrupted: `make release-check` goes on from here\n")
+        sys.stderr.write("\ninterrupted: `make release-check` continues from here\n")
     sys.stdout.write(f"\n{runner.table(chosen)}")
     return 0 if all(map(runner.has_passed, chosen)) else 1
 

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final, Literal
 
@@ -44,15 +44,16 @@ class Step:
 class Outcome:
     ending: Ending = "interrupted"  # until the part is known to have ended otherwise
     seconds: float = 0
-    commits: list[str] = field(default_factory=list)
 
 
 class Runner:
-    """Keeps the outcomes and the logs in `folder`."""
+    """Keeps the outcomes and the logs of one commit, so that a table never mixes results of different code."""
 
     def __init__(self, folder: Path, commit: str, environment: Mapping[str, str]) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        self._file, self._commit, self._environment = folder / "outcomes.json", commit, environment
+        self._file = folder / commit / "outcomes.json"
+        self._commit = commit
+        self._environment = environment
+        self._file.parent.mkdir(parents=True, exist_ok=True)
         kept = json.loads(self._file.read_text()) if self._file.exists() else {}
         self._outcomes = {name: Outcome(**outcome) for name, outcome in kept.items()}
         self._tried: set[str] = set()
@@ -101,9 +102,7 @@ class Runner:
         self._tried.add(part.name)
         if part.name not in self._outcomes or not (part.progress and part.progress.exists()):
             self._outcomes[part.name] = Outcome()
-        outcome = self._outcomes[part.name]
-        outcome.ending = "interrupted"
-        outcome.commits.append(self._commit)
+        self._outcomes[part.name].ending = "interrupted"
         self._save()
         _say(f"{part.name} ...")
         with self._log(part).open("wb") as log:
@@ -148,8 +147,6 @@ class Runner:
             notes.append(f"and {len(bad) - 3} more")
         if len(begun) < len(step.parts):
             notes.append(f"{len(step.parts) - len(begun)} of {len(step.parts)} parts not run")
-        if (commits := {commit for outcome in begun.values() for commit in outcome.commits}) != {self._commit}:
-            notes.append(f"ran on {', '.join(sorted(commits))}")
         has_failed = bool({*bad.values()} - {"interrupted"})
         verdict = "ok" if self.has_passed(step) else "**FAILED**" if has_failed else "**unfinished**"
         return f"{verdict}: {'; '.join(filter(None, notes))}"

@@ -3,13 +3,13 @@
 import os
 import signal
 import sys
-from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from tests.programs import REQUIRE, need
 from tests.release.lowest import pins
-from tests.release.run import ELSEWHERE, branch_coverage, tally
+from tests.release.run import ELSEWHERE, branch_coverage, steps, tally
 from tests.release.runner import ROOT, Part, Runner, Step
 
 
@@ -38,19 +38,25 @@ def test_a_step_without_parts_does_not_pass(tmp_path):
     assert run(tmp_path, step()) == (False, "**not run**")
 
 
-def test_only_what_has_not_passed_runs_again_and_the_table_names_the_earlier_commit(tmp_path):
+def test_on_the_same_commit_only_what_has_not_passed_runs_again(tmp_path):
     both = step(f"echo once >> {tmp_path}/runs", f"test -e {tmp_path}/repaired")
     run(tmp_path, both)
     (tmp_path / "repaired").touch()
-    assert run(tmp_path, both, "def") == (True, "ok: 2 ended; ran on abc, def")
+    assert run(tmp_path, both) == (True, "ok: 2 ended")
     assert (tmp_path / "runs").read_text() == "once\n"
 
 
-def test_a_part_that_keeps_its_own_progress_names_every_commit_that_it_ran_on(tmp_path):
-    script = f"test -e {tmp_path}/kept || ! touch {tmp_path}/kept"
-    resuming = replace(step(), parts=[Part("long", ("sh", "-c", script), tmp_path / "kept")])
-    run(tmp_path, resuming)
-    assert run(tmp_path, resuming, "def") == (True, "ok: 1 ended; ran on abc, def")
+def test_a_step_that_passed_on_one_commit_has_not_passed_on_another(tmp_path):
+    run(tmp_path, step("true"), "abc")
+    assert not Runner(tmp_path, "def", os.environ).has_passed(step("true"))
+
+
+def test_the_progress_of_the_mutants_belongs_to_one_commit():
+    def progress(commit: str) -> Path | None:
+        (mutants,) = (each for each in steps(1, 1, [], commit) if each.name == "mutants")
+        return mutants.parts[0].progress
+
+    assert progress("abc") != progress("def")
 
 
 def test_a_forgotten_step_has_not_passed(tmp_path):

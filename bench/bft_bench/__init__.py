@@ -1,1 +1,1 @@
-"""Measures clusters of real processes, also while replicas misbehave, and checks the safety of each run."""
+"""Benchmark clusters of real processes, optionally with misbehaving replicas, and check that every run was safe."""

@@ -1,4 +1,4 @@
-"""`bft bench compare A B`: two builds take short turns under the same load, to reveal any difference."""
+"""`bft bench compare A B`: detect performance differences by running two builds in short turns under the same load."""
 
 import statistics
 import sys
@@ -16,14 +16,14 @@ from bft_bench.janitor import workplace
 from bft_bench.options import BenchOptions
 from bft_bench.ratios import CONFIDENCE, Ratio, ratio
 
-_TURN_S: Final = 0.4  # shorter than a disturbance of the machine, longer than an operation
-_TURNS_MIN: Final = 4  # of each build in a round
-_USABLE_MIN: Final = 0.75  # of a round's pairs must have figures, otherwise the round does not count
+_TURN_S: Final = 0.4  # shorter than a disturbance on the machine, but longer than an operation
+_TURNS_MIN: Final = 4  # per build and round
+_USABLE_MIN: Final = 0.75  # a round is discarded unless at least this fraction of its pairs have results
 
-Turn: TypeAlias = Mapping[str, float]  # the figures of a turn
-Pairs: TypeAlias = Sequence[tuple[Turn, Turn]]  # turns of A and B next to each other
+Turn: TypeAlias = Mapping[str, float]  # the figures of one turn
+Pairs: TypeAlias = Sequence[tuple[Turn, Turn]]  # adjacent turns of A and B
 
-# The two deciding metrics share the confidence.  In a closed loop latency only follows from throughput.
+# The two deciding metrics share one confidence level.  In a closed loop, latency merely follows from throughput.
 _DECIDING: Final = {
     "throughput": "operations_per_s",
     "CPU time per operation": "replicas_cpu_us_per_operation",
@@ -39,9 +39,9 @@ _SECONDARY: Final = {
 
 
 def python_of(build: Path) -> Path:
-    """The interpreter of a checkout of the project. Raises ConfigurationError when `build` is no checkout."""
+    """Return the Python interpreter for a checkout.  Raises ConfigurationError if `build` is not a checkout."""
     if not (build / "bft" / "client").is_dir():
-        raise ConfigurationError(f"{build} is no checkout of this project")
+        raise ConfigurationError(f"{build} is not a checkout of this project: it has no bft/client directory")
     own = build / ".venv" / "bin" / "python"
     return own.absolute() if own.exists() else Path(sys.executable)
 
@@ -49,10 +49,10 @@ def python_of(build: Path) -> Path:
 async def compare(
     builds: tuple[Path, Path], options: tuple[BenchOptions, BenchOptions], rounds: int, step: Step
 ) -> dict[str, Any]:
-    """Compare the builds, each under its options, and return the content of compare.json.
+    """Compare two builds, each with its own options, and return the contents of compare.json.
 
-    The load, the slow links and the slow disk of both sides are this benchmark's, so a build need not know an option.
-    Raises BftError, also when a build is not safe.
+    This benchmark's code provides the load, slow links and slow disk for both sides, so the builds themselves do not
+    need to support those options.  Raises BftError if the comparison fails or a build is not safe.
     """
     pythons = [python_of(build) for build in builds]
     found: list[Pairs] = []
@@ -71,14 +71,14 @@ async def compare(
             start_a, start_b = map(_after_start, places)
             if warmup_s := options[0].warmup_s:
                 await together(*(side.ask(warmup_s) for side in sides))
-            if pairs := await _round(sides, options[0].duration_s):
+            if pairs := await _measure_pairs(sides, options[0].duration_s):
                 found.append([({**a, **start_a}, {**b, **start_b}) for a, b in pairs])
             else:
-                step("too few operations in the turns: this round does not count")
+                step("discarding this round: too few operations completed during its turns")
     ratios = ratios_of(found)
     alarms = alarms_of(found, ratios)
     if len({python.resolve() for python in pythons}) > 1:
-        alarms.append("the builds run on different interpreters, which may be all that differs")
+        alarms.append("the builds use different Python interpreters, which may account for any difference")
     return {
         "schema": "bft-bench-compare/5",
         "conclusion": conclusion(ratios),
@@ -94,14 +94,14 @@ async def compare(
 
 
 def _after_start(scratch: Path) -> Turn:
-    """The mean memory of the replicas that run in `scratch`."""
+    """Return the mean memory usage of the replicas running in `scratch`."""
     processes = [launcher.find(file.parent) for file in scratch.rglob(launcher.PID_FILE)]
     sizes = [machine.proportional_mb(process.pid) for process in processes if process is not None]
     return {"start_mb": statistics.fmean(sizes)} if sizes else {}
 
 
-async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:
-    """A round as pairs of turns; empty if too few pairs are usable. Raises BftError."""
+async def _measure_pairs(sides: Sequence[Helper], duration_s: float) -> Pairs:
+    """Run alternating turns and return them in pairs, or nothing if too few pairs are usable.  Raises BftError."""
     wanted = max(_TURNS_MIN, round(duration_s / _TURN_S))
     pairs = []
     for number in range(wanted):
@@ -112,21 +112,23 @@ async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:
         verdict = (await side.finish())["verdict"]
         if not verdict["safe"]:
             broken = [f"{check['claim']}: {check['found']}" for check in verdict["checks"] if not check["holds"]]
-            raise VerificationFailed(f"build {name} is not safe, so it has no figures: {'; '.join(broken)}")
+            raise VerificationFailed(
+                f"build {name} failed a safety check, so no results are reported: {'; '.join(broken)}"
+            )
     return usable(pairs)
 
 
 def usable(pairs: Pairs) -> Pairs:
-    """The pairs with all figures of both builds; empty if such pairs are too few to stand for the round."""
+    """Return the pairs that have all figures for both builds, or nothing if too few remain to represent the round."""
     names = (_DECIDING | _SECONDARY).values()
     found = [pair for pair in pairs if all(turn[name] > 0 for turn in pair for name in names if name in turn)]
     return found if len(found) >= _USABLE_MIN * len(pairs) else []
 
 
 def ratios_of(rounds: Sequence[Pairs]) -> dict[str, Ratio]:
-    """For each metric the ratio of B to A.  Raises ConfigurationError.
+    """Return the ratio of B to A for each metric.  Raises ConfigurationError if there is too little data.
 
-    With one confidence for both metrics that decide, equal builds are called different as seldom as with one metric.
+    The two deciding metrics share one confidence level, so a false positive is no more likely than with one metric.
     """
     try:
         return {
@@ -135,28 +137,30 @@ def ratios_of(rounds: Sequence[Pairs]) -> dict[str, Ratio]:
                 confidence=1 - (1 - CONFIDENCE) / (len(_DECIDING) if metric in _DECIDING else 1),
             )
             for metric, name in (_DECIDING | _SECONDARY).items()
-            if all(
-                name in turn for pairs in rounds for pair in pairs for turn in pair
-            )  # etcd has no memory after start
+            # Skip metrics that some turns do not have, such as etcd's memory after start.
+            if all(name in turn for pairs in rounds for pair in pairs for turn in pair)
         }
     except ValueError as error:
         raise ConfigurationError(
-            f"nothing can be compared: {error}; if answers take longer than a turn of {_TURN_S} s, lower --concurrency"
+            f"could not compare the builds: {error}; "
+            f"if operations take longer than one turn ({_TURN_S} s), lower --concurrency"
         ) from error
 
 
 def conclusion(ratios: Mapping[str, Ratio]) -> str:
-    """The result in one line."""
+    """Summarize the comparison in one line."""
     found = [f"{metric} x {ratios[metric]}" for metric in _DECIDING if ratios[metric].differs]
     return f"B differs from A: {', '.join(found)}" if found else "no difference"
 
 
 def alarms_of(rounds: Sequence[Pairs], ratios: Mapping[str, Ratio]) -> list[str]:
-    """Reasons to doubt the figures."""
+    """Return warnings about anything that makes the results unreliable."""
     others = [statistics.fmean(turn["others_cores"] for pair in pairs for turn in pair) for pairs in rounds]
     found = []
     if busy := sum(cores > BUSY_CORES for cores in others):
         found.append(f"other processes used more than {BUSY_CORES:g} cores during {busy} of {len(others)} rounds")
     if noisy := [metric for metric in _DECIDING if ratios[metric].noisy]:
-        found.append(f"the rounds differ much in {', '.join(noisy)}: have more --rounds, or a quieter machine")
+        found.append(
+            f"results vary widely between rounds for {', '.join(noisy)}: use more --rounds or a quieter machine"
+        )
     return found

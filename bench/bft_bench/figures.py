@@ -1,4 +1,4 @@
-"""The figures of a report, computed from the record of a run.  Pure functions."""
+"""Pure functions that compute the figures of a report from the measurements of a run."""
 
 from collections.abc import Mapping, Sequence
 from functools import reduce
@@ -9,8 +9,8 @@ from bft_bench.load import TimedAnswers
 from bft_bench.usage import ResourceUse
 
 INTERVAL_S: Final = 0.1
-BUSY_CORES: Final = 0.25  # that other processes used: with more, figures are too low to be quoted
-_LOADED: Final = 0.85  # of a core: a load process that uses more may be the bottleneck
+BUSY_CORES: Final = 0.25  # if other processes use more cores than this, the figures are too low to be quoted
+_LOADED: Final = 0.85  # a load process that uses more than this fraction of a core may be the bottleneck
 _PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
 # Counters of a replica that are reported per operation, each with a path in `/status`.
 _COUNTERS: Final = {
@@ -26,12 +26,15 @@ Status: TypeAlias = Mapping[str, Any] | None  # None: the server has no status, 
 
 
 def percentile(ordered: Sequence[float], percent: float) -> float:
-    """The smallest value that so many percent do not exceed. Every percentile of a report is defined so."""
+    """Return the smallest value that `percent` percent of the sorted values do not exceed.
+
+    All percentiles in a report use this definition.
+    """
     return ordered[max(0, -int(-len(ordered) * percent // 100) - 1)]
 
 
 def latency_ms(latencies: Sequence[float]) -> dict[str, float]:
-    """The percentiles that a report shows; empty without latencies."""
+    """Return the latency percentiles shown in a report, or an empty dict if there are no latencies."""
     if not latencies:
         return {}
     ordered = sorted(latencies)
@@ -40,7 +43,10 @@ def latency_ms(latencies: Sequence[float]) -> dict[str, float]:
 
 
 def timeline(ended_s: Sequence[float], latencies: Sequence[float], *, begin_s: float, end_s: float) -> list[Any]:
-    """For each 100 ms: the number of answered operations, and the median and maximum latency (None without any)."""
+    """Return the number of completed operations and their median and maximum latency, for each 100 ms interval.
+
+    The latencies are None for an interval without any completed operations.
+    """
     answered: list[list[float]] = [[] for _ in range(round((end_s - begin_s) / INTERVAL_S))]
     for at_s, ms in zip(ended_s, latencies, strict=True):
         if begin_s <= at_s < end_s:
@@ -57,10 +63,10 @@ def timeline(ended_s: Sequence[float], latencies: Sequence[float], *, begin_s: f
 
 
 def speed(work: TimedAnswers, begin_s: float, end_s: float, *, is_last: bool = True) -> dict[str, Any]:
-    """Throughput and latency in a part of the measurement.
+    """Return the throughput and latency for one part of the measurement.
 
-    Throughput counts the answers within the part.  The latencies of the last part include operations that were begun in
-    the part and answered later.  Otherwise a run that ends in a stall would look as quick as before.
+    Throughput counts the operations that completed within that part.  For the last part, the latencies also include
+    operations that completed after it ended.  Otherwise a run that ends in a stall would look as fast as before.
     """
     answers = [(at_s, ms) for at_s, ms in zip(work.ended_s, work.latency_ms, strict=True) if at_s >= begin_s]
     inside = [ms for at_s, ms in answers if at_s < end_s]
@@ -71,7 +77,7 @@ def speed(work: TimedAnswers, begin_s: float, end_s: float, *, is_last: bool = T
 
 
 def longest_pause_s(ended_s: Sequence[float], *, begin_s: float, end_s: float) -> float:
-    """The longest time without an answer."""
+    """Return the longest period, in seconds, during which no operation completed."""
     moments = [begin_s, *sorted(at_s for at_s in ended_s if begin_s <= at_s < end_s), end_s]
     return round(max(later - earlier for earlier, later in pairwise(moments)), 3)
 
@@ -86,7 +92,7 @@ def of(
     changes: Sequence[Mapping[str, Any]],
     faults: Sequence[Mapping[str, Any]],
 ) -> dict[str, Any]:
-    """The figures of a run; `statuses` has each server's at the beginning and at the end."""
+    """Compute the figures of a run.  `statuses` contains each server's status at the start and at the end."""
     seconds = end_s - begin_s
     lines = timeline(work.ended_s, work.latency_ms, begin_s=begin_s, end_s=end_s)
     operations = sum(line["operations"] for line in lines)
@@ -94,7 +100,7 @@ def of(
     replicas = [_replica(used, number, *both, operations) for number, both in enumerate(statuses)]
     cores = [replica["cores"] for replica in replicas]
     known = bool(cores) and None not in cores and operations > 0
-    # Replicas can be in different views: the latest view counts.
+    # Replicas can be in different views, so use the primary of the latest one.
     primaries = sorted((s for _, s in statuses if s and s["id"] == s["primary"]), key=lambda status: status["view"])
     return {
         "seconds": seconds,
@@ -118,7 +124,7 @@ def of(
 
 
 def _replica(used: ResourceUse, number: int, status: Status, status_then: Status, operations: int) -> dict[str, Any]:
-    """The figures of a replica or member; None for an unknown figure, as after a crash."""
+    """Compute the figures of one replica or member.  A figure is None if it is unknown, for example after a crash."""
     cpu_s = used.servers_s[number]
     resident_mb = used.resident_mb[number]
     per_operation = None
@@ -138,14 +144,14 @@ def _at(status: Mapping[str, Any], path: Sequence[str]) -> float:
 
 
 def notes(document: Mapping[str, Any]) -> list[str]:
-    """Warnings for the reader of the figures."""
+    """Return warnings that the reader needs in order to interpret the figures."""
     figures = document["figures"]
     found = []
     if (figures["others_cores"] or 0.0) > BUSY_CORES:
-        found.append(f"other processes used {figures['others_cores']:g} cores: the figures are too low")
+        found.append(f"other processes used {figures['others_cores']:g} cores, so the results are too low")
     if max(figures["load_cores"]) > _LOADED:
-        found.append("a load process used most of a core and may be the bottleneck: have more --clients")
+        found.append("a load process used most of a core and may be the bottleneck; use more --clients")
     if figures["view_changes"] and not figures["faults"]:
-        found.append("the view changed without a fault: operations waited too long; lower --concurrency")
+        found.append("the view changed without a fault because operations waited too long; lower --concurrency")
     found += [f"{count} operations failed: {text}" for text, count in figures["errors"].items()]
     return found

@@ -1,6 +1,6 @@
-"""`bft bench gateway`: `bft etcd` beside three members of etcd, with the same client code for both.
+"""`bft bench gateway`: compare `bft etcd` with a three-member etcd cluster, using the same client code for both.
 
-Both systems are up during the whole run and work in turns, so that a change of the machine's speed meets both.
+Both systems stay up for the whole run and take turns, so that changes in the machine's speed affect them equally.
 """
 
 import random
@@ -24,9 +24,9 @@ from bft_bench.systems.etcd import EtcdSystem, GatewaySystem, GrpcSession
 from bft_bench.turns import alternate, in_turns
 
 _CLIENTS: Final = 4
-_INFLIGHT: Final = 32  # of each client
+_INFLIGHT: Final = 32  # per client
 _TURN_S: Final = 2.0  # many times the latency of a call
-_PAGE_KEYS: Final = 500  # as Kubernetes' clients ask
+_PAGE_KEYS: Final = 500  # the page size that Kubernetes clients request
 _CHANGED_KEYS: Final = 1000  # between the first page and the later page
 _STARTS: Final = 3
 _PREFIX: Final = b"/registry/pods/"
@@ -52,7 +52,7 @@ Samples: TypeAlias = defaultdict[str, list[float]]  # by the name of the row
 
 @dataclass(frozen=True, slots=True)
 class GatewayOptions:
-    """The size of the large range, and how often each system is measured."""
+    """Options for `bft bench gateway`: the size of the large range, and how often each system is measured."""
 
     keys: int
     value_size: int
@@ -70,7 +70,7 @@ class _Side:
 
 
 async def measure(options: GatewayOptions, step: Step) -> dict[str, Any]:
-    """Measure both systems, and return the content of gateway.json.  Raises BftError or OSError."""
+    """Measure both systems, and return the contents of gateway.json.  Raises BftError or OSError."""
     store_bytes = 2 * store_bytes_for(options.keys, options.value_size)  # with space for old versions
     own: Samples = defaultdict(list)
     other: Samples = defaultdict(list)
@@ -104,11 +104,14 @@ async def measure(options: GatewayOptions, step: Step) -> dict[str, Any]:
 
 
 def rows(figures: Mapping[str, Mapping[str, float]]) -> Iterator[tuple[str, ...]]:
-    """The table under `COLUMNS`."""
+    """Yield the rows of the results table, in the order of `COLUMNS`."""
     for name, title in ROWS.items():
         own = figures["gateway"][name]
         other = figures["etcd"].get(name)
-        yield (title, rate(own), rate(other), f"{own / other:.2f}") if other else (title, rate(own), "", "")
+        if other:
+            yield title, rate(own), rate(other), f"{own / other:.2f}"
+        else:
+            yield title, rate(own), "", ""
 
 
 async def _measure_starts(gateway: GatewaySystem, store: str, samples: Samples) -> None:
@@ -118,7 +121,7 @@ async def _measure_starts(gateway: GatewaySystem, store: str, samples: Samples) 
 
 
 async def _measure_calls(sides: Sequence[_Side], calls: str, options: GatewayOptions) -> None:
-    """Put the load of `bft bench run` on each side in turns, and check each side's history."""
+    """Apply the load of `bft bench run` to each side in turn, and check each side's history."""
     reads = 1.0 if calls == "gets" else 0.0
     load = BenchOptions(clients=_CLIENTS, concurrency=_CLIENTS * _INFLIGHT, value_size=options.value_size, reads=reads)
     running = [(replace(load, system=side.name), side.system) for side in sides]
@@ -129,7 +132,7 @@ async def _measure_calls(sides: Sequence[_Side], calls: str, options: GatewayOpt
 
 
 async def _measure_pages(sides: Sequence[_Side], options: GatewayOptions, step: Step) -> None:
-    """List as Kubernetes does: the first page fixes the revision, and keys change before a later page is read."""
+    """List keys as Kubernetes does: the first page fixes the revision, and keys change before a later page is read."""
     for side in sides:
         step(f"writing {options.keys:,} keys to {side.name}")
         await _write(side.session, range(options.keys), options.value_size)
@@ -155,18 +158,18 @@ async def _write(session: GrpcSession, numbers: range, value_size: int) -> None:
 
 
 async def _read_page(side: _Side, row: str, numbers: range, *, revision: int) -> int:
-    """Time a page from the first of the keys `numbers` on, and return the store's revision."""
+    """Time reading a page that starts at the first key in `numbers`, and return the store's revision."""
     request = RangeRequest(key=_key(numbers[0]), range_end=_PREFIX_END, limit=_PAGE_KEYS, revision=revision)
     began = time.monotonic()
     page = await side.session.range(request)
     side.samples[row].append(1000 * (time.monotonic() - began))
     if not _is_right_page(page, numbers, revision=revision):
-        raise VerificationFailed(f"{side.name} answered with a wrong page, so the run has no figures")
+        raise VerificationFailed(f"{side.name} returned an incorrect page of keys, so no results are reported")
     return page.header.revision
 
 
 def _is_right_page(page: RangeResponse, numbers: range, *, revision: int) -> bool:
-    """Whether the page has the first of the keys `numbers` as of `revision` (0: now), and counts all of these keys."""
+    """Return whether the page has the first keys in `numbers` as of `revision` (0 for now), and the right count."""
     return (
         [pair.key for pair in page.kvs] == [_key(number) for number in numbers[:_PAGE_KEYS]]
         and all(pair.mod_revision <= (revision or page.header.revision) for pair in page.kvs)

@@ -1,7 +1,7 @@
-"""`bft bench growth`: how the cost of a put and of a view change grows with the number of replicas.
+"""`bft bench growth`: measure how the cost of a put and of a view change grows with the number of replicas.
 
-All replicas share this machine's cores, so the figures are CPU time and bytes, which a machine for each replica would
-not change.  The timeouts are lengthened by the number of replicas that share a core.
+All replicas share this machine's cores, so the figures are CPU time and bytes, which would be the same if each replica
+had its own machine.  Timeouts are multiplied by the number of replicas that share a core.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ ROWS: Final = {
 
 
 async def measure(sizes: Sequence[int], step: Step) -> dict[str, Any]:
-    """Measure a cluster of each size, and return the content of growth.json.  Raises BftError or OSError."""
+    """Measure a cluster of each size, and return the contents of growth.json.  Raises BftError or OSError."""
     figures = []
     for n in sizes:
         replicas_a_core = math.ceil(n / len(os.sched_getaffinity(0)))
@@ -59,7 +59,7 @@ async def measure(sizes: Sequence[int], step: Step) -> dict[str, Any]:
 
 
 def rows(figures: Sequence[Mapping[str, float]]) -> Iterator[tuple[str, ...]]:
-    """The table, with a column for each size."""
+    """Yield the rows of the results table, which has one column per cluster size."""
     for name, title in ROWS.items():
         yield title, *[rate(found[name]) for found in figures]
 
@@ -69,7 +69,7 @@ async def _measure(system: PbftSystem, timeout_s: float, step: Step) -> dict[str
     turns = await alternate([(system.options, system)], turns=_TURNS, turn_s=_TURN_S)
     loaded_us = statistics.median(turn["thread_cpu_us_per_operation"] for turn in turns[system.options.system])
     async with system.patient_session() as session:
-        step("lone puts, until the log is full")
+        step("sending one put at a time until the log is full")
         lone = await _fill_log(system, session)
         step("killing the primary")
         change = await _kill_primary(system, session, timeout_s)
@@ -93,7 +93,7 @@ async def _fill_log(system: PbftSystem, session: SdkSession) -> dict[str, float]
 
 
 async def _kill_primary(system: PbftSystem, session: SdkSession, timeout_s: float) -> dict[str, float]:
-    """Raises VerificationFailed if a write that waited for the new view is lost."""
+    """Kill the primary and measure the view change.  Raises VerificationFailed if a pending write is lost."""
     statuses = await system.statuses()
     old = _latest(statuses)
     await system.kill(old["primary"])
@@ -105,7 +105,9 @@ async def _kill_primary(system: PbftSystem, session: SdkSession, timeout_s: floa
     used = ResourceUse.now(system, ()).since(before)
     for key in keys:
         if await session.get(key) != key:
-            raise VerificationFailed(f"{key.decode()} does not hold what was written, so the run has no figures")
+            raise VerificationFailed(
+                f"key {key.decode()} does not contain the value that was written, so no results are reported"
+            )
     new = _latest(settled)
     return {
         "change_thread_ms": used.busiest_thread_s * 1000,
@@ -116,7 +118,7 @@ async def _kill_primary(system: PbftSystem, session: SdkSession, timeout_s: floa
 
 
 async def _until_all_follow(system: PbftSystem) -> list[dict[str, Any] | None]:
-    """Return the statuses once all running replicas have executed equally far in the same view."""
+    """Wait until all running replicas have executed up to the same point in the same view, and return the statuses."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             statuses = await system.statuses()
@@ -129,7 +131,7 @@ async def _until_all_follow(system: PbftSystem) -> list[dict[str, Any] | None]:
 def _latest(statuses: Sequence[Mapping[str, Any] | None]) -> Mapping[str, Any]:
     answers = [status for status in statuses if status is not None]
     if not answers:
-        raise EnvironmentFailure("no replica answers: run again on a quieter machine, or with fewer --replicas")
+        raise EnvironmentFailure("no replica is responding; try again on a quieter machine or with fewer --replicas")
     return max(answers, key=lambda status: status["view"])
 
 

@@ -1,4 +1,7 @@
-"""The processes and tasks of a run.  A helper answers each line of JSON with another, and ends at end of input."""
+"""Manage the subprocesses and tasks of a run.
+
+A helper is a subprocess that answers each line of JSON with another, and exits when its input is closed.
+"""
 
 import asyncio
 import contextlib
@@ -18,21 +21,21 @@ Step: TypeAlias = Callable[[str], None]  # reports progress to the user
 
 BFT: Final = (sys.executable, "-P", "-m", "bft.cli.main")
 _AT_ONCE: Final = 64
-_LINE_BYTES_MAX: Final = 1 << 30  # a history comes in one line
+_LINE_BYTES_MAX: Final = 1 << 30  # a whole history is sent as one line
 _END_S: Final = 10.0
 
 
 class ProcessFailed(BftError):
-    """A process of the run ended too early; the text is the last line on the process's error stream."""
+    """Raised when a subprocess exits unexpectedly.  The message is the last line it wrote to standard error."""
 
     def __init__(self, err: bytes, code: int) -> None:
-        lines = err.decode(errors="replace").splitlines() or [f"a process of the run ended with exit code {code}"]
+        lines = err.decode(errors="replace").splitlines() or [f"a benchmark process exited with code {code}"]
         super().__init__(lines[-1].removeprefix("error: "))
         self.exit_code = ExitCode(code) if code in set(ExitCode) - {ExitCode.OK} else ExitCode.FAILED
 
 
 class Helper:
-    """The parent's handle of a running helper."""
+    """The parent's handle to a running helper process."""
 
     def __init__(self, process: asyncio.subprocess.Process, commands: asyncio.StreamWriter) -> None:
         self._process = process
@@ -40,19 +43,21 @@ class Helper:
         self.pid: Final = process.pid
 
     async def ask(self, command: object) -> Any:
-        """Send one line and return the answer.  Raises ProcessFailed."""
+        """Send a command and return the helper's response.  Raises ProcessFailed if the helper exits instead."""
         self._commands.write(json.dumps(command).encode() + b"\n")
         return await self.receive()
 
     async def finish(self) -> Any:
-        """Close the helper's input and return the helper's last line. Raises ProcessFailed."""
+        """Close the helper's input and return its final response.  Raises ProcessFailed if there is none."""
         self._commands.close()
         return await self.receive()
 
     async def receive(self) -> Any:
-        """Wait for the helper's next line. Raises ProcessFailed."""
-        if self._process.stdout is not None and (line := await self._process.stdout.readline()):
-            return json.loads(line)
+        """Wait for the helper's next line and decode it.  Raises ProcessFailed if the helper exits instead."""
+        if self._process.stdout is not None:
+            line = await self._process.stdout.readline()
+            if line:
+                return json.loads(line)
         _, err = await self._process.communicate()
         raise ProcessFailed(err, self._process.returncode or 0)
 
@@ -64,11 +69,13 @@ async def started(
     build: Path | None = None,
     scratch: Path | None = None,
 ) -> AsyncIterator[Helper]:
-    """Run `python -m ARGUMENTS` until the block ends; temporary files go to `scratch`.
+    """Run `python -m ARGUMENTS` as a helper for the duration of the block, with its temporary files in `scratch`.
 
-    With `build`, the process and its children run that checkout's `bft` under this benchmark's code.
+    If `build` is given, the process and its children use that checkout's `bft` together with this benchmark's code.
     """
-    environment = launcher.replica_environment() | ({} if scratch is None else {"TMPDIR": str(scratch)})
+    environment = dict(launcher.replica_environment())
+    if scratch is not None:
+        environment["TMPDIR"] = str(scratch)
     if build is not None:
         root = Path.cwd() / build
         packages = [package.parent for package in root.glob("*/bft_*") if package.name != __package__]
@@ -88,7 +95,7 @@ async def started(
         start_new_session=True,  # Ctrl-C reaches only the run, which then ends the helpers
     )
     if process.stdin is None:
-        raise RuntimeError("the process was started without its streams")
+        raise RuntimeError("the helper process was started without a pipe for its standard input")
     try:
         yield Helper(process, process.stdin)
     except BaseException:
@@ -105,7 +112,7 @@ async def started(
 
 
 async def spawn(*command: object, **environment: str) -> asyncio.subprocess.Process:
-    """Start a command that ends by itself, for `output_of`."""
+    """Start a command that exits on its own.  Pass the result to `output_of` to wait for it."""
     return await asyncio.create_subprocess_exec(
         *map(str, command),
         stdin=asyncio.subprocess.DEVNULL,
@@ -117,7 +124,7 @@ async def spawn(*command: object, **environment: str) -> asyncio.subprocess.Proc
 
 
 async def output_of(process: asyncio.subprocess.Process) -> bytes:
-    """Wait for a command to end, and return what it printed.  Raises ProcessFailed."""
+    """Wait for a command to exit and return its standard output.  Raises ProcessFailed if the command fails."""
     out, err = await process.communicate()
     if process.returncode:
         raise ProcessFailed(err, process.returncode)
@@ -125,7 +132,7 @@ async def output_of(process: asyncio.subprocess.Process) -> bytes:
 
 
 async def for_each(items: Iterable[T], call: Callable[[T], Awaitable[object]]) -> None:
-    """Call the function with every item, many calls concurrently. An exception of a call is raised."""
+    """Await `call` for every item, running many calls concurrently.  An exception from any call is propagated."""
     left = iter(items)
 
     async def work() -> None:
@@ -146,16 +153,19 @@ async def together(*calls: Coroutine[Any, Any, Any]) -> list[Any]:
 
 
 async def commands() -> asyncio.StreamReader:
-    """Called by the helper: standard input, for lines of JSON. Raises ConfigurationError if that is no pipe."""
+    """Return a reader for the JSON commands on standard input.  This is called in the helper process.
+
+    Raises ConfigurationError if standard input is not a pipe.
+    """
     mode = os.fstat(sys.stdin.fileno()).st_mode
     if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):  # asyncio would never see the end of /dev/null
-        raise ConfigurationError("this command reads from a pipe: only `bft bench` should start the command")
+        raise ConfigurationError("this command must read from a pipe, and is only meant to be started by `bft bench`")
     reader = asyncio.StreamReader(limit=_LINE_BYTES_MAX)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     return reader
 
 
 def send(document: object) -> None:
-    """Called by the helper: answer with one line."""
+    """Write one line of JSON to the parent.  This is called in the helper process."""
     sys.stdout.write(json.dumps(document) + "\n")
     sys.stdout.flush()

@@ -1,7 +1,7 @@
-"""`python -m bft_bench.janitor DIR` ends a run's processes and removes DIR as soon as the run is over or was killed.
+"""`python -m bft_bench.janitor DIR`: kill a run's processes and remove DIR as soon as the run finishes or is killed.
 
-The janitor reads from a pipe that only the run can write to.  A process belongs to the run if the process is a session
-leader and has an argument that names DIR, a name that no other program could know.
+The janitor waits on a pipe that only the run can write to.  A process belongs to the run if it is a session leader and
+one of its arguments contains DIR, a path that no other program could know.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ _QUIET: Final = 3  # scans in a row that find no process: the first scan can mis
 
 @contextlib.contextmanager
 def workplace() -> Iterator[Path]:
-    """A temporary directory for a run. Nothing that was started in the directory outlives the block."""
+    """Create a temporary directory for a run.  On exit, kill every process started for it and remove it."""
     directory = Path(tempfile.mkdtemp(prefix="bft-bench-"))
     janitor = subprocess.Popen(
         [sys.executable, "-P", "-m", "bft_bench.janitor", str(directory)],
@@ -53,10 +53,14 @@ def clean(directory: Path) -> None:
 def _processes(directory: Path) -> list[int]:
     found = []
     for entry in Path("/proc").iterdir():
-        if entry.name.isdecimal() and (pid := int(entry.name)) != os.getpid():
-            with contextlib.suppress(OSError):
-                if os.fsencode(directory) in (entry / "cmdline").read_bytes() and os.getsid(pid) == pid:
-                    found.append(pid)
+        if not entry.name.isdecimal():
+            continue
+        pid = int(entry.name)
+        if pid == os.getpid():
+            continue
+        with contextlib.suppress(OSError):
+            if os.fsencode(directory) in (entry / "cmdline").read_bytes() and os.getsid(pid) == pid:
+                found.append(pid)
     return found
 
 

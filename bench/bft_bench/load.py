@@ -1,4 +1,4 @@
-"""The load of a run: at most one process a core, each with a share of the clients."""
+"""Generate the load for a run, using at most one process per core and dividing the clients among them."""
 
 import contextlib
 import os
@@ -21,7 +21,7 @@ _START_S: Final = 0.02  # until every process has received the start time
 
 @dataclass(frozen=True, slots=True)
 class TimedAnswers:
-    """The answers that all tasks got in a stretch of time."""
+    """The timings of all operations that completed during one period of work."""
 
     ended_s: Sequence[float]  # when each operation was answered, CLOCK_MONOTONIC
     latency_ms: Sequence[float]
@@ -30,22 +30,22 @@ class TimedAnswers:
 
 @dataclass(frozen=True, slots=True)
 class LoadRecord:
-    """All operations of the load, from the first to the last."""
+    """A summary and log of all operations performed by the load."""
 
     acknowledged: int
-    fast_reads: int  # those of the acknowledged operations that were answered without being ordered
+    fast_reads: int  # acknowledged operations that were answered without being ordered
     failed: int  # operations with an unknown outcome
     keys: int  # keys with a lower number have all their operations in `rows`
     rows: list[Row]
 
     @property
     def ordered(self) -> int:
-        """The acknowledged operations that the replicas must have executed: the writes and the ordered reads."""
+        """The number of acknowledged operations that the replicas must have executed: writes and ordered reads."""
         return self.acknowledged - self.fast_reads
 
 
 class LoadGenerator:
-    """The running processes."""
+    """A handle to the running load processes."""
 
     def __init__(self, prefix: str, workers: Sequence[Helper]) -> None:
         self.prefix = prefix
@@ -57,11 +57,11 @@ class LoadGenerator:
 
     @staticmethod
     def soon() -> float:
-        """The next moment at which all processes can begin together, CLOCK_MONOTONIC."""
+        """Return the earliest time, on CLOCK_MONOTONIC, at which all processes can start together."""
         return time.monotonic() + _START_S
 
     async def work(self, begin_s: float, end_s: float) -> TimedAnswers:
-        """Let all tasks work during that time; returns when the last operation is answered. Raises BftError."""
+        """Run the load from `begin_s` to `end_s`, and return once the last operation completes.  Raises BftError."""
         command = (int(begin_s * 1e9), int(end_s * 1e9))
         answers = await helper.together(*(worker.ask(command) for worker in self._workers))
         return TimedAnswers(
@@ -71,7 +71,7 @@ class LoadGenerator:
         )
 
     async def finish(self) -> LoadRecord:
-        """End the load and return the record. Raises BftError."""
+        """Stop the load and return the log of its operations.  Raises BftError."""
         answers = await helper.together(*(worker.finish() for worker in self._workers))
         keys = min(part["keys"] for part in answers)
         return LoadRecord(
@@ -87,9 +87,9 @@ class LoadGenerator:
 async def connected(options: BenchOptions, directory: Path, scratch: Path) -> AsyncIterator[LoadGenerator]:
     """Start the load processes, and connect every client to the system in `directory`. Raises BftError."""
     count = min(options.clients, len(os.sched_getaffinity(0)))
-    prefix = f"bench/{secrets.token_hex(4)}/"  # another benchmark of the same cluster has other keys
+    prefix = f"bench/{secrets.token_hex(4)}/"  # so that concurrent benchmarks of one cluster use different keys
     async with contextlib.AsyncExitStack() as stack:
-        # The argument tells `bft_bench.janitor` to which run the process belongs.
+        # The argument tells `bft_bench.janitor` which run the process belongs to.
         processes = [helper.started("bft_bench.worker", str(scratch)) for _ in range(count)]
         workers = [await stack.enter_async_context(process) for process in processes]
         plan = {"options": options.for_helper(), "directory": str(directory), "prefix": prefix}
@@ -106,6 +106,6 @@ async def connected(options: BenchOptions, directory: Path, scratch: Path) -> As
 
 
 async def _remove(cluster: Path, keys: Iterable[bytes]) -> None:
-    """Remove the keys of the run from a cluster that has other users. Raises BftError."""
+    """Delete the run's keys from a cluster that has other users.  Raises BftError."""
     async with connect(cluster) as client:
         await for_each(keys, client.delete)

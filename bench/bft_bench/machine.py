@@ -1,4 +1,4 @@
-"""The machine of a run, and the CPU time and memory of processes."""
+"""Describe the benchmark machine, and read the CPU time and memory usage of processes."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ _PAGE: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 def describe() -> dict[str, Any]:
-    """The machine, for result.json."""
+    """Return a description of this machine for result.json."""
     models = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
     return {
         "commit": _commit(),
@@ -30,7 +30,7 @@ def describe() -> dict[str, Any]:
 
 
 def cpu_s(pid: int | None) -> float | None:
-    """CPU time in seconds that a process used so far, to the nanosecond; None when the process does not run."""
+    """Return the CPU time that a process has used, in seconds with nanosecond precision, or None if it has exited."""
     try:
         return None if pid is None else time.clock_gettime((~pid << 3) | 2)  # as in clock_getcpuclockid(3)
     except OSError:
@@ -38,7 +38,7 @@ def cpu_s(pid: int | None) -> float | None:
 
 
 def threads_cpu_s(pid: int | None) -> dict[int, float]:
-    """CPU time in seconds that each thread of a process used so far, by its id; empty when the process does not run."""
+    """Return the CPU seconds used by each thread of a process, keyed by thread ID.  Empty if it is not running."""
     found = {}
     for thread in Path(f"/proc/{pid}/task").glob("*"):
         with contextlib.suppress(OSError):  # the thread has ended
@@ -47,7 +47,7 @@ def threads_cpu_s(pid: int | None) -> dict[int, float]:
 
 
 def resident_mb(pid: int | None) -> float | None:
-    """Resident set size of a process; None when the process does not run."""
+    """Return the resident set size of a process in MiB, or None if it is not running."""
     try:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE / 2**20
     except OSError:
@@ -55,7 +55,7 @@ def resident_mb(pid: int | None) -> float | None:
 
 
 def anonymous_mb(pid: int | None) -> float | None:
-    """Resident memory of a process without the pages of files, which the system can drop; None as above."""
+    """Return the resident memory of a process in MiB, excluding file-backed pages, or None if it is not running."""
     try:
         _, resident, shared, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
     except OSError:
@@ -64,25 +64,25 @@ def anonymous_mb(pid: int | None) -> float | None:
 
 
 def proportional_mb(pid: int) -> float:
-    """Proportional set size of a process: a page that processes share counts in part. Raises OSError."""
+    """Return the proportional set size of a process in MiB, which counts shared pages in part.  Raises OSError."""
     sizes = dict(line.split()[:2] for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines())
     return int(sizes["Pss:"]) / 1024
 
 
 def busy_s() -> float:
-    """CPU time in seconds that all processes of the machine used since boot; proc(5)."""
+    """Return the CPU seconds used by all processes on the machine since boot.  See proc(5)."""
     user, nice, system, _idle, _iowait, irq, softirq, *_ = Path("/proc/stat").read_text().splitlines()[0].split()[1:]
     return sum(map(int, (user, nice, system, irq, softirq))) / _TICKS
 
 
 def _has_pgo() -> bool:
-    """Whether Python was built with profile-guided optimisation.  Debian's is, and has both settings empty."""
+    """Return whether Python was built with profile-guided optimisation.  Debian's is, but has both settings empty."""
     build = sysconfig.get_config_vars()
     return not build.get("PGO_PROF_USE_FLAG") or "--enable-optimizations" in build.get("CONFIG_ARGS", "")
 
 
 def _commit() -> str | None:
-    """The commit of the measured build; None outside of a checkout."""
+    """Return the commit of the build being measured, or None if it is not in a checkout."""
     command = ["git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     try:
         done = subprocess.run(

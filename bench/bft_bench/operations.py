@@ -1,7 +1,7 @@
-"""The operations of a run, and whether a single order of them explains every answer (linearizability).
+"""Record the operations of a run, and check that they are linearizable.
 
-All tasks write and read the same keys, and every written value is unique.  So a lost write, a write that happened twice
-and a stale read are all seen, without trusting any report of the measured system.
+All tasks write and read the same keys, and every written value is unique.  Lost writes, duplicated writes and stale
+reads can therefore all be detected without trusting anything that the system under test reports.
 """
 
 from collections.abc import Iterable
@@ -10,30 +10,32 @@ from typing import Any, Final, TypeAlias
 from bft.sim.linearizability.checks import CheckResult, check
 from bft.sim.linearizability.history import GetAction, PutAction, RecordedCall
 
-OPERATIONS_MAX: Final = 100_000  # that are checked: some seconds of one core
+OPERATIONS_MAX: Final = 100_000  # the number that are checked, which takes a few seconds on one core
 
 # key, task, name of the write (None: a read), of the write that was read, invoked, returned (None: unknown outcome)
 Row: TypeAlias = tuple[int, int, str | None, str | None, int, int | None]
 
 
 def value_of(name: str, size: int) -> bytes:
-    """The name of a write, filled up to the size of a value."""
+    """Return the value to write: the write's name, padded to `size` bytes."""
     return name.encode().ljust(size, b".")
 
 
 def name_of(value: bytes | None, size: int) -> str | None:
-    """The name of the write that made a value. A value with any changed byte has no name and is returned whole."""
+    """Return the name of the write that produced `value`.  A corrupted value is returned whole, matching no write."""
     if value is None:
         return None
     stripped = value.rstrip(b".")
-    return (stripped if stripped.ljust(size, b".") == value else value).decode(errors="replace")
+    if stripped.ljust(size, b".") == value:
+        return stripped.decode(errors="replace")
+    return value.decode(errors="replace")
 
 
 class OperationLog:
-    """The operations of a load process.
+    """A bounded log of the operations performed by one load process.
 
-    Whenever the operations become too many, the upper half of the keys is left out: a long run is checked on a subset
-    of the keys, with all operations on each key in the subset.
+    Whenever the log grows too large, the upper half of the keys is dropped.  A long run is therefore checked on a
+    subset of the keys, but with the complete history of each key in that subset.
     """
 
     def __init__(self, keys: int, operations_max: int) -> None:
@@ -50,7 +52,7 @@ class OperationLog:
 
 
 def judge(rows: Iterable[Row]) -> CheckResult:
-    """Whether an order of the operations explains every answer and agrees with real time."""
+    """Check whether some order of the operations explains every result and is consistent with real time."""
     return check(map(_operation, rows))
 
 

@@ -1,4 +1,4 @@
-"""The options of a run.  A combination that makes no sense is refused in one line before anything starts."""
+"""The options of a benchmark run.  Invalid combinations are rejected before anything is started."""
 
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -13,38 +13,38 @@ PBFT: Final = "pbft"  # this project's
 ETCD: Final = "etcd"
 _BUNDLES_MAX: Final = 128  # in flight in a session
 _INFLIGHT: Final = 16
-_CLIENT_CONCURRENCY_MAX: Final = 8192  # of a client, as in the SDK
+_CLIENT_CONCURRENCY_MAX: Final = 8192  # per client, as in the SDK
 _CONCURRENCY_MAX: Final = 32_768  # more would wait so long that replicas suspect the primary
 
 
 def concurrency_for(*, clients: int, bundle: int | None) -> int:
-    """The default concurrency of the command line."""
+    """Return the concurrency that the command line uses by default."""
     return _INFLIGHT * clients * (bundle or 1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BenchOptions:
-    """The options of a run. Raises ConfigurationError for options that exclude each other."""
+    """The options of a benchmark run.  The constructor raises ConfigurationError if they conflict."""
 
     system: str = PBFT
     replicas: int = 4
-    cluster: Path | None = None  # a cluster that runs already; None: one is made for the run
+    cluster: Path | None = None  # an already running cluster; if None, one is created for the run
     clients: int = 4
-    identities: int = 1  # certificates, each of another tenant; the clients take them in turn
-    concurrency: int = 64  # operations in flight, of all clients together
+    identities: int = 1  # certificates, each for a different tenant; assigned to the clients in rotation
+    concurrency: int = 64  # operations in flight, across all clients
     bundle: int | None = None  # operations in a signed request; None: the SDK bundles the waiting operations
     value_size: int = 100
-    reads: float = 0.0  # share of the operations
+    reads: float = 0.0  # the fraction of operations that are reads
     ordered_reads: bool = False  # False: the SDK's default
     keys: int = 2000
     full_history_mib: int | None = None  # the history's limit, which the load reaches first; None: the default limit
     duration_s: float = 10.0
     warmup_s: float = 2.0
-    timeout_ms: int | None = None  # of requests and of view changes; None: the default
+    timeout_ms: int | None = None  # for requests and view changes; None: the default
     durability: str = "fsync"
     faults: tuple[Fault, ...] = ()
     network: Profile | None = None  # delay and bandwidth of each link to a replica; None: no proxies
-    disk: SlowDisk | None = None  # None: the disk as it is
+    disk: SlowDisk | None = None  # None: the real disk, without added delay
 
     def __post_init__(self) -> None:
         self._check_load()
@@ -54,37 +54,40 @@ class BenchOptions:
     def _check_load(self) -> None:
         bundle = self.bundle or 1
         if self.concurrency % bundle:
-            raise ConfigurationError(f"--concurrency {self.concurrency} is no multiple of --bundle: change either")
+            raise ConfigurationError(f"--concurrency must be a multiple of --bundle ({bundle}), got {self.concurrency}")
         if self.concurrency < self.clients * bundle:
-            raise ConfigurationError(f"--concurrency {self.concurrency} leaves a client idle: use fewer --clients")
+            raise ConfigurationError(
+                f"--concurrency must be at least {self.clients * bundle} to keep every client busy, "
+                f"got {self.concurrency}; raise it or use fewer --clients"
+            )
         if self.identities > self.clients:
-            raise ConfigurationError(f"--identities {self.identities} needs at least as many --clients")
+            raise ConfigurationError(f"--identities must not exceed --clients ({self.clients}), got {self.identities}")
         if self.bundle is not None and self.concurrency_of(0) > _BUNDLES_MAX * bundle:
             raise ConfigurationError(
-                f"a client has at most {_BUNDLES_MAX} bundles in flight: lower --concurrency or use more --clients"
+                f"a client can have at most {_BUNDLES_MAX} bundles in flight, got {self.concurrency_of(0) // bundle}; "
+                "lower --concurrency or use more --clients"
             )
         if self.concurrency_of(0) > _CLIENT_CONCURRENCY_MAX or self.concurrency > _CONCURRENCY_MAX:
             raise ConfigurationError(
-                f"{self.concurrency} operations in flight are too many: at most {_CLIENT_CONCURRENCY_MAX} of each "
-                f"client and {_CONCURRENCY_MAX} in all; lower --concurrency"
+                f"too many operations in flight: the limit is {_CLIENT_CONCURRENCY_MAX} per client and "
+                f"{_CONCURRENCY_MAX} in total, got {self.concurrency} in total; lower --concurrency"
             )
         if self.full_history_mib is not None and self.reads == 1:
-            raise ConfigurationError("reads alone do not fill the history: lower --reads")
+            raise ConfigurationError("--full-history requires some writes to fill the history; set --reads below 1")
 
     def _check_system(self) -> None:
         if self.cluster is not None and (
             self.faults or self.is_slowed or self.system != PBFT or self.identities > 1 or self.full_history_mib
         ):
             raise ConfigurationError(
-                "--cluster runs already: leave out --system, --behaviour, --network, --disk, --identities and "
-                "--full-history"
+                "--cluster cannot be combined with --system, --behaviour, --network, --disk, --identities or "
+                "--full-history, because the cluster is already running"
             )
         if self.system != PBFT and (
             self.faults or self.durability != "fsync" or self.ordered_reads or self.full_history_mib
         ):
             raise ConfigurationError(
-                f"--system {self.system} runs as it is: leave out --behaviour, --durability, --ordered-reads and "
-                "--full-history"
+                f"--system {self.system} does not support --behaviour, --durability, --ordered-reads or --full-history"
             )
 
     @property
@@ -92,28 +95,28 @@ class BenchOptions:
         return self.network is not None or self.disk is not None
 
     def concurrency_of(self, client: int) -> int:
-        """The operations that a client has in flight.  The first clients have a bundle more if some are left over."""
+        """Return how many operations `client` keeps in flight.  Any leftover bundles go to the first clients."""
         bundle = self.bundle or 1
         return bundle * len(range(client, self.concurrency // bundle, self.clients))
 
     def identity_of(self, client: int) -> str:
-        """The name of the certificate with which a client connects."""
+        """Return the name of the certificate that `client` connects with."""
         number = client % self.identities
         return f"tenant-{number}" if number else "default"
 
     def for_helper(self) -> dict[str, Any]:
-        """The options as JSON for a helper process, which has no use for `faults` and `cluster`."""
+        """Convert the options to JSON for a helper process, omitting `faults` and `cluster`, which it does not need."""
         return asdict(self) | {"faults": (), "cluster": None}
 
     @classmethod
     def in_helper(cls, given: dict[str, Any]) -> Self:
-        """The reverse of `for_helper`."""
+        """Recreate the options from the output of `for_helper`."""
         network = given["network"] and Profile(**given["network"])
         disk = given["disk"] and SlowDisk(**given["disk"])
         return cls(**given | {"faults": (), "network": network, "disk": disk})
 
     def document(self) -> dict[str, Any]:
-        """The options, for result.json."""
+        """Return the options in the form used in result.json."""
         return {
             "system": self.system,
             "replicas": self.replicas,

@@ -1,4 +1,4 @@
-"""The plots of a run, and of cost against the number of replicas. Only this module loads matplotlib."""
+"""Plot a run, or cost against the number of replicas.  This is the only module that imports matplotlib."""
 
 import io
 import textwrap
@@ -30,9 +30,9 @@ _GROWTH_PANELS: Final = (  # title, unit, and the label of each figure
 
 
 def png(document: Mapping[str, Any], headline: str) -> bytes:
-    """Throughput above latency on one time axis, with faults, view changes, the verdict and the warnings.
+    """Plot throughput and latency over time, annotated with faults, view changes, the verdict and any warnings.
 
-    `document` is the result.json of a safe run.
+    `document` is the result.json of a safe run.  Returns the image in PNG format.
     """
     figures = document["figures"]
     lines = figures["timeline"]
@@ -64,7 +64,7 @@ def png(document: Mapping[str, Any], headline: str) -> bytes:
     bottom.axhline(p99, color=_INK, linewidth=1.0, linestyle=":", label=f"p99 of the whole run: {p99:,.1f} ms")
     bottom.set_yscale("log")
     low, high = bottom.get_ylim()
-    digits = "123456789" if high < 10 * low else "125"  # that are written in each decade
+    digits = "123456789" if high < 10 * low else "125"  # the leading digits that get a label in each decade
     bottom.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,g}"))
     bottom.yaxis.set_minor_formatter(FuncFormatter(lambda value, _: f"{value:,g}" if f"{value:e}"[0] in digits else ""))
     bottom.set_ylabel("latency, ms")
@@ -80,7 +80,7 @@ def png(document: Mapping[str, Any], headline: str) -> bytes:
 
 
 def growth_png(document: Mapping[str, Any]) -> bytes:
-    """CPU time and bytes against the number of replicas, for a put and for a view change, from a growth.json."""
+    """Plot the CPU time and bytes of a put and of a view change against the number of replicas, from growth.json."""
     figures = document["figures"]
     sizes = [found["replicas"] for found in figures]
     figure = Figure(figsize=(10, 6.4), dpi=110, layout="constrained")
@@ -102,7 +102,7 @@ def growth_png(document: Mapping[str, Any]) -> bytes:
 
 
 def caption_of(document: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """The lines below the plots, with their colours: a picture is passed on without the run's summary."""
+    """Return the caption as (line, colour) pairs.  It repeats the verdict, since images get shared on their own."""
     verdict = "Safe: " + "; ".join(check["claim"] for check in document["checks"])
     paragraphs = [(verdict, _GREEN), *((f"Warning: {note}", _RED) for note in notes(document))]
     return [(line, color) for text, color in paragraphs for line in textwrap.wrap(text, _LINE_CHARACTERS)]
@@ -117,7 +117,7 @@ def _style(axes: Axes) -> None:
 
 
 def _mark(axes: Axes, figures: Mapping[str, Any], *, words: bool) -> None:
-    """A dashed line where a fault begins or ends, a red band for each view change."""
+    """Draw a dashed line where each fault begins or ends, and a red band for each view change."""
     seconds = figures["seconds"]
     for fault in figures["faults"]:
         for at_s, text in ((fault["begin_s"], fault["name"]), (fault["end_s"], "ends")):
@@ -128,7 +128,7 @@ def _mark(axes: Axes, figures: Mapping[str, Any], *, words: bool) -> None:
     for change in figures["view_changes"]:
         begin_s = change["begin_s"]
         end_s = min(change["end_s"], seconds)
-        # A view change of a few milliseconds is still to be seen.
+        # Use a minimum width, so that a view change of a few milliseconds is still visible.
         axes.axvspan(begin_s, max(end_s, begin_s + INTERVAL_S / 4), color=_RED, alpha=0.25, linewidth=0)
         if words:
             text = f"view {change['view']} after {(change['end_s'] - begin_s) * 1000:,.0f} ms"
@@ -137,7 +137,7 @@ def _mark(axes: Axes, figures: Mapping[str, Any], *, words: bool) -> None:
 
 
 def _annotate(axes: Axes, text: str, at_s: float, *, height: float, left: bool) -> None:
-    """Words beside a line."""
+    """Draw a label next to a vertical line."""
     axes.annotate(
         text,
         (at_s, height),

@@ -1,9 +1,10 @@
-"""Whether build B differs from build A, judged from rounds of alternating turns.
+"""Estimate whether build B differs from build A, based on rounds of alternating turns.
 
-The speed of a machine changes within seconds, and each start of a cluster differs a little.  So a turn of A is paired
-with the adjacent turn of B; a round, a start of both clusters, counts as the mean of the middle half of the pairs; and
-the interval is a bootstrap of the rounds' mean log ratio.  Plain percentiles are too narrow for few rounds and are
-therefore expanded (Hesterberg 2015, "What Teachers Should Know About the Bootstrap").
+A machine's speed changes within seconds, and every start of a cluster is slightly different.  Each turn of A is
+therefore paired with the adjacent turn of B.  A round, which is one start of both clusters, is summarized by the mean
+of the middle half of its pairs.  The confidence interval is a bootstrap of the rounds' mean log ratio.  Plain
+percentiles are too narrow when there are few rounds, so they are expanded (Hesterberg 2015, "What Teachers Should Know
+About the Bootstrap").
 """
 
 import math
@@ -16,7 +17,7 @@ from typing import Final, TypeAlias
 
 ROUNDS_MIN: Final = 6
 CONFIDENCE: Final = 0.95
-Round: TypeAlias = Sequence[tuple[float, float]]  # figures of A and B next to each other
+Round: TypeAlias = Sequence[tuple[float, float]]  # figures from adjacent turns of A and B
 
 _RESAMPLES: Final = 2_000
 _SEED: Final = 7  # equal figures give an equal answer
@@ -25,7 +26,7 @@ _NOISY: Final = 0.08  # standard deviation of the rounds: a difference of a tent
 
 @dataclass(frozen=True, slots=True)
 class Ratio:
-    """B in units of A, with a confidence interval."""
+    """The ratio of B to A, with a confidence interval."""
 
     estimate: float
     low: float
@@ -45,9 +46,13 @@ class Ratio:
 
 
 def ratio(rounds: Sequence[Round], *, confidence: float = CONFIDENCE) -> Ratio:
-    """The ratio of B to A.  Raises ValueError unless there are `ROUNDS_MIN` rounds of positive figures."""
+    """Estimate the ratio of B to A.
+
+    Raises ValueError if there are fewer than `ROUNDS_MIN` rounds, or if any round is empty or has a figure that is not
+    positive.
+    """
     if len(rounds) < ROUNDS_MIN or any(not turns or min(map(min, turns)) <= 0 for turns in rounds):
-        raise ValueError(f"at least {ROUNDS_MIN} rounds of positive figures are needed")
+        raise ValueError(f"at least {ROUNDS_MIN} rounds are required, and all of their results must be positive")
     logs = [_middle([math.log(b / a) for a, b in turns]) for turns in rounds]
     chance = random.Random(_SEED)
     means = sorted(statistics.fmean(chance.choices(logs, k=len(logs))) for _ in range(_RESAMPLES))
@@ -58,19 +63,19 @@ def ratio(rounds: Sequence[Round], *, confidence: float = CONFIDENCE) -> Ratio:
 
 
 def _middle(values: Sequence[float]) -> float:
-    """The mean of the middle half: nearly as steady as the mean, and hardly moved by outliers."""
+    """Return the mean of the middle half, which is almost as stable as the mean but barely affected by outliers."""
     ordered = sorted(values)
     left_out = len(values) // 4
     return statistics.fmean(ordered[left_out : len(ordered) - left_out])
 
 
 def _tail(count: int, share: float) -> float:
-    """The share of the resampled means to leave out at each end, so that `share` of all series fall there."""
+    """Return the fraction of resampled means to trim from each end, so that `share` of all series fall there."""
     return NormalDist().cdf(-math.sqrt(count / (count - 1)) * student(1 - share, count - 1))
 
 
 def student(share: float, freedom: int) -> float:
-    """The quantile of Student's t, from five degrees of freedom on (Abramowitz and Stegun 26.7.5)."""
+    """Approximate a quantile of Student's t for five or more degrees of freedom (Abramowitz and Stegun 26.7.5)."""
     z = NormalDist().inv_cdf(share)
     return (
         z

@@ -1,4 +1,4 @@
-"""A run puts load on a system, injects faults, and gives figures and a verdict."""
+"""Perform a single benchmark run: apply load to a system, inject faults, and report figures and a safety verdict."""
 
 import asyncio
 import time
@@ -22,9 +22,9 @@ SCHEMA: Final = "bft-bench-run/6"
 
 
 async def run(options: BenchOptions, step: Step) -> dict[str, Any]:
-    """Perform a run and return the content of result.json; `figures` is None if the run was not safe.
+    """Perform a run and return the contents of result.json, in which `figures` is None if the run was not safe.
 
-    Raises BftError or OSError when the run cannot be performed.
+    Raises BftError or OSError if the run cannot be performed.
     """
     began = datetime.now(UTC)
     with workplace() as scratch:
@@ -76,7 +76,7 @@ async def _measure(options: BenchOptions, system: System, load: LoadGenerator, s
 
 
 async def _inject(fault: Fault, cluster: PbftSystem | None, begin_s: float, step: Step) -> dict[str, Any]:
-    """Begin and end a fault; the result has the actual times, in seconds of the measurement."""
+    """Start and end a fault on schedule, and return the actual times in seconds from the start of the measurement."""
     name = f"replica {fault.replica}: {fault.behaviour}"
     mark: dict[str, Any] = {"name": name, "begin_s": 0.0, "end_s": None}
     if cluster is None or fault.at_s is None:

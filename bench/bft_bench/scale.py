@@ -1,4 +1,4 @@
-"""`bft bench scale`: what a large store costs in memory, pauses, restarts, state transfer and backups."""
+"""`bft bench scale`: measure what a large store costs in memory, pauses, restarts, state transfer and backups."""
 
 import asyncio
 import contextlib
@@ -21,8 +21,8 @@ from bft_bench.usage import ResourceUse
 
 SYSTEMS: Final = (PBFT, ETCD)
 WRITERS: Final = 8  # each with one bundle in flight
-_CHECKED_EVERY: Final = 997  # of the keys: the value is read back at the end
-_KEY_BYTES: Final = 600  # that a key counts for the store's limit, besides the value
+_CHECKED_EVERY: Final = 997  # one key in this many is read back at the end
+_KEY_BYTES: Final = 600  # what each key counts towards the store's limit, in addition to its value
 _SAMPLE_S: Final = 0.05
 _REST_S: Final = 2.0  # after a load, until the members have saved what they want to save
 
@@ -47,7 +47,7 @@ ROWS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class ScaleOptions:
-    """The store's size, and how long keys are overwritten."""
+    """Options for `bft bench scale`: the size of the store, and how long to overwrite keys."""
 
     keys: int
     value_size: int
@@ -55,14 +55,16 @@ class ScaleOptions:
 
 
 async def measure(systems: Sequence[str], options: ScaleOptions, step: Step) -> dict[str, Any]:
-    """Measure one system after the other, and return the content of scale.json.  Raises BftError or OSError."""
+    """Measure each system in sequence, and return the contents of scale.json.  Raises BftError or OSError."""
     figures = {}
     for name in systems:
         step(f"starting {name}")
         with workplace() as scratch:
             system = find(name)(scratch / "system", store_bytes=store_bytes_for(options.keys, options.value_size))
             if not isinstance(system, ManagedSystem):
-                raise ConfigurationError(f"--system {name} cannot be measured at scale")
+                raise ConfigurationError(
+                    f"--system {name} does not support `bft bench scale`: it is not a ManagedSystem"
+                )
             system.directory.mkdir()
             async with system.running_at_scale() as session:
                 figures[name] = await _measure(system, session, options, scratch, step)
@@ -75,7 +77,7 @@ async def measure(systems: Sequence[str], options: ScaleOptions, step: Step) -> 
 
 
 def store_bytes_for(keys: int, value_size: int) -> int:
-    """The bytes that so many keys count for a store's limit."""
+    """Return the number of bytes that `keys` keys count towards a store's limit."""
     return keys * (value_size + _KEY_BYTES)
 
 
@@ -99,7 +101,7 @@ async def _measure(
             step("wiping a member" if is_wiped else "restarting a member")
             await system.kill_victim(wipe=is_wiped)
             found[name] = await _seconds(system.bring_back_victim())
-        step("backup, verify, restore")
+        step("backing up, verifying and restoring")
         for name, command in system.backup_commands(scratch).items():
             began = time.monotonic()
             found[f"{name}_mb"] = await _memory_of(command)
@@ -107,19 +109,21 @@ async def _measure(
     found["memory_peak_mb"] = max(peak)
     for key, value in load.checked.items():
         if await session.get(key) != value:
-            raise VerificationFailed(f"{key.decode()} does not hold what was written, so the run has no figures")
+            raise VerificationFailed(
+                f"key {key.decode()} does not contain the value that was written, so no results are reported"
+            )
     return found
 
 
 class _Moment(NamedTuple):
-    """The work of a load up to some answer."""
+    """The work that a load has done up to a certain point."""
 
     written: int  # keys
     used: ResourceUse
 
 
 class _Load:
-    """Writes all keys, and then random keys.  No two writers have a key in common, so each last value is known."""
+    """Writes all keys, then overwrites random ones.  Writers never share a key, so every final value is known."""
 
     def __init__(self, system: ManagedSystem, session: BulkSession, options: ScaleOptions) -> None:
         self._system = system
@@ -131,7 +135,7 @@ class _Load:
         self.checked: dict[bytes, bytes] = {}  # the last values of some keys
 
     async def fill(self) -> float:
-        """Write all keys in order, and return the keys a second."""
+        """Write all keys in order, and return the number of keys written per second."""
         keys = self._options.keys
         firsts = iter(range(0, keys, BUNDLE))
 
@@ -146,8 +150,8 @@ class _Load:
     async def overwrite(self) -> dict[str, float]:
         """Overwrite random keys, and return the figures.
 
-        A write costs more or less by its place between two checkpoints.  So the measurement begins just before one
-        checkpoint, and ends just before a later one.  That is also the worst moment for a restart.
+        The cost of a write depends on its position between two checkpoints, so the measurement starts just before one
+        checkpoint and ends just before a later one.  That is also the worst moment for a restart.
         """
         await self._overwrite_for(0)
         first = self._now()
@@ -169,7 +173,8 @@ class _Load:
             nonlocal is_over
             while not is_over:
                 await self._write(random.sample(own, min(BUNDLE, len(own))))
-                is_over |= time.monotonic() >= until_s and self._session.is_before_checkpoint
+                if time.monotonic() >= until_s and self._session.is_before_checkpoint:
+                    is_over = True
 
         await together(*(write(range(writer, self._options.keys, WRITERS)) for writer in range(WRITERS)))
 
@@ -206,7 +211,7 @@ async def _seconds(work: Awaitable[None]) -> float:
 
 @contextlib.asynccontextmanager
 async def _peak_memory(pids: Callable[[], Sequence[int | None]]) -> AsyncIterator[list[float]]:
-    """Yield a list whose only item follows the most anonymous memory of any process, in MiB, during the block."""
+    """Yield a one-item list that tracks the peak anonymous memory of any of the processes, in MiB, during the block."""
     peak = [0.0]
 
     async def sample() -> None:
@@ -222,7 +227,7 @@ async def _peak_memory(pids: Callable[[], Sequence[int | None]]) -> AsyncIterato
 
 
 async def _memory_of(command: Sequence[str]) -> float:
-    """Run a command, and return its peak of anonymous memory in MiB.  Raises ProcessFailed."""
+    """Run a command, and return its peak anonymous memory in MiB.  Raises ProcessFailed."""
     process = await spawn(*command)
     async with _peak_memory(lambda: [process.pid]) as peak:
         await output_of(process)

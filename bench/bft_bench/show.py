@@ -1,4 +1,4 @@
-"""The result of a run in words."""
+"""Format the result of a run as text."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -7,17 +7,19 @@ from bft_bench.figures import notes
 
 
 def rate(per_s: float) -> str:
-    """A rate; a small rate has a decimal."""
+    """Format a rate, with one decimal place if it is below 100."""
     return f"{per_s:,.0f}" if per_s >= 100 else f"{per_s:.1f}"
 
 
 def python(host: Mapping[str, Any]) -> str:
-    """The interpreter of a machine that `bft_bench.machine` described."""
-    return f"Python {host['python']} {'with' if host['python_has_pgo'] else 'without'} profile-guided optimisation"
+    """Describe the Python interpreter of `host`, which is a result of `bft_bench.machine.describe`."""
+    if host["python_has_pgo"]:
+        return f"Python {host['python']} with profile-guided optimisation"
+    return f"Python {host['python']} without profile-guided optimisation"
 
 
 def headline(document: Mapping[str, Any]) -> str:
-    """The title of the plot."""
+    """Return the title for a run's plot."""
     options = document["options"]
     figures = document["figures"]
     delays = "".join(f", {name} {options[name]}" for name in ("network", "disk") if options[name])
@@ -29,12 +31,13 @@ def headline(document: Mapping[str, Any]) -> str:
 
 
 def summary(document: Mapping[str, Any]) -> str:
-    """The verdict and, of a safe run, the figures."""
-    lines = [
-        f"{'yes' if check['holds'] else 'NO '}  {check['claim']}: {check['found']}" for check in document["checks"]
-    ]
+    """Format the safety verdict, followed by the figures if the run was safe."""
+    lines = []
+    for check in document["checks"]:
+        mark = "yes" if check["holds"] else "NO "
+        lines.append(f"{mark}  {check['claim']}: {check['found']}")
     if not document["safe"]:
-        return "\n".join([*lines, "", "this run was not safe, so it has no figures"])
+        return "\n".join([*lines, "", "this run failed a safety check, so no results are reported"])
     figures = document["figures"]
     count = f"{figures['operations']:,} in {figures['seconds']:g} s"
     latencies = "  ".join(f"{name} {ms:,.1f}" for name, ms in figures["latency_ms"].items())

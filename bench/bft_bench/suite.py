@@ -1,4 +1,4 @@
-"""`bft bench suite`: the figures that this project quotes, beside other systems, as one table in Markdown."""
+"""`bft bench suite`: measure the figures that this project quotes, and compare them with other systems in a table."""
 
 import shutil
 import statistics
@@ -24,11 +24,11 @@ from bft_bench.systems import find, started
 from bft_bench.turns import alternate
 from bft_bench.verdict import Check, require_safe
 
-Figures: TypeAlias = dict[str, dict[str, float]]  # of a case: by system, then by the name of the figure
+Figures: TypeAlias = dict[str, dict[str, float]]  # for one case: by system, then by the name of the figure
 
 
 class Case(NamedTuple):
-    """A load, and the rows that the table has for the load."""
+    """A workload, and the rows that it contributes to the table."""
 
     title: str
     options: BenchOptions
@@ -85,7 +85,7 @@ _LARGE_ROWS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class SuiteOptions:
-    """The columns of the table, the turns of each system in each case, and the keys of the large store."""
+    """Options for `bft bench suite`: the systems to compare, the turns per case, and the size of the large store."""
 
     systems: Sequence[str]
     turns: int
@@ -93,9 +93,9 @@ class SuiteOptions:
 
 
 def sides_of(case: Case, systems: Sequence[str]) -> list[BenchOptions]:
-    """The case for each system that has the case.  Raises ConfigurationError.
+    """Return the case's options for each system that supports it.  Raises ConfigurationError.
 
-    Only PBFT has bundles, faults and a limit of the history.
+    Only PBFT supports bundles, faults and a history limit.
     """
     options = case.options
     is_common = options.bundle == 1 and not options.faults and options.full_history_mib is None
@@ -107,9 +107,9 @@ def sides_of(case: Case, systems: Sequence[str]) -> list[BenchOptions]:
 
 
 async def measure(options: SuiteOptions, step: Step) -> dict[str, Any]:
-    """Measure all cases, and return the content of suite.json.
+    """Measure all cases, and return the contents of suite.json.
 
-    Raises VerificationFailed as soon as a run is not safe; BftError or OSError.
+    Raises VerificationFailed as soon as a run is not safe, and BftError or OSError if a run cannot be performed.
     """
     began = datetime.now(UTC)
     etcd = _etcd_version() if ETCD in options.systems else None
@@ -117,7 +117,10 @@ async def measure(options: SuiteOptions, step: Step) -> dict[str, Any]:
     for case in CASES:
         if sides := sides_of(case, options.systems):
             step(case.title)
-            figures = await (_with_fault(*sides) if case.options.faults else _in_turns(sides, options.turns))
+            if case.options.faults:
+                figures = await _with_fault(*sides)
+            else:
+                figures = await _in_turns(sides, options.turns)
             cases.append({"title": case.title, "rows": case.rows, "figures": figures})
     large = scale.ScaleOptions(options.keys, _LONE.value_size, _OVERWRITES_S)
     if systems := [system for system in options.systems if system in scale.SYSTEMS]:
@@ -134,15 +137,17 @@ async def measure(options: SuiteOptions, step: Step) -> dict[str, Any]:
 
 
 def _etcd_version() -> str:
-    """Raises EnvironmentFailure before anything is measured, if a program of etcd is missing."""
+    """Return the installed version of etcd.  Raises EnvironmentFailure if etcd or etcdctl is missing."""
     if shutil.which("etcd") is None or shutil.which("etcdctl") is None:
-        raise EnvironmentFailure("etcd is not installed: apt install etcd-server etcd-client, or give --system pbft")
+        raise EnvironmentFailure(
+            "etcd is not installed; run `apt install etcd-server etcd-client`, or pass --system pbft to skip it"
+        )
     printed = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=False).stdout
     return printed.partition("\n")[0].removeprefix("etcd Version: ")
 
 
 async def _in_turns(sides: Sequence[BenchOptions], turns: int) -> Figures:
-    """The medians of each system's turns."""
+    """Run the systems in turns, and return the median figures of each."""
     async with AsyncExitStack() as stack:
         running = []
         for side in sides:
@@ -170,7 +175,7 @@ async def _with_fault(options: BenchOptions) -> Figures:
 
 
 def markdown(document: Mapping[str, Any]) -> str:
-    """The table, and below the table the date, the machine, the verdict and any warning about noise."""
+    """Format the results as a Markdown table, followed by the date, machine, verdict and any warning about noise."""
     systems = document["options"]["systems"]
     ratios = [system for system in systems if system != ETCD] if ETCD in systems else []
     columns = [*systems, *(f"{system} / {ETCD}" for system in ratios)]

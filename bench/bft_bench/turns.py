@@ -1,10 +1,10 @@
-"""Systems that stay up and work in turns, so that a change of the machine's speed meets all systems.
+"""Measure running systems in alternating turns, so that changes in the machine's speed affect them all equally.
 
-`python -m bft_bench.turns` is one side of a comparison: a cluster and a load that work only on command.
-`bft bench compare` starts a side for each build, with this code and that build's `bft`.
+`python -m bft_bench.turns` runs one side of a comparison: a cluster and a load that work only when told to.
+`bft bench compare` starts one side per build, using this code together with that build's `bft`.
 
-in:   the options; lines of a number S: work for S seconds; end of input: give the verdict and end
-out:  {"machine": ...} as soon as the load can begin; the figures of each turn; {"verdict": ...}
+in:   the options; then one number per line, the seconds to work; at end of input, report the verdict and exit
+out:  {"machine": ...} once the load is ready; the figures of each turn; {"verdict": ...}
 """
 
 import asyncio
@@ -30,13 +30,15 @@ _TRAILING_S_MAX: Final = 0.1
 
 
 def check(options: BenchOptions) -> None:
-    """Raises ConfigurationError for a load that cannot work in turns."""
+    """Check that the load can be run in turns.  Raises ConfigurationError otherwise."""
     if options.faults or options.cluster is not None:
-        raise ConfigurationError("a comparison has its own clusters and no faults: leave out --cluster and --behaviour")
+        raise ConfigurationError(
+            "--cluster and --behaviour cannot be used in a comparison, which starts its own clusters without faults"
+        )
 
 
 async def _serve() -> None:
-    """Serve as a side until the standard input ends. Raises BftError or OSError."""
+    """Act as one side of a comparison until standard input is closed.  Raises BftError or OSError."""
     commands = await helper.commands()
     options = BenchOptions.in_helper(json.loads(await commands.readline()))
     with workplace() as scratch:
@@ -51,7 +53,7 @@ async def _serve() -> None:
 
 
 def in_turns(sides: Sequence[T], turns: int) -> Iterator[T]:
-    """Each side so many times; the sides take turns at going first."""
+    """Yield each side `turns` times, reversing the order on every other pass."""
     for number in range(turns):
         yield from reversed(sides) if number % 2 else sides
 
@@ -59,9 +61,9 @@ def in_turns(sides: Sequence[T], turns: int) -> Iterator[T]:
 async def alternate(
     sides: Sequence[tuple[BenchOptions, System]], *, turns: int, turn_s: float
 ) -> dict[str, list[dict[str, Any]]]:
-    """Put load on running systems in turns, after a turn of warm-up, and return the turns of each system.
+    """Apply load to running systems in turns, after one warm-up turn, and return the figures of each system's turns.
 
-    Raises VerificationFailed if a system was not safe; BftError or OSError.
+    Raises VerificationFailed if a system was not safe, and BftError or OSError if the measurement fails.
     """
     found: dict[str, list[dict[str, Any]]] = {options.system: [] for options, _ in sides}
     async with AsyncExitStack() as stack:
@@ -78,9 +80,10 @@ async def alternate(
 
 
 async def turn(load: LoadGenerator, system: System, seconds: float) -> dict[str, Any]:
-    """Let tasks begin operations for that long. A turn lasts until the last answer and counts all answers.
+    """Start operations for `seconds`, wait for all of them to complete, and return the figures of this turn.
 
-    A turn of fixed length would hold a wave of answers more or less when latency is a large part of the turn.
+    The turn lasts until the last response.  With a fixed length, it could include one wave of responses more or fewer
+    whenever the latency is a large fraction of the turn.
     """
     before = ResourceUse.now(system, load.pids)
     begin_s = load.soon()
@@ -93,7 +96,7 @@ async def turn(load: LoadGenerator, system: System, seconds: float) -> dict[str,
     after = ResourceUse.now(system, load.pids)
     used = after.since(before)
     if None in used.servers_s:
-        raise EnvironmentFailure("a replica ended during the comparison: `bft bench run` tells more")
+        raise EnvironmentFailure("a replica exited during the comparison; use `bft bench run` to investigate")
     servers_s = [cpu_s or 0.0 for cpu_s in used.servers_s]
     return {
         "operations_per_s": operations / took_s,

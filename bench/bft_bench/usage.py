@@ -1,4 +1,4 @@
-"""The CPU time and memory that the servers, the load and the rest of the machine use."""
+"""Track the CPU time and memory used by the servers, the load and the rest of the machine."""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -11,12 +11,12 @@ from bft_bench.systems import System
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResourceUse:
-    """The counters of all processes at one moment or, after `since`, their growth in a stretch of time."""
+    """The resource counters of all processes at one moment or, as returned by `since`, their increase over a period."""
 
     seconds: float
     busy_s: float  # CPU time of the whole machine, without the proxies
-    servers_s: Sequence[float | None]  # None: the server does not run, or did not all the time
-    threads_s: Mapping[int, float]  # of all servers' threads, by id
+    servers_s: Sequence[float | None]  # None if the server is not running, or was down for part of the period
+    threads_s: Mapping[int, float]  # for the threads of all servers, by thread ID
     load_s: Sequence[float]
     resident_mb: Sequence[float | None]  # of each server, at the end
 
@@ -46,10 +46,10 @@ class ResourceUse:
 
     @property
     def busiest_thread_s(self) -> float:
-        """The most CPU time of any server's thread, which limits a cluster with enough cores."""
+        """The CPU time of the busiest thread in any server, which is the bottleneck when there are enough cores."""
         return max(self.threads_s.values(), default=0.0)
 
     @property
     def others_s(self) -> float:
-        """The CPU time of processes that are no part of the run."""
+        """The CPU time used by processes that are not part of the run."""
         return max(0.0, self.busy_s - sum(self.load_s) - sum(filter(None, self.servers_s)))

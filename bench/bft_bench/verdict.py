@@ -1,4 +1,4 @@
-"""Whether a run was safe.  The figures of one that was not are never shown."""
+"""Decide whether a run was safe.  The figures of an unsafe run are never shown."""
 
 import asyncio
 import time
@@ -22,7 +22,7 @@ Status: TypeAlias = dict[str, Any] | None  # None: the replica did not answer
 
 
 class Check(NamedTuple):
-    """A safety property, whether the property holds, and the finding."""
+    """The result of one safety check: the property, whether it holds, and what was observed."""
 
     claim: str
     holds: bool
@@ -30,10 +30,10 @@ class Check(NamedTuple):
 
 
 async def checks(options: BenchOptions, system: System, prefix: str, record: LoadRecord) -> list[Check]:
-    """Everything that can be checked after the load; `prefix` is the prefix of the run's keys.
+    """Run all applicable safety checks after the load has finished.  `prefix` is the prefix of the run's keys.
 
-    Only the replicas of a cluster that was made for the run are asked.  A cluster that runs already may have other
-    users, and any replica may lie in its status: there only the answers count.
+    Replica statuses are checked only if the cluster was created for the run.  An existing cluster may have other users,
+    and any of its replicas may lie about its status, so only the clients' results are checked in that case.
     """
     found = []
     if isinstance(system, PbftSystem):
@@ -42,9 +42,9 @@ async def checks(options: BenchOptions, system: System, prefix: str, record: Loa
 
 
 def require_safe(system: str, verdict: Iterable[Check]) -> None:
-    """Raises VerificationFailed unless every check holds."""
+    """Raise VerificationFailed unless every check in `verdict` holds."""
     if broken := [f"{check.claim}: {check.found}" for check in verdict if not check.holds]:
-        raise VerificationFailed(f"{system} is not safe, so there are no figures: {'; '.join(broken)}")
+        raise VerificationFailed(f"{system} failed a safety check, so no results are reported: {'; '.join(broken)}")
 
 
 async def _linearizable(options: BenchOptions, system: System, prefix: str, record: LoadRecord) -> Check:
@@ -62,13 +62,13 @@ async def _linearizable(options: BenchOptions, system: System, prefix: str, reco
     except BftError as error:
         return Check(claim, holds=False, found=f"the keys could not be read back: {error}")
     if not record.rows:
-        return Check(claim, holds=False, found="no key has a whole history: have more --keys or a shorter --duration")
+        return Check(claim, holds=False, found="no key has a complete history; use more --keys or a shorter --duration")
     verdict = judge(rows)
     return Check(claim, bool(verdict), f"{len(rows)} operations on {record.keys} keys" if verdict else str(verdict))
 
 
 async def _settled(options: BenchOptions, cluster: PbftSystem, record: LoadRecord) -> list[Status]:
-    """The replicas' statuses as soon as the correct replicas have caught up, or after a timeout."""
+    """Return the replicas' statuses once the correct replicas have caught up, or after a timeout."""
     deadline = time.monotonic() + _SETTLE_S
     while True:
         statuses = await cluster.statuses()
@@ -78,9 +78,9 @@ async def _settled(options: BenchOptions, cluster: PbftSystem, record: LoadRecor
 
 
 def is_settled(options: BenchOptions, statuses: Sequence[Status], record: LoadRecord) -> bool:
-    """Whether the correct replicas agree, and have executed all acknowledged operations but the fast reads.
+    """Return whether the correct replicas agree and have executed every acknowledged operation except fast reads.
 
-    Agreement alone is too little: early replies acknowledge an operation before any replica executes the operation.
+    Agreement alone is not enough, because early replies acknowledge an operation before any replica executes it.
     """
     return _agree(_correct(options, statuses).values()) and _executed(options, statuses) >= record.ordered
 
@@ -93,37 +93,39 @@ def of_replicas(options: BenchOptions, statuses: Sequence[Status], record: LoadR
 
 
 def _correct(options: BenchOptions, statuses: Sequence[Status]) -> dict[int, Status]:
-    """The statuses of the replicas that must agree, including a replica that crashed and was restarted."""
+    """Return the statuses of the replicas that must agree, including any that crashed and were restarted."""
     faulty = {fault.replica for fault in options.faults if fault.behaviour != CRASH or fault.until_s is None}
     return {replica: status for replica, status in enumerate(statuses) if replica not in faulty}
 
 
 def _agree(statuses: Collection[Status]) -> bool:
-    """Whether all answer, and have executed as much with the same result."""
+    """Return whether all replicas responded, and report the same last executed batch and state root."""
     return None not in statuses and len({(s["last_executed"], s["state_root"]) for s in statuses if s}) == 1
 
 
 def _roots(correct: Mapping[int, Status]) -> Check:
-    found = "; ".join(
-        f"replica {replica}: "
-        + (f"{status['state_root'][:12]} at {status['last_executed']}" if status else "no answer")
-        for replica, status in correct.items()
-    )
-    return Check("all correct replicas have the same state", _agree(correct.values()), found)
+    states = []
+    for replica, status in correct.items():
+        state = f"{status['state_root'][:12]} at {status['last_executed']}" if status else "no answer"
+        states.append(f"replica {replica}: {state}")
+    return Check("all correct replicas have the same state", _agree(correct.values()), "; ".join(states))
 
 
 def _executed(options: BenchOptions, statuses: Sequence[Status]) -> int:
-    """The operations of the load that the replicas without any fault have executed."""
+    """Return how many of the load's operations the fault-free replicas have executed."""
     disturbed = {fault.replica for fault in options.faults}
     counts: list[int] = [
         s["executed_operations"] for replica, s in enumerate(statuses) if s and replica not in disturbed
     ]
     # Each session's registration counts as an operation, also for the session that wrote the keys before the load.
-    return max(counts, default=0) - options.clients - (options.reads > 0)
+    registrations = options.clients
+    if options.reads > 0:
+        registrations += 1
+    return max(counts, default=0) - registrations
 
 
 def _once(executed: int, record: LoadRecord) -> Check:
-    """No replica executes a fast read.  Only the history judges those, so they leave no room for a second write."""
+    """Check that each ordered operation executed once.  Fast reads are excluded, so they cannot hide a duplicate."""
     holds = record.ordered <= executed <= record.ordered + record.failed
     found = f"{record.ordered} acknowledged, {record.failed} of unknown outcome, {executed} executed"
     apart = f"; {record.fast_reads} fast reads besides" if record.fast_reads else ""

@@ -1,8 +1,8 @@
-"""`python -m bft_bench.worker DIR`: a load process, driven by `bft_bench.load` in lines of JSON.
+"""`python -m bft_bench.worker DIR`: run a load process, controlled by `bft_bench.load` through JSON lines.
 
 in:   {"options", "directory" of the system, "prefix" of the keys, the numbers of its "clients", "operations_max"};
-      then [begin, end] of each stretch of work, in nanoseconds of CLOCK_MONOTONIC; end of input: finish
-out:  {} as soon as the load can begin; after each stretch {"ended_ns", "latency_ns", "errors"}; at last
+      then [begin, end] for each period of work, in nanoseconds of CLOCK_MONOTONIC; at end of input, finish
+out:  {} once the load is ready; {"ended_ns", "latency_ns", "errors"} after each period; and finally
       {"acknowledged", "fast_reads", "failed", "keys", "rows"}
 """
 
@@ -27,14 +27,14 @@ from bft_bench.options import BenchOptions
 from bft_bench.systems import StoreSession
 from bft_bench.systems.pbft import SdkSession
 
-_TASKS_MAX: Final = 10_000  # of a client
+_TASKS_MAX: Final = 10_000  # per client
 _BACK_OFF_S: Final = 0.05
 _FILL_STEP_NS: Final = 10**9 // 2
 _FILL_STEPS_MAX: Final = 1200
 
 
 class Worker:
-    """The tasks of a load process: each task has one operation in flight, and begins the next after the answer."""
+    """Runs the tasks of one load process.  Each task keeps exactly one operation in flight."""
 
     def __init__(
         self, options: BenchOptions, sessions: dict[int, StoreSession], prefix: str, operations_max: int
@@ -52,7 +52,8 @@ class Worker:
         self._acknowledged = 0
         self._failed = 0
         self._errors: Counter[str] = Counter()
-        self._ended_ns, self._latency_ns = array("q"), array("q")
+        self._ended_ns = array("q")
+        self._latency_ns = array("q")
         self._log = OperationLog(options.keys, operations_max)
 
     async def fill(self, session: StoreSession) -> None:
@@ -66,19 +67,21 @@ class Worker:
         await helper.for_each(range(self._options.keys), write)
 
     async def fill_history(self) -> None:
-        """Work until the cluster has begun to remove old history.  Raises BftError."""
+        """Apply load until the cluster starts discarding old history.  Raises BftError."""
         for _ in range(_FILL_STEPS_MAX):
             await self.work(time.monotonic_ns(), time.monotonic_ns() + _FILL_STEP_NS)
             is_full = await self._own[0].has_lost_history(self._name(0))
             self._acknowledged += 1
             if is_full:
                 return
-        raise EnvironmentFailure("the history did not reach its limit in ten minutes: lower --full-history")
+        raise EnvironmentFailure("the history did not reach its limit within ten minutes; lower --full-history")
 
     async def work(self, begin_ns: int, end_ns: int) -> dict[str, Any]:
-        """Let all tasks begin operations during that time, and wait for the last answer."""
+        """Start operations from `begin_ns` until `end_ns`, wait for the last one to complete, and return timings."""
         await asyncio.sleep(max(0, begin_ns - time.monotonic_ns()) / 1e9)
-        self._errors, self._ended_ns, self._latency_ns = Counter(), array("q"), array("q")
+        self._errors = Counter()
+        self._ended_ns = array("q")
+        self._latency_ns = array("q")
         await asyncio.gather(*(self._call(task, session, end_ns) for task, session in self._tasks))
         return {
             "ended_ns": self._ended_ns.tolist(),
@@ -87,7 +90,7 @@ class Worker:
         }
 
     def record(self) -> dict[str, Any]:
-        """The operations of all tasks, for the verdict."""
+        """Return the counts and the log of all tasks' operations, for the verdict."""
         fast_reads = sum(session.fast_reads for session in self._own)
         counts = {"acknowledged": self._acknowledged, "fast_reads": fast_reads, "failed": self._failed}
         return counts | {"keys": self._log.keys, "rows": self._log.rows}
@@ -103,7 +106,7 @@ class Worker:
             except BftError as error:
                 self._failed += 1
                 self._errors[f"{type(error).__name__}: {error}"] += 1
-                await asyncio.sleep(_BACK_OFF_S)  # a refusal comes at once, and must not cause a busy loop
+                await asyncio.sleep(_BACK_OFF_S)  # a refusal arrives immediately, and must not cause a busy loop
                 continue
             self._acknowledged += 1
             self._ended_ns.append(ended_ns)

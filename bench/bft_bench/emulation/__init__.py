@@ -1,1 +1,1 @@
-"""Slow links and slow disks on one machine, without root."""
+"""Emulation of slow links and slow disks on a single machine, without root privileges."""

@@ -1,4 +1,4 @@
-"""A disk with slower syncs, for any program and without root."""
+"""Emulate a disk with slower syncs.  This works for any program and does not require root privileges."""
 
 import sys
 from dataclasses import dataclass
@@ -12,20 +12,22 @@ _DELAY_MS_MAX = 1000
 
 @dataclass(frozen=True, slots=True)
 class SlowDisk:
-    """Each fsync and fdatasync takes so much longer than on the real disk."""
+    """A disk on which each fsync and fdatasync takes `delay_ms` milliseconds longer than on the real one."""
 
     delay_ms: float
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """`ms=5`.  Raises ConfigurationError."""
+        """Parse a `--disk` value such as `ms=5`.  Raises ConfigurationError if it is invalid."""
         name, _, value = text.partition("=")
         try:
             delay_ms = float(value)
         except ValueError:
             delay_ms = -1.0
         if name != "ms" or not 0 <= delay_ms <= _DELAY_MS_MAX:
-            raise ConfigurationError(f'--disk "{text}": write the delay of a sync as ms=5, up to ms={_DELAY_MS_MAX}')
+            raise ConfigurationError(
+                f'invalid value "{text}" for --disk: expected a sync delay such as ms=5, at most ms={_DELAY_MS_MAX}'
+            )
         return cls(delay_ms)
 
     def __str__(self) -> str:
@@ -33,5 +35,5 @@ class SlowDisk:
 
 
 def prefix_for(disk: SlowDisk | None) -> tuple[str, ...]:
-    """The words before a command that give the disk to the command and its descendants.  The process id stays."""
+    """Return a command prefix that applies the slow disk to a command and its descendants, keeping its process ID."""
     return () if disk is None else (sys.executable, "-I", "-S", sync_delay.__file__, str(disk.delay_ms))

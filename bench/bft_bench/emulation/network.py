@@ -1,8 +1,8 @@
-"""Network links to replicas that can be slow, narrow or cut, without root.
+"""Emulate network links that are slow, limited in bandwidth or cut, without root privileges.
 
-A replica dials each peer and sends only on the dialled connection.  So each link can lead through a separate proxy:
-only the sender's copy of cluster.toml has to name the proxies.  The clients' copy does the same for their links.
-The proxies see TLS and nothing inside.
+A replica dials each peer and sends only on the connection it dialled.  Each link can therefore be routed through its
+own proxy by changing only the sender's copy of cluster.toml.  The clients' copy does the same for their links.  The
+proxies see only encrypted TLS traffic.
 """
 
 import asyncio
@@ -17,47 +17,49 @@ from bft.errors import ConfigurationError
 from bft_bench import helper
 from bft_bench.helper import Helper
 
-CLIENTS: Final = -1  # in a link, in place of the replica that dials
+CLIENTS: Final = -1  # stands for the clients as the sending end of a link
 _NAMED: Final = {"lan": "ms=0,mbit=1000", "wan": "ms=20,mbit=100"}  # the proxy adds as much delay as a switch
 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """The delay of a link in each direction, and the bandwidth that all connections of a server share for sending."""
+    """The one-way delay of each link, and the outgoing bandwidth shared by all of a server's connections."""
 
     delay_ms: float = 0.0
-    mbit: float = 0.0  # a second; 0: no limit
+    mbit: float = 0.0  # per second; 0 means unlimited
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """`lan`, `wan`, `ms=20`, `ms=20,mbit=50`.  Raises ConfigurationError."""
+        """Parse a `--network` value: `lan`, `wan`, `ms=20` or `ms=20,mbit=50`.  Raises ConfigurationError."""
         try:
             values = dict(part.split("=") for part in _NAMED.get(text, text).split(","))
             numbers = {name: float(value) for name, value in values.items()}
         except ValueError:
             numbers = {"": 0.0}
         if not numbers.keys() <= {"ms", "mbit"} or not all(0 <= n < 100_000 for n in numbers.values()):
-            raise ConfigurationError(f'--network "{text}": write lan, wan, ms=20 or ms=20,mbit=50')
+            raise ConfigurationError(f'invalid value "{text}" for --network: expected lan, wan, ms=20 or ms=20,mbit=50')
         return cls(numbers.get("ms", 0.0), numbers.get("mbit", 0.0))
 
     def __str__(self) -> str:
-        return f"ms={self.delay_ms:g}" + (f",mbit={self.mbit:g}" if self.mbit else "")
+        if self.mbit:
+            return f"ms={self.delay_ms:g},mbit={self.mbit:g}"
+        return f"ms={self.delay_ms:g}"
 
 
 class Links:
-    """The running proxies; a link is (from, to)."""
+    """A handle to the running proxies.  Each link is identified by a (sender, receiver) pair."""
 
     def __init__(self, proxies: Helper, ports: Mapping[tuple[int, int], int]) -> None:
         self._proxies = proxies
-        self.ports: Final = ports  # on loopback, where the proxy of each link listens
+        self.ports: Final = ports  # the loopback port on which each link's proxy listens
         self.pid: Final = proxies.pid
 
     async def cut(self, links: Iterable[tuple[int, int]]) -> None:
-        """Let nothing pass on the links. Waiting data is kept, as in TCP."""
+        """Block all traffic on the given links.  As in TCP, pending data is kept rather than dropped."""
         await self._proxies.ask({"cut": sorted(links)})
 
     async def heal(self, links: Iterable[tuple[int, int]]) -> None:
-        """Let everything pass again."""
+        """Unblock the given links."""
         await self._proxies.ask({"heal": sorted(links)})
 
 
@@ -65,8 +67,8 @@ class Links:
 async def links_to(
     targets: Mapping[tuple[int, int], Address], profile: Profile, directory: Path
 ) -> AsyncIterator[Links]:
-    """Run a proxy for each link to the link's target, until the block ends."""
-    # The argument tells `bft_bench.janitor` to which run the process belongs.
+    """Run one proxy per link, forwarding to that link's target, for the duration of the block."""
+    # The argument tells `bft_bench.janitor` which run the process belongs to.
     async with helper.started("bft_bench.emulation.proxy", str(directory)) as proxies:
         wanted = [[*link, target.host, target.port] for link, target in targets.items()]
         answers = await proxies.ask({"delay_ms": profile.delay_ms, "mbit": profile.mbit, "links": wanted})
@@ -75,7 +77,7 @@ async def links_to(
 
 @contextlib.asynccontextmanager
 async def proxied(directory: Path, profile: Profile) -> AsyncIterator[Links]:
-    """Put proxies before the replicas of a cluster that does not run yet; the proxies end with the block."""
+    """Put proxies in front of the replicas of a cluster that has not started yet, for the duration of the block."""
     config = load_cluster(directory)
     peers = {replica.id: replica.peer for replica in config.replicas}
     targets = {(a, b): peers[b] for a in peers for b in peers if a != b}

@@ -1,7 +1,7 @@
-"""`python -m bft_bench.emulation.proxy DIR`: the proxies of all links in one process, driven in lines of JSON.
+"""`python -m bft_bench.emulation.proxy DIR`: run the proxies of all links in one process, controlled by JSON lines.
 
 in:   {"delay_ms", "mbit", "links": [[from, to, host, port], ...]}; then {"cut": [[from, to], ...]} or {"heal": ...}
-out:  [[from, to, port], ...], on which each proxy listens; then [] for each command
+out:  [[from, to, port], ...] with the port on which each proxy listens; then [] for each command
 """
 
 import asyncio
@@ -19,7 +19,7 @@ _CHUNKS_MAX: Final = 256  # in flight in one direction of a connection, 16 MiB a
 
 
 class _PreciseSelector(selectors.EpollSelector):
-    """epoll rounds a timeout up to milliseconds, which would make a link of 1 ms up to twice as slow."""
+    """A selector with precise timeouts.  epoll rounds up to milliseconds, which could double a delay of 1 ms."""
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if timeout:
@@ -29,7 +29,7 @@ class _PreciseSelector(selectors.EpollSelector):
 
 
 class Uplink:
-    """The network interface of one machine, which sends the data of all its connections in the order of arrival."""
+    """One machine's network interface, which sends the data of all its connections in order of arrival."""
 
     def __init__(self) -> None:
         self.free_s = 0.0  # when everything so far has been sent
@@ -38,7 +38,8 @@ class Uplink:
 class LinkProxy:
     """A directed network link, shared by all connections from the sender to the receiver.
 
-    `uplinks` are those of the machines that dial and that listen.  None gives each connection its own at that end.
+    `uplinks` contains the uplinks of the dialling and the listening machine.  If one is None, each connection gets its
+    own uplink at that end.
     """
 
     def __init__(
@@ -58,14 +59,14 @@ class LinkProxy:
         self.is_up.set()
 
     async def listen(self) -> asyncio.Server:
-        """Forward each connection to a free port on loopback, until either end closes."""
+        """Listen on a free loopback port, and forward each connection to the target until either end closes it."""
         return await asyncio.get_running_loop().create_server(lambda: _Socket(self), "127.0.0.1", 0)
 
 
 class _Socket(asyncio.BufferedProtocol):
-    """One of the two sockets of a forwarded connection.  Delivers the data that the socket reads to the other socket.
+    """One of the two sockets of a forwarded connection.  It passes the data it reads to the other socket.
 
-    Streams and queues would cost half as much CPU time again, which the proxies take from the measured system.
+    Streams and queues would use 50% more CPU time, which would be taken away from the system under test.
     """
 
     transport: asyncio.Transport
@@ -122,7 +123,10 @@ class _Socket(asyncio.BufferedProtocol):
 
     def _deliver(self) -> None:
         """Write the chunks that are due, and arrange the next delivery."""
-        while self._in_flight and (other := self._other) is not None:
+        other = self._other
+        if other is None:
+            return
+        while self._in_flight:
             due_s, chunk = self._in_flight[0]
             if not chunk:
                 other.transport.close()
@@ -164,9 +168,12 @@ async def _main() -> None:
             for verb, links in json.loads(command).items():
                 for sender, receiver in links:
                     is_up = lines[sender, receiver].is_up
-                    is_up.clear() if verb == "cut" else is_up.set()
+                    if verb == "cut":
+                        is_up.clear()
+                    else:
+                        is_up.set()
             helper.send([])
-        asyncio.get_running_loop().set_exception_handler(lambda *_: None)  # the end breaks connections off
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)  # shutting down aborts the connections
 
 
 if __name__ == "__main__":

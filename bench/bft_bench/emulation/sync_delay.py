@@ -1,10 +1,10 @@
-"""`python sync_delay.py MS COMMAND...` becomes the command; each sync of the command and its descendants waits MS ms.
+"""`python sync_delay.py MS COMMAND...`: execute a command, delaying every sync by it or its descendants by MS ms.
 
-A seccomp filter hands fsync and fdatasync to a supervisor process, which lets each call go on after the delay
-(seccomp_unotify(2)).  So the delay meets a program in any language, no other system call is slower, and syncs of
-different threads wait concurrently.  strace would stop a thread at every system call until the thread's first sync.
+A seccomp filter hands fsync and fdatasync to a supervisor process, which lets each call continue after the delay (see
+seccomp_unotify(2)).  This works for programs in any language, slows down no other system call, and lets syncs from
+different threads wait concurrently.  By contrast, strace would stop a thread at every system call until its first sync.
 
-The file imports the standard library only, because the environment may be that of another build.
+This file imports only the standard library, because it may run in the environment of another build.
 """
 
 import ctypes
@@ -40,13 +40,13 @@ class _Response(ctypes.Structure):
 
 
 def _become(command: Sequence[str], delay_s: float) -> None:
-    """Start the supervisor, and replace this process by the command.  Raises OSError."""
+    """Start the supervisor, and replace this process with the command.  Raises OSError."""
     seccomp = ctypes.CDLL("libseccomp.so.2")
     if seccomp.seccomp_api_get() < _API_LEVEL_MIN:
         raise OSError("the kernel or libseccomp is too old")
     here, there = socket.socketpair()
     if os.fork() == 0:  # before the filter exists: the supervisor ends when no process has the filter any more
-        os.setsid()  # so that `bft_bench.janitor` knows the process
+        os.setsid()  # so that `bft_bench.janitor` recognizes the process
         os.closerange(0, 3)  # the parent waits for the end of the command's streams
         here.close()
         for listener in socket.recv_fds(there, 1, 1)[1]:
@@ -74,7 +74,7 @@ def _checked(result: int) -> int:
 
 
 def _supervise(seccomp: ctypes.CDLL, listener: int, delay_s: float) -> None:
-    """Let each sync go on after the delay.  A call of libseccomp fails only if the syncing thread was interrupted."""
+    """Let each sync continue after the delay.  A libseccomp call fails only if the syncing thread was interrupted."""
     waiting: deque[tuple[float, int]] = deque()  # when each sync is due, and the notification's id
     events = select.poll()
     events.register(listener, select.POLLIN)
@@ -95,4 +95,4 @@ if __name__ == "__main__":
     try:
         _become(sys.argv[2:], float(sys.argv[1]) / 1000)
     except OSError as error:
-        sys.exit(f"error: syncs cannot be delayed ({error}): --disk needs Linux 5.8 and libseccomp 2.5, or newer")
+        sys.exit(f"error: could not delay syncs: {error}; --disk requires at least Linux 5.8 and libseccomp 2.5")

@@ -1,4 +1,4 @@
-"""The systems that can be measured: PBFT, etcd, the gateway, or a `System` of your own."""
+"""The systems that can be measured: PBFT, etcd, the gateway, or a custom subclass of `System`."""
 
 import contextlib
 import importlib
@@ -23,32 +23,42 @@ _KNOWN: Final = {  # imported on demand, because the last two need the extra `et
 
 
 def find(name: str) -> type[System]:
-    """The class that `--system` names. Modules in the current directory count. Raises ConfigurationError."""
+    """Return the class for a `--system` value.  Custom modules are also looked up in the current directory.
+
+    Raises ConfigurationError if the class cannot be imported or is not a subclass of `System`.
+    """
     module, colon, attribute = _KNOWN.get(name, name).partition(":")
     if not colon:
-        raise ConfigurationError(f'--system "{name}": write {", ".join(_KNOWN)}, or module:Class of your own')
-    if name not in _KNOWN and (here := str(Path.cwd())) not in sys.path:
-        sys.path.append(here)
+        raise ConfigurationError(
+            f'invalid value "{name}" for --system: expected {", ".join(_KNOWN)}, or module:Class for a custom system'
+        )
+    if name not in _KNOWN:
+        here = str(Path.cwd())
+        if here not in sys.path:
+            sys.path.append(here)
     try:
         found = getattr(importlib.import_module(module), attribute)
     except (ImportError, AttributeError) as error:
-        raise ConfigurationError(f'--system "{name}": {error}') from error
+        raise ConfigurationError(f'could not load --system "{name}": {error}') from error
     if not (isinstance(found, type) and issubclass(found, System)):
-        raise ConfigurationError(f'--system "{name}" is no subclass of bft_bench.systems.System')
+        raise ConfigurationError(f'--system "{name}" is not a subclass of bft_bench.systems.System')
     return found
 
 
 def class_for(options: BenchOptions) -> type[System]:
-    """The class that the options name. Raises ConfigurationError, also if it cannot be slowed as they ask."""
+    """Return the class of the system specified in `options`.
+
+    Raises ConfigurationError if it cannot be found, or does not support the requested slow network or disk.
+    """
     found = find(options.system)
     if options.is_slowed and not found.can_be_slowed:
-        raise ConfigurationError(f"--system {options.system} cannot be slowed: leave out --network and --disk")
+        raise ConfigurationError(f"--system {options.system} does not support --network or --disk")
     return found
 
 
 @contextlib.asynccontextmanager
 async def started(options: BenchOptions, scratch: Path, step: Step = lambda _: None) -> AsyncIterator[System]:
-    """Start the system that the options name, unless it runs already. Raises BftError or OSError."""
+    """Start the system specified in `options`, unless it is already running.  Raises BftError or OSError."""
     system: System
     if options.cluster is not None:
         system = ExistingCluster(options.cluster, options)

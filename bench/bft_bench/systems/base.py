@@ -15,10 +15,10 @@ POLL_S: Final = 0.1
 
 
 class StoreSession(Protocol):
-    """A client's connection, which many tasks use concurrently.
+    """A client's connection, shared by many concurrent tasks.
 
-    Both operations are linearizable, and raise BftError when there is no answer: a write may then have happened, or may
-    still happen.
+    Both operations must be linearizable, and must raise BftError if they get no response.  In that case a write may
+    have taken effect, or may still take effect later.
     """
 
     async def put(self, key: bytes, value: bytes) -> object: ...
@@ -33,73 +33,73 @@ class BulkSession(StoreSession, Protocol):
 
     @property
     def is_before_checkpoint(self) -> bool:
-        """Whether the last write came just before a checkpoint, when a restart has the most to replay.
+        """Whether the last write came just before a checkpoint, which is when a restart has the most to replay.
 
-        Always true of a system whose work does not come in such intervals.
+        This is always true for a system that does not work in checkpoint intervals.
         """
         ...
 
 
 class System(ABC):
-    """A key-value store on the local machine.  Methods raise BftError or OSError.
+    """Base class for a key-value store under test on the local machine.  Its methods raise BftError or OSError.
 
-    `--system your.module:Class` measures a subclass; `bft_bench.systems.etcd` is an example.
+    To measure your own subclass, pass `--system your.module:Class`.  See `bft_bench.systems.etcd` for an example.
 
-    Each load process makes an object of its own for the same directory, and only opens sessions with it.
+    Each load process creates its own instance for the same directory, and uses it only to open sessions.
     """
 
-    can_be_slowed: ClassVar[bool] = False  # whether `running` heeds `options.network` and `options.disk`
+    can_be_slowed: ClassVar[bool] = False  # whether `running` honours `options.network` and `options.disk`
 
     def __init__(self, directory: Path, options: BenchOptions | None = None, *, store_bytes: int | None = None) -> None:
         self.directory = directory  # exists; everything that the system writes belongs here
         self.options = options or BenchOptions()
-        self.store_bytes = store_bytes  # that the store must have space for; None: its default limit
+        self.store_bytes = store_bytes  # the capacity that the store must have; None: its default limit
         self.links: Links | None = None  # the proxies for `options.network`, while the system runs
 
     @abstractmethod
     def running(self) -> AbstractAsyncContextManager[None]:
-        """Start the system. No server runs after the run.
+        """Return a context manager that starts the system.  No server may outlive the run.
 
-        A server whose command line names the directory ends even if the run is killed.
+        A server whose command line contains the directory is terminated even if the run is killed.
         """
 
     @abstractmethod
     def session(self, client: int) -> AbstractAsyncContextManager[StoreSession]:
-        """Connect the load's client number `client` to the running system."""
+        """Connect load client number `client` to the running system."""
 
     def unmeasured_session(self) -> AbstractAsyncContextManager[StoreSession]:
         """Connect a client that writes the keys before the load, or reads them back after it."""
         return self.session(0)
 
     def pids(self) -> Sequence[int | None]:
-        """The servers whose CPU time and memory are measured; None for one that does not run."""
+        """Return the process IDs of the servers to measure, with None for any server that is not running."""
         return ()
 
 
 class ManagedSystem(System):
-    """A system that `bft bench scale` can also back up, and of which it kills one member and brings it back."""
+    """A system that supports `bft bench scale`, which backs it up, and kills and restarts one of its members."""
 
     @abstractmethod
     def running_at_scale(self) -> AbstractAsyncContextManager[BulkSession]:
-        """Like `running`, and connect the client that fills the store."""
+        """Return a context manager that starts the system and connects the client that fills the store."""
 
     @property
     @abstractmethod
     def victim_directory(self) -> Path:
-        """The files of the member that is killed."""
+        """The data directory of the member that is killed."""
 
     @abstractmethod
     async def kill_victim(self, *, wipe: bool) -> None:
-        """`kill -9`; with `wipe` the member also loses its files."""
+        """Kill one member with SIGKILL.  If `wipe` is true, also delete its files."""
 
     @abstractmethod
     async def bring_back_victim(self) -> None:
-        """Start the member, and return when it has the present state."""
+        """Restart the killed member, and wait until it has caught up."""
 
     @abstractmethod
     async def leader_changes(self) -> int:
-        """A number that grows with each view change or election."""
+        """Return a counter that increases with each view change or election."""
 
     @abstractmethod
     def backup_commands(self, scratch: Path) -> dict[str, list[str]]:
-        """The command lines for `backup`, `verify` and `restore`, in this order."""
+        """Return the command lines for `backup`, `verify` and `restore`, in that order."""

@@ -1,7 +1,7 @@
-"""Systems that speak etcd's interface: `--system etcd`, and `--system gateway`, which is `bft etcd`.
+"""Systems that implement etcd's API: `--system etcd`, and `--system gateway`, which runs `bft etcd`.
 
-The same load goes over gRPC to both: to three members of etcd with mutual TLS everywhere, and to a gateway on loopback
-that speaks TLS to four replicas.  Both sync every write.
+Both receive the same load over gRPC.  The first is a three-member etcd cluster with mutual TLS everywhere.  The second
+is a gateway on loopback that connects to four replicas over TLS.  Both sync every write.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from bft_bench.systems.pbft import PbftSystem
 from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
 from bft_crypto.keys import PrivateKey
 
-_SERVER_CA_FILE: Final = "server-ca.crt"  # that clients trust
+_SERVER_CA_FILE: Final = "server-ca.crt"  # the CA that clients trust
 _MEMBERS: Final = 3
 _APART: Final = 100
 _TIMEOUT_S: Final = 30.0  # the SDK's default
@@ -42,7 +42,7 @@ _SNAPSHOT_COUNT: Final = 200  # at scale; by default a member keeps 100,000 entr
 
 
 class _EtcdApiSystem(System):
-    """Processes that serve etcd's interface."""
+    """Base class for systems whose processes serve etcd's API."""
 
     can_be_slowed = True
     _servers: list[asyncio.subprocess.Process]  # killed at the end of `running`
@@ -59,7 +59,7 @@ class _EtcdApiSystem(System):
 
     @contextlib.asynccontextmanager
     async def _serving(self, commands: Sequence[Sequence[str]]) -> AsyncIterator[None]:
-        """Run the commands, and wait until the first client is answered.  Raises EnvironmentFailure."""
+        """Run the commands, and wait until the first client gets a response.  Raises EnvironmentFailure."""
         servers = self._servers = []
         try:
             for command in commands:
@@ -81,12 +81,16 @@ class _EtcdApiSystem(System):
                 return
             if time.monotonic() > deadline or any(server.returncode is not None for server in self._servers):
                 log = await asyncio.to_thread((self.directory / "server.log").read_text, errors="replace")
-                raise EnvironmentFailure(f"the system does not start: {(log.splitlines() or ['no output'])[-1]}")
+                last_line = (log.splitlines() or ["no output"])[-1]
+                raise EnvironmentFailure(f"could not start the system under test: {last_line}")
             await asyncio.sleep(_START_POLL_S)
 
 
 class EtcdSystem(_EtcdApiSystem, ManagedSystem):
-    """Debian's package etcd-server, with its default settings unless the store is large.  The victim is a follower."""
+    """An etcd cluster from Debian's etcd-server package.
+
+    It uses the default settings unless the store is large.  The member that gets killed is a follower.
+    """
 
     _is_at_scale = False
     _is_wiped = False  # whether the victim has lost its files
@@ -95,7 +99,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
     async def running(self) -> AsyncIterator[None]:
         """Start three members.  Raises BftError."""
         if shutil.which("etcd") is None:
-            raise EnvironmentFailure("etcd is not installed: apt install etcd-server")
+            raise EnvironmentFailure("etcd is not installed; run `apt install etcd-server`")
         base = free_base_port(_MEMBERS, kinds=2, apart=_APART)
         self._write_files(base)
         async with contextlib.AsyncExitStack() as stack:
@@ -111,13 +115,16 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
             yield
 
     def session(self, client: int) -> contextlib.AbstractAsyncContextManager["GrpcSession"]:
-        """Spread the clients over all members.  Client 0 gets the leader: a follower would add two message delays."""
+        """Connect a client, spreading the clients over all members.
+
+        Client 0 connects to the leader, because a follower would add two message delays.
+        """
         return self._session_at((self._leader + client) % _MEMBERS)
 
     @contextlib.asynccontextmanager
     async def running_at_scale(self) -> AsyncIterator["GrpcSession"]:
         if shutil.which("etcdctl") is None:
-            raise EnvironmentFailure("etcdctl is not installed: apt install etcd-client")
+            raise EnvironmentFailure("etcdctl is not installed; run `apt install etcd-client`")
         self._is_at_scale = True
         async with self.running(), self.session(0) as session:
             yield session
@@ -132,7 +139,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         self._servers[victim].kill()
         await self._servers[victim].wait()
         self._is_wiped = wipe
-        if wipe:  # etcd takes no member back that has lost its data
+        if wipe:  # etcd does not let a member rejoin after it has lost its data
             await asyncio.to_thread(shutil.rmtree, self.victim_directory)
             await self._until_accepted("member", "remove", f"{member_id:x}")
             await self._until_accepted("member", "add", f"m{victim}", f"--peer-urls={self._peer_url(victim)}")
@@ -171,7 +178,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
 
     @property
     def _leader(self) -> int:
-        """The member that led after the start."""
+        """The member that was the leader right after startup."""
         return int((self.directory / "leader").read_text())
 
     @property
@@ -184,7 +191,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
                 if await session.is_at_leader():
                     await asyncio.to_thread((self.directory / "leader").write_text, str(member))
                     return
-        raise EnvironmentFailure("etcd lost its leader during the start: run again on a quieter machine")
+        raise EnvironmentFailure("etcd lost its leader during startup; try again on a quieter machine")
 
     def _write_files(self, base: int) -> None:
         authority = CertificateAuthority.create(self.directory, "bench")
@@ -203,13 +210,13 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         return f"https://127.0.0.1:{int((self.directory / 'port').read_text()) + member}"
 
     def _peer_url(self, member: int) -> str:
-        """The address that the member's peers dial."""
+        """Return the URL that the member's peers dial."""
         if self.links is None:
             return self._client_url(_APART + member)
         return f"https://127.0.0.1:{self.links.ports[member, member]}"
 
     def _command(self, number: int) -> list[str]:
-        """The command line of a member."""
+        """Return the command line that starts a member."""
         peers = [self._peer_url(member) for member in range(_MEMBERS)]
         url = self._client_url(number)
         options: dict[str, object] = {
@@ -241,7 +248,7 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
         return json.loads(await self._run(member, "endpoint", "status", "--write-out=json"))[0]["Status"]
 
     async def _until_accepted(self, *arguments: str) -> None:
-        """Etcd refuses a change of members until the other members have been connected for some seconds."""
+        """Retry an etcdctl command.  etcd refuses membership changes until the members have been connected a while."""
         async with asyncio.timeout(PATIENCE_S):
             while True:
                 with contextlib.suppress(ProcessFailed):
@@ -254,11 +261,11 @@ class EtcdSystem(_EtcdApiSystem, ManagedSystem):
 
 
 class GatewaySystem(_EtcdApiSystem):
-    """`bft etcd` in front of four replicas."""
+    """A `bft etcd` gateway in front of four replicas."""
 
     @property
     def pid(self) -> int:
-        """The gateway's process."""
+        """The process ID of the gateway."""
         return self._servers[0].pid
 
     @contextlib.asynccontextmanager
@@ -279,7 +286,10 @@ class GatewaySystem(_EtcdApiSystem):
         return [*self._cluster.pids(), self.pid]
 
     async def restart(self) -> float:
-        """`kill -9` the gateway; return the seconds from the next start to the first answer.  Raises BftError."""
+        """Kill and restart the gateway, and return the seconds from its start to its first response.
+
+        Raises BftError if it does not start.
+        """
         self._servers[0].kill()
         await self._servers[0].wait()
         began = time.monotonic()
@@ -296,7 +306,7 @@ class GatewaySystem(_EtcdApiSystem):
 
 
 class GrpcSession:
-    """One client's connection."""
+    """One client's gRPC connection to etcd or to the gateway."""
 
     is_before_checkpoint = True  # a member commits its store several times a second
 
@@ -310,7 +320,7 @@ class GrpcSession:
         await self._call(self._put, PutRequest(key=key, value=value).SerializeToString())
 
     async def put_all(self, items: Sequence[tuple[bytes, bytes]]) -> None:
-        """Write different keys in one transaction."""
+        """Write several distinct keys in one transaction."""
         puts = [RequestOp(request_put=PutRequest(key=key, value=value)) for key, value in items]
         await self._call(self._transaction, TxnRequest(success=puts).SerializeToString())
 
@@ -322,7 +332,7 @@ class GrpcSession:
         return RangeResponse.FromString(await self._call(self._range, request.SerializeToString()))
 
     async def is_at_leader(self) -> bool:
-        """Whether the connected member leads.  Waits for a member that is still starting."""
+        """Return whether the connected member is the leader, waiting for it if it is still starting."""
         status = StatusResponse.FromString(await self._call(self._status, b"", wait_for_ready=True))
         return status.leader == status.header.member_id
 

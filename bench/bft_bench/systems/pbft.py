@@ -1,4 +1,4 @@
-"""The replicas of PBFT as a system under test, seen from outside: SDK, processes, status, diagnostic logs."""
+"""A PBFT cluster as the system under test, observed through the SDK, its processes, its status and its logs."""
 
 import asyncio
 import contextlib
@@ -28,8 +28,8 @@ from bft_bench.helper import BFT, output_of, spawn
 from bft_bench.systems.base import BUNDLE, PATIENCE_S, POLL_S, ManagedSystem, System
 from bft_crypto.certificates import Role
 
-_VICTIM: Final = 2  # no primary, unless the view changes twice
-_BATCHES_SHORT: Final = 10  # of a checkpoint: room for the writes that are still in flight
+_VICTIM: Final = 2  # not the primary, unless the view changes twice
+_BATCHES_SHORT: Final = 10  # the margin before a checkpoint, to leave room for writes that are still in flight
 _STORE_MIB_MIN: Final = 1024
 _OPEN_S: Final = 30.0
 _STATUS_TIMEOUT_S: Final = 5.0
@@ -42,15 +42,15 @@ ViewEvent: TypeAlias = tuple[float, int, int, bool]  # time, replica, view, whet
 
 @dataclass(frozen=True, slots=True)
 class ViewChangeSpan:
-    """A view change, from the first replica that left a view to the last correct replica that entered the next."""
+    """The span of a view change, from the first replica leaving a view to the last correct one entering the next."""
 
     view: int  # the new view
-    begin_s: float  # since 1970, as for the end
+    begin_s: float  # Unix time, like `end_s`
     end_s: float
 
 
 def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[ViewChangeSpan]:
-    """Every view that all correct replicas entered after a correct replica had left the previous view."""
+    """Return a span for every view that all correct replicas entered after one of them left the previous view."""
     changes: list[ViewChangeSpan] = []
     left_s: float | None = None
     entered: dict[int, set[int]] = {}
@@ -66,7 +66,7 @@ def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[
 
 
 class SdkSession:
-    """The SDK of this project as a `BulkSession`."""
+    """Adapts this project's SDK to the `BulkSession` interface."""
 
     def __init__(self, client: Client, *, ordered_reads: bool = False) -> None:
         self.put = client.put
@@ -75,7 +75,7 @@ class SdkSession:
 
     @property
     def fast_reads(self) -> int:
-        """The reads so far that were answered without being ordered."""
+        """The number of reads so far that were answered without being ordered."""
         return self._client.status().fast_reads
 
     @property
@@ -91,9 +91,9 @@ class SdkSession:
         return None if entry is None else entry.value
 
     async def has_lost_history(self, key: bytes) -> bool:
-        """Whether the history of a key no longer reaches back to the first revision.
+        """Return whether the history of `key` no longer reaches back to the first revision.
 
-        Orders exactly one operation, which the verdict counts.  `Client.range` would make further reads of its own.
+        This orders exactly one operation, which the verdict counts.  `Client.range` would issue additional reads.
         """
         try:
             await self._client.query(kv.encode_range(key, key + b"\0", 1, revision=1), ordered=True)
@@ -105,14 +105,14 @@ class SdkSession:
 
 
 class PbftSystem(ManagedSystem):
-    """A cluster that is made for the run.  Only such a cluster is asked for its status, and given faults."""
+    """A cluster created for the run.  Status checks and fault injection are only available for such a cluster."""
 
     can_be_slowed = True
-    _addresses: Sequence[Address] = ()  # of each replica's status, while the cluster runs
+    _addresses: Sequence[Address] = ()  # each replica's status endpoint, while the cluster is running
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Make and start the cluster.  The replicas end with `bft_bench.janitor.workplace`."""
+        """Create and start the cluster.  The replicas are stopped when `bft_bench.janitor.workplace` exits."""
         await self._init()
         async with contextlib.AsyncExitStack() as stack:
             if self.options.network is not None:
@@ -127,7 +127,7 @@ class PbftSystem(ManagedSystem):
             yield
 
     def session(self, client: int) -> contextlib.AbstractAsyncContextManager[SdkSession]:
-        """Connect with the settings under which calls that wait together become bundles of the wanted size."""
+        """Connect a client, configured so that concurrent calls are combined into bundles of the requested size."""
         options = self.options
         settings = None
         if options.bundle is not None:
@@ -146,45 +146,47 @@ class PbftSystem(ManagedSystem):
         return range(self.options.replicas)
 
     def pid(self, replica: int) -> int | None:
-        """The process of a replica; None when the replica does not run."""
+        """Return the process ID of a replica, or None if it is not running."""
         process = launcher.find(self._replica_directory(replica))
         return None if process is None else process.pid
 
     def pids(self) -> list[int | None]:
-        """The process of each replica."""
+        """Return the process ID of each replica."""
         return [self.pid(replica) for replica in self.replicas]
 
     async def statuses(self) -> list[dict[str, Any] | None]:
-        """The status of each replica; None for one that does not answer."""
+        """Fetch the status of each replica, with None for any replica that does not respond."""
         return await asyncio.gather(*(asyncio.to_thread(_status, address) for address in self._addresses))
 
     async def begin(self, fault: Fault) -> None:
-        """Let a replica crash or misbehave from now on."""
+        """Start a fault by crashing the replica or activating its behaviour."""
         pid = self.pid(fault.replica)
         if pid is None:
-            raise BftError(f"replica {fault.replica} ended before it was to {fault.behaviour}")
+            raise BftError(f"could not inject the fault {fault.behaviour}: replica {fault.replica} has already exited")
         if fault.behaviour == CRASH:
             await self.kill(fault.replica)
         else:
             os.kill(pid, signal.SIGUSR1)
 
     async def end(self, fault: Fault) -> None:
-        """Start a crashed replica again, or let one behave again.  Raises ProcessFailed."""
+        """End a fault by restarting the crashed replica or deactivating its behaviour.  Raises ProcessFailed."""
         if fault.behaviour == CRASH:
             await self._up("--replica", fault.replica)
-        elif (pid := self.pid(fault.replica)) is not None:
+            return
+        pid = self.pid(fault.replica)
+        if pid is not None:
             os.kill(pid, signal.SIGUSR1)
 
     async def kill(self, replica: int) -> None:
-        """`kill -9`; returns when the process is gone."""
+        """Kill a replica with SIGKILL, and wait until its process is gone."""
         pid = self.pid(replica)
         if pid is not None:
             os.kill(pid, signal.SIGKILL)
-        while self.pid(replica) is not None:  # noqa: ASYNC110 - nothing tells of it
+        while self.pid(replica) is not None:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(_GONE_S)
 
     def view_changes(self, correct: Collection[int]) -> list[ViewChangeSpan]:
-        """The view changes of the given replicas, read from the diagnostic logs."""
+        """Read the view changes of the given replicas from their diagnostic logs."""
         return view_changes((event for replica in correct for event in self._view_events(replica)), correct)
 
     @contextlib.asynccontextmanager
@@ -230,7 +232,7 @@ class PbftSystem(ManagedSystem):
         }
 
     async def _init(self) -> None:
-        """`bft cluster init`, and the certificates of the run's tenants."""
+        """Run `bft cluster init`, and issue certificates for the run's tenants."""
         options = self.options
         arguments: list[object] = ["--replicas", options.replicas, "--base-port", free_base_port(options.replicas)]
         if self.store_bytes is not None:
@@ -247,7 +249,7 @@ class PbftSystem(ManagedSystem):
                 add_identity(self.directory / "clients" / name, registry.authority, name, Role.CLIENT, days=1)
 
     async def _up(self, *arguments: object) -> None:
-        """`bft cluster up`, with the run's durability and disk, and without the journal's throttle."""
+        """Run `bft cluster up` with the run's durability and disk, and with the journal's throttle disabled."""
         command = (*prefix_for(self.options.disk), *BFT, "cluster", "up", self.directory, *arguments)
         await output_of(await spawn(*command, BFT_DURABILITY=self.options.durability, BFT_JOURNAL_MINUTES="0"))
 
@@ -273,7 +275,7 @@ class PbftSystem(ManagedSystem):
 
 
 class ExistingCluster(System):
-    """The cluster of `--cluster`, which runs already and may have other users."""
+    """The cluster passed with `--cluster`, which is already running and may have other users."""
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -288,7 +290,7 @@ class ExistingCluster(System):
         return PbftSystem(self.directory).unmeasured_session()
 
     def pids(self) -> list[int]:
-        """The replicas that run on this machine."""
+        """Return the process IDs of the replicas that run on this machine."""
         return self._pids
 
 

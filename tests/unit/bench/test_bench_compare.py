@@ -92,9 +92,9 @@ def test_a_busy_machine_and_rounds_that_differ_much_raise_alarms():
     rounds = [[(turn(100.0), turn(100.0 * (0.8 if number % 2 else 1.25)))] * 4 for number in range(5)] + [busy]
     first, second = compare.alarms_of(rounds, compare.ratios_of(rounds))
     assert first == "other processes used more than 0.25 cores during 1 of 6 rounds"
-    assert second.startswith("the rounds differ much in throughput")
+    assert second.startswith("results vary widely between rounds for throughput")
 
 
 def test_what_is_no_checkout_cannot_be_compared(tmp_path):
-    with pytest.raises(ConfigurationError, match="no checkout"):
+    with pytest.raises(ConfigurationError, match="not a checkout"):
         compare.python_of(tmp_path)

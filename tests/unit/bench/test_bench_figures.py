@@ -57,7 +57,7 @@ def test_the_picture_carries_the_verdict_and_the_warning_about_noise():
     caption = caption_of(document(others_cores=0.3) | {"checks": [{"claim": "nothing is lost"}]})
     assert [text for text, _ in caption] == [
         "Safe: nothing is lost",
-        "Warning: other processes used 0.3 cores: the figures are too low",
+        "Warning: other processes used 0.3 cores, so the results are too low",
     ]
 
 

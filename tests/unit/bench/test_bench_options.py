@@ -23,12 +23,12 @@ def test_a_fault_reads_as_it_is_written(text):
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("silent", "write REPLICA=NAME"),
-        ("x=silent", "write REPLICA=NAME"),
-        ("0=silent@soon", "write REPLICA=NAME"),
-        ("0=silent@-1s", "write REPLICA=NAME"),
-        ("0=sulk@3s", "'sulk' is no behaviour"),
-        ("0=crash", "needs a time"),
+        ("silent", "expected REPLICA=NAME"),
+        ("x=silent", "expected REPLICA=NAME"),
+        ("0=silent@soon", "expected REPLICA=NAME"),
+        ("0=silent@-1s", "expected REPLICA=NAME"),
+        ("0=sulk@3s", "unknown name 'sulk'"),
+        ("0=crash", "requires a time"),
     ],
 )
 def test_a_fault_that_makes_no_sense_is_refused(text, says):
@@ -39,9 +39,9 @@ def test_a_fault_that_makes_no_sense_is_refused(text, says):
 @pytest.mark.parametrize(
     ("faults", "says"),
     [
-        (["4=silent"], "the replicas are 0 to 3"),
-        (["0=silent", "1=crash@1s"], "tolerate 1 faulty, not 2"),
-        (["0=silent", "0=delay"], r"join behaviours as NAME\+NAME"),
+        (["4=silent"], "between 0 and 3"),
+        (["0=silent", "1=crash@1s"], "at most 1 faulty, got 2"),
+        (["0=silent", "0=delay"], r"use NAME\+NAME"),
         (["0=silent@10s"], "within --duration"),
         (["0=silent@3s..2s"], "within --duration"),
         (["0=silent@3s..12s"], "within --duration"),
@@ -58,20 +58,20 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
         ({"clients": 2, "concurrency": 257, "bundle": 1}, "use more --clients"),
         ({"clients": 1, "concurrency": 8193}, "too many"),
         ({"clients": 5, "concurrency": 5 * 8192}, "too many"),
-        ({"concurrency": 3}, "leaves a client idle"),
-        ({"concurrency": 64, "bundle": 64}, "leaves a client idle"),
-        ({"concurrency": 300, "bundle": 64}, "no multiple of --bundle"),
-        ({"identities": 5}, "as many --clients"),
-        ({"full_history_mib": 1, "reads": 1.0}, "reads alone"),
-        ({"cluster": Path(), "identities": 2}, "--cluster runs already"),
-        ({"system": "etcd", "full_history_mib": 1}, "runs as it is"),
-        ({"cluster": Path(), "network": Profile(20)}, "--cluster runs already"),
-        ({"cluster": Path(), "disk": SlowDisk(5)}, "--cluster runs already"),
-        ({"system": "bft_bench.systems:System", "disk": SlowDisk(5)}, "cannot be slowed"),
-        ({"system": "etcd", "durability": "os"}, "runs as it is"),
-        ({"system": "ectd"}, "write pbft, etcd, gateway, or module:Class"),
+        ({"concurrency": 3}, "keep every client busy"),
+        ({"concurrency": 64, "bundle": 64}, "keep every client busy"),
+        ({"concurrency": 300, "bundle": 64}, "a multiple of --bundle"),
+        ({"identities": 5}, "must not exceed --clients"),
+        ({"full_history_mib": 1, "reads": 1.0}, "requires some writes"),
+        ({"cluster": Path(), "identities": 2}, "--cluster cannot be combined"),
+        ({"system": "etcd", "full_history_mib": 1}, "does not support --behaviour"),
+        ({"cluster": Path(), "network": Profile(20)}, "--cluster cannot be combined"),
+        ({"cluster": Path(), "disk": SlowDisk(5)}, "--cluster cannot be combined"),
+        ({"system": "bft_bench.systems:System", "disk": SlowDisk(5)}, "does not support --network"),
+        ({"system": "etcd", "durability": "os"}, "does not support --behaviour"),
+        ({"system": "ectd"}, "expected pbft, etcd, gateway, or module:Class"),
         ({"system": "no.such:Thing"}, "No module named"),
-        ({"system": "bft_bench.options:BenchOptions"}, "is no subclass"),
+        ({"system": "bft_bench.options:BenchOptions"}, "not a subclass"),
     ],
 )
 def test_options_that_exclude_each_other_are_refused(options: dict[str, Any], says: str):
@@ -100,10 +100,10 @@ def test_a_helper_process_gets_the_same_load_links_and_disk():
 def test_profiles_of_links_have_names():
     assert Profile.parse("wan") == Profile(20, 100)
     assert Profile.parse("ms=5") == Profile(5)
-    with pytest.raises(ConfigurationError, match="write lan, wan"):
+    with pytest.raises(ConfigurationError, match="expected lan, wan"):
         Profile.parse("moon")
 
 
 def test_faults_do_not_repeat_in_every_turn_of_a_comparison():
-    with pytest.raises(ConfigurationError, match="leave out --cluster and --behaviour"):
+    with pytest.raises(ConfigurationError, match="cannot be used in a comparison"):
         check(BenchOptions(faults=(Fault.parse("0=silent"),)))

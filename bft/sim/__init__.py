@@ -1,1 +1,4 @@
-"""The deterministic simulator, with faults, checkers and Byzantine behaviours.  No replica imports this package."""
+"""The deterministic simulator, with its faults, checkers and Byzantine behaviours.
+
+Production replicas never import this package.
+"""

@@ -1,4 +1,4 @@
-"""Hostile tenants and Byzantine replicas that carry out the plans of `bft.sim.attacks` together."""
+"""Hostile tenants and Byzantine replicas that cooperate to carry out the plans in `bft.sim.attacks`."""
 
 from __future__ import annotations
 
@@ -41,16 +41,16 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
 from bft.sim.signatures.symbolic import Padded, Registry
 
-NO_SESSION: SessionId = 1  # no registration opens this session
-MADE_UP = b"made up "  # the beginning of every key that a replica made up
-_POLL_NS = 20 * MS  # of a Byzantine replica
+NO_SESSION: SessionId = 1  # no registration ever opens this session
+MADE_UP = b"made up "  # the prefix of every client key that a replica invents
+_POLL_NS = 20 * MS  # how often a Byzantine replica checks its plan
 _UNKNOWN_VERSIONS = "9.9"
 
 Addressed = tuple[ReplicaId, Authenticated[Request]]
 
 
 class Adversary:
-    """Makes the requests of all attackers, who share their keys and sessions."""
+    """Creates the requests of all attackers, which share their keys and sessions."""
 
     def __init__(
         self,
@@ -63,7 +63,10 @@ class Adversary:
         primary: Callable[[], ReplicaId],
         transmit: Callable[[ClientKey, ReplicaId, Authenticated[Request]], None],
     ) -> None:
-        """`keys`: of the hostile tenants.  `primary`: of the highest view of a correct replica."""
+        """Create an adversary for the hostile tenants identified by `keys`.
+
+        `primary` returns the primary of the highest view that a correct replica has reached.
+        """
         self.keys = keys
         self._options = options
         self._scheduler = scheduler
@@ -78,7 +81,7 @@ class Adversary:
         self._made: Counter[tuple[ClientKey | None, RequestStream]] = Counter()
 
     def start(self) -> None:
-        """Each tenant opens a session for each stream, and one for the Byzantine replicas."""
+        """Open one session per stream for each tenant, plus one for the Byzantine replicas, and start the streams."""
         for key, streams in zip(self.keys, self._options.tenants, strict=True):
             for addressed in self.burst(RequestStream(kind="register", count=len(streams) + 1), key):
                 self._scheduler.at(200 * MS, self._transmit, key, *addressed)
@@ -102,7 +105,7 @@ class Adversary:
         return key in self._sessions or key.startswith(MADE_UP)
 
     def burst(self, stream: RequestStream, key: ClientKey | None = None, place: int = 0) -> Iterator[Addressed]:
-        """The next burst of the stream, with the receivers; the arguments are those of `request`."""
+        """Yield the stream's next burst as (receiver, request) pairs.  See `request` for the arguments."""
         primary = self._primary()
         n = self._options.n
         backups = [(primary + step) % n for step in range(1, n)]
@@ -120,10 +123,10 @@ class Adversary:
                     yield receiver, self._registry.mint(Request(*m.id, m.acked, m.kind, operations))
 
     def request(self, stream: RequestStream, key: ClientKey | None = None, place: int = 0) -> Authenticated[Request]:
-        """The stream's next request, in the tenant's session at `place` from the newest.
+        """Create the stream's next request, using the tenant's session at index `place`, counting from the newest.
 
-        Without `key` a replica makes the request: for an operation, with the key of any tenant; otherwise, or if there
-        is no tenant, with a made-up key.
+        If `key` is None, the request originates at a replica.  An operation then uses the key of one of the tenants.
+        Any other request, or an operation in a run without tenants, uses an invented key.
         """
         serial = next(self._serials)
         self._made[key, stream] += 1
@@ -141,29 +144,30 @@ class Adversary:
         kind = RequestKind.APPLICATION
         operations: tuple[bytes, ...] = (Padded(b"%d" % serial, size, work), *[b""] * (stream.operations - 1))
         if stream.kind == "upgrade":
-            command = (str(self._options.versions) if serial % 5 else _UNKNOWN_VERSIONS).encode()
+            versions = str(self._options.versions) if serial % 5 else _UNKNOWN_VERSIONS
+            command = versions.encode()
             kind = RequestKind.PROPOSAL
             operations = (self._members.propose(HOSTILE, CommandKind.UPGRADE, command)[1],)
         return self._registry.mint(Request(key, session, number, max(0, number - self._window), kind, operations))
 
 
 class Saboteur(Behaviour):
-    """A Byzantine replica that relays the adversary's requests and, as primary, proposes in place of the core."""
+    """A Byzantine replica that relays the adversary's requests and, as primary, proposes in place of its core."""
 
     def __init__(self, plan: Sabotage, adversary: Adversary, scheduler: Scheduler) -> None:
         self._plan = plan
         self._adversary = adversary
         self._scheduler = scheduler  # the plan's times are virtual times
         self._relays_due_ns = [0] * len(plan.relays)
-        self._waiting: dict[RequestId, tuple[Authenticated[Request], int]] = {}  # and since when; oldest first
-        self._relayed: set[RequestId] = set()  # by a backup
+        self._waiting: dict[RequestId, tuple[Authenticated[Request], int]] = {}  # with arrival times, oldest first
+        self._relayed: set[RequestId] = set()  # requests that a backup has relayed
         self._proposed: set[RequestId] = set()
-        self._view: View = 0  # of the last NEW-VIEW that the replica made
-        self._new_view: tuple[PeerMessage, int] | None = None  # held back, and since when
+        self._view: View = 0  # the view of this replica's latest NEW-VIEW
+        self._new_view: tuple[PeerMessage, int] | None = None  # a withheld NEW-VIEW, and when it was created
         self._next_seq: Seq = 1
         self._gap: Seq | None = None
         self._batch_due_ns = self._claim_due_ns = 0
-        self._clock_offset_ns = WALL_EPOCH_NS  # the agreed clock, less the virtual time
+        self._clock_offset_ns = WALL_EPOCH_NS  # the agreed clock minus virtual time
 
     @property
     def _has_begun(self) -> bool:
@@ -187,7 +191,7 @@ class Saboteur(Behaviour):
         return () if is_deaf and isinstance(event, Received) else (event,)
 
     def _wait(self, request: Authenticated[Any], *, is_relay: bool = False) -> None:
-        """Keep the request.  The first relay shows that a backup's timer has begun to run."""
+        """Queue the request.  The first relayed copy shows that a backup's timer has started."""
         request_id = request.message.id
         is_news = request_id not in self._waiting or (is_relay and request_id not in self._relayed)
         if is_news and request_id not in self._proposed:
@@ -257,8 +261,14 @@ class Saboteur(Behaviour):
             seq = self._gap or self._take_seq()
             self._gap = None
             yield from self._order(seq, due[: plan.batch_requests], context)
-        elif plan.favours and (own := [r for r, _ in self._waiting.values() if adversary.is_hostile(r.message.client)]):
-            yield from self._order(self._take_seq(), own, context)
+            return
+        favoured = []
+        if plan.favours:
+            favoured = [
+                request for request, _ in self._waiting.values() if adversary.is_hostile(request.message.client)
+            ]
+        if favoured:
+            yield from self._order(self._take_seq(), favoured, context)
         elif plan.behind_gap and self._gap is None and self._next_seq <= context.executed + 1:
             self._gap = self._take_seq()
             self._wait(adversary.request(RequestStream()))

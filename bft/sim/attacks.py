@@ -1,6 +1,6 @@
-"""The plans of attacks on the bound on delay, and how a seed draws them.  `bft.sim.adversary` carries them out.
+"""Plans for attacking the delay bound, drawn at random from a seed.  `bft.sim.adversary` carries them out.
 
-A plan combines general moves, so that the seeds also find attacks that nobody has thought of.
+A plan combines generic moves, so random seeds can also find attacks that nobody has thought of.
 """
 
 from __future__ import annotations
@@ -16,46 +16,49 @@ _LIMITS = Parameters(n=4)
 # Just within the limits: 10 kB without a session, and 55 kB or 500,000 units of work for a small request.
 _SIZES = (0, 0, 10_000, 55_000, 200_000, 530_000, _LIMITS.request_bytes_max - 10_000)
 _WORK = (0, 0, 500_000, 1 << 20, 4 << 20, OPERATION_WORK_MAX)
-_REQUESTS_PER_SECOND = 120  # of all tenants together, and of a replica's relays: more would make a seed expensive
+_REQUESTS_PER_SECOND = 120  # for all tenants combined, and for a replica's relays; more would make a seed expensive
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestStream:
-    """Requests that come in bursts.  All streams with the same period and offset strike at the same instant."""
+    """A stream of requests sent in bursts.  Streams with the same period and offset send at the same instant."""
 
     kind: Literal["operations", "no session", "register", "upgrade"] = "operations"
     to: Literal["all", "primary", "backups", "one backup"] = "all"
-    copies: Literal["equal", "different", "different with one id"] = "equal"  # for the receivers
-    count: int = 1  # of a burst
+    copies: Literal["equal", "different", "different with one id"] = "equal"  # what the different receivers get
+    count: int = 1  # requests per burst
     every_ms: int = 1000
     offset_ms: int = 0
     size: int = 0  # bytes of padding
     operations: int = 1
-    work: int = 0  # of the execution, in bytes of results
-    cheap: int = 0  # so many requests without padding and work follow each expensive request
+    work: int = 0  # the cost of execution, in bytes of results
+    cheap: int = 0  # the number of requests without padding or work that follow each expensive request
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sabotage:
-    """The moves of the Byzantine replicas, besides their behaviour.  Percentages are of the request timeout."""
+    """The moves that the Byzantine replicas make in addition to their behaviour.
+
+    Percentages are relative to the request timeout.
+    """
 
     begin_ms: int = 1000
     relays: tuple[RequestStream, ...] = ()  # under made-up keys, or with the keys of the hostile tenants
     votes: bool = True
-    claims: Literal["nothing", "straggler", "amnesiac"] = "nothing"  # to be granted view changes, and so to lead
+    claims: Literal["nothing", "straggler", "amnesiac"] = "nothing"  # a pretext for view changes, to become primary
     # As primary:
-    hold_percent: int = 0  # a request waits so long from when a backup knows the request, and so does a NEW-VIEW
+    hold_percent: int = 0  # how long a request is held once a backup knows about it; also applies to a NEW-VIEW
     pace_percent: int = 0  # between two batches
     batch_requests: int = 256
-    favours: bool = False  # hostile requests are ordered at once
+    favours: bool = False  # hostile requests are ordered immediately
     padding: int = 0  # bytes under a made-up key, in each batch
-    behind_gap: int = 0  # so many batches follow a sequence number that is left out until the next batch is due
-    filler: RequestStream = RequestStream()  # of those batches
+    behind_gap: int = 0  # the number of batches proposed after a gap, which stays open until the next batch is due
+    filler: RequestStream = RequestStream()  # the contents of those batches
     commits: bool = True  # False: those batches reach just enough backups to prepare
 
 
 def draw_tenants(chance: Random) -> tuple[tuple[RequestStream, ...], ...]:
-    """The streams of up to ten hostile tenants.  The first tenant alone acts as an administrator."""
+    """Draw the streams of up to ten hostile tenants.  Only the first tenant can act as an administrator."""
     count = chance.choice((0, 1, 1, 2, 5, 10, 10))
     if not count:
         return ()
@@ -75,7 +78,7 @@ def _draw_streams(chance: Random, senders: int, *, is_administrator: bool) -> tu
     if is_administrator:
         streams += [RequestStream(kind="upgrade", to=streams[0].to, offset_ms=ms) for ms in chance.sample(range(10), 3)]
     rate = _REQUESTS_PER_SECOND / senders
-    if chance.random() < 0.5:  # in step
+    if chance.random() < 0.5:  # all streams share one period
         every_ms = max(streams[0].every_ms, int(1000 * sum(stream.count for stream in streams) / rate))
         return tuple(replace(stream, every_ms=every_ms) for stream in streams)
     return tuple(replace(s, every_ms=max(s.every_ms, int(1000 * s.count * len(streams) / rate))) for s in streams)
@@ -101,7 +104,7 @@ def _draw_stream(chance: Random) -> RequestStream:
 
 
 def draw_sabotage(chance: Random) -> Sabotage:
-    """The moves of a run's Byzantine replicas."""
+    """Draw the moves of a run's Byzantine replicas."""
     relays = _draw_streams(chance, 2, is_administrator=False) if chance.random() < 0.7 else ()
     return Sabotage(
         begin_ms=chance.choice((0, 1000, 3000)),

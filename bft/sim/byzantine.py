@@ -1,4 +1,4 @@
-"""The catalogue of Byzantine behaviours, by name: `parse("after(2s, equivocate_split) + delay(ms=50)")`."""
+"""Look up Byzantine behaviours by name, for example `parse("after(2s, equivocate_split) + delay(ms=50)")`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ __all__ = [
 
 NAMES = tuple(BY_NAME)
 
-# seeds choose from this list: each behaviour alone, and combinations in which a behaviour makes another matter
+# Seeds choose from this list: each behaviour alone, plus combinations in which one behaviour enables another.
 SWARM = (
     *NAMES,
     "equivocate_one+drop_to",
@@ -46,7 +46,7 @@ SWARM = (
 
 
 def draw(chance: random.Random) -> str:
-    """A behaviour of `SWARM`, or one composed at random."""
+    """Draw a behaviour from `SWARM`, sometimes combined with others at random, and return its specification."""
     text = chance.choice(SWARM)
     for _ in range(chance.choice((0, 0, 0, 1, 1, 2))):
         other = chance.choice(NAMES)

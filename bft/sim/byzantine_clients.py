@@ -1,8 +1,8 @@
-"""The catalogue of Byzantine clients, by name: `parse("flood:count=20,every_ms=50+replay")`.
+"""Look up Byzantine client behaviours by name, for example `parse("flood:count=20,every_ms=50+replay")`.
 
-A Byzantine client has a certificate of the cluster and requests that colluders overheard.  It strikes again and again;
-each strike is a list of requests, each with a receiver.  The module does not know the simulator: the caller passes a
-context and sends the returned requests.
+A Byzantine client has a valid certificate for the cluster, plus any requests that its colluders have overheard.  It
+attacks in repeated strikes, each of which is a list of (receiver, request) pairs.  This module does not depend on the
+simulator: the caller passes in a context and sends the requests that are returned.
 """
 
 from __future__ import annotations
@@ -33,27 +33,27 @@ Strike = list[tuple[ReplicaId, Authenticated[Request]]]
 
 
 class RequestSigner(Protocol):
-    """A client's own signature."""
+    """Signs requests with a client's own key."""
 
     def sign(self, request: Request) -> Authenticated[Request]: ...
 
 
 @dataclass(frozen=True, slots=True)
 class ClientContext:
-    """The knowledge and means of the Byzantine client."""
+    """The information and capabilities available to a Byzantine client."""
 
     key: ClientKey
     certificate: bytes
     revocations: bytes  # a list that the CA signed, the latest or an older one
     n: int
     signer: RequestSigner
-    forge: Callable[[Request], Authenticated[Request]]  # with a signature that is none
+    forge: Callable[[Request], Authenticated[Request]]  # attaches an invalid signature
     random: Random
     time_ns: int  # the client's wall clock
     session: SessionId  # 0: no session yet
     number: int  # the client has used every lower number
     heard: Sequence[Authenticated[Request]]  # requests of other clients, leaked by colluding replicas
-    members: Members  # an attacker signs as `HOSTILE` alone
+    members: Members  # an attacker can sign only as `HOSTILE`
     register_new_name: Callable[[], Authenticated[Request]]  # with a new key and certificate of the client's member
 
     @property
@@ -61,7 +61,7 @@ class ClientContext:
         return (self.n - 1) // 3
 
     def request(self, tag: str, *, number: int | None = None, acked: int = 0) -> Request:
-        """A request in the client's own session that no correct client could have signed."""
+        """Create a request in the client's own session that no correct client could have signed."""
         operation = b"\x00byzantine " + tag.encode() + self.random.randbytes(8)
         used = self.number if number is None else number
         return Request(self.key, self.session, used, acked, RequestKind.APPLICATION, (operation,))
@@ -76,7 +76,10 @@ class ClientContext:
 
 @dataclass(frozen=True, slots=True)
 class ClientBehaviour:
-    """Every `every_ns`, sends the requests that `strike` returns; each strike uses up `numbers` request numbers."""
+    """A client that sends the requests returned by `strike` every `every_ns` nanoseconds.
+
+    Each strike consumes `numbers` request numbers.
+    """
 
     strike: Callable[[ClientContext], Strike]
     every_ns: int
@@ -84,7 +87,7 @@ class ClientBehaviour:
 
 
 def _bad_signature(context: ClientContext) -> Strike:
-    """Well-formed requests with a wrong signature, in the client's own name and in another client's name."""
+    """Send well-formed requests with invalid signatures, both as this client and as another client."""
     strike = context.to_all(context.forge(context.request("unsigned")))
     for overheard in context.heard[-1:]:
         strike += context.to_all(context.forge(overheard.message))
@@ -92,7 +95,7 @@ def _bad_signature(context: ClientContext) -> Strike:
 
 
 def _two_faced(context: ClientContext) -> Strike:
-    """A different operation under the same number to each replica."""
+    """Send each replica a different operation with the same request number."""
     return [
         (replica, context.signer.sign(context.request(f"for {replica}")))
         for replica in range(context.n)
@@ -101,7 +104,7 @@ def _two_faced(context: ClientContext) -> Strike:
 
 
 def _few_backups(context: ClientContext, reach: int = 0) -> Strike:
-    """Each request to exactly the last `reach` replicas (0: to f + 1); never to the primary of view 0."""
+    """Send each request only to the last `reach` replicas (f + 1 if 0), and never to the primary of view 0."""
     if not context.session:
         return []
     request = context.signer.sign(context.request("few"))
@@ -110,7 +113,7 @@ def _few_backups(context: ClientContext, reach: int = 0) -> Strike:
 
 
 def _number_max(context: ClientContext) -> Strike:
-    """Number 2^64 - 1, with nothing acknowledged, with everything acknowledged, and as a registration's nonce."""
+    """Use 2^64 - 1 as a request number, with nothing or everything acknowledged, and as a registration nonce."""
     strikes = [
         context.request("max", number=NUMBER_MAX),
         context.request("max acked", number=NUMBER_MAX, acked=NUMBER_MAX),
@@ -120,13 +123,13 @@ def _number_max(context: ClientContext) -> Strike:
 
 
 def _acked_beyond(context: ClientContext) -> Strike:
-    """Acknowledges results that the client never received, up to the highest number."""
+    """Acknowledge results that the client never received, up to the highest request number."""
     number = context.number * (1 << context.random.randrange(50)) % NUMBER_MAX + 1
     return context.to_all(context.signer.sign(context.request("acked", number=number, acked=number + 5)))
 
 
 def _huge(context: ClientContext, bytes_max: int = _HUGE) -> Strike:
-    """Operations as large as the gate lets pass."""
+    """Send very large operations that are still within the gate's size limit."""
     request = context.request("huge")
     operations = (request.operations[0] + bytes(bytes_max),)
     return context.to_all(
@@ -135,7 +138,7 @@ def _huge(context: ClientContext, bytes_max: int = _HUGE) -> Strike:
 
 
 def _flood(context: ClientContext, count: int = _FLOOD) -> Strike:
-    """Many requests at a time, to all replicas, and registrations, which no window bounds."""
+    """Flood all replicas with requests, and with registrations, which are not limited by a session window."""
     strike: Strike = []
     for index in range(count):
         request = context.request("flood", number=context.number + index)
@@ -146,7 +149,7 @@ def _flood(context: ClientContext, count: int = _FLOOD) -> Strike:
 
 
 def _flood_backups(context: ClientContext, count: int = _FLOOD) -> Strike:
-    """Floods the primary of view 0 with some requests, and the backups, whose timers run, with different requests."""
+    """Flood the primary of view 0, and send the backups a different request to start their timers."""
     sign = context.signer.sign
     primary = [(0, sign(context.registration(nonce=context.time_ns + index))) for index in range(count)]
     others = sign(context.registration(nonce=context.time_ns + count))
@@ -154,13 +157,13 @@ def _flood_backups(context: ClientContext, count: int = _FLOOD) -> Strike:
 
 
 def _register_storm(context: ClientContext) -> Strike:
-    """Registers again and again: with a new nonce, with an old nonce, with a nonce of the far future."""
+    """Register repeatedly, using a fresh nonce, an old nonce or a nonce from the far future."""
     nonces = (context.time_ns, 1, context.time_ns + 10**15, context.random.randrange(1, 20))
     return context.to_all(context.signer.sign(context.registration(nonce=context.random.choice(nonces))))
 
 
 def _other_session(context: ClientContext) -> Strike:
-    """Requests in the sessions of other clients, under the attacker's own key."""
+    """Send requests in other clients' sessions, signed with the attacker's own key."""
     strike: Strike = []
     for overheard in context.heard[-2:]:
         stolen = overheard.message
@@ -170,31 +173,31 @@ def _other_session(context: ClientContext) -> Strike:
 
 
 def _replay(context: ClientContext, count: int = 5) -> Strike:
-    """Unchanged requests of other clients, each to a single replica."""
+    """Replay other clients' requests unchanged, each to a single replica."""
     some = context.random.sample(context.heard, min(count, len(context.heard)))
     return [(context.random.randrange(context.n), overheard) for overheard in some]
 
 
 def _garbage_certificate(context: ClientContext) -> Strike:
-    """Registers, revokes and proposes without the CA's signature, and revokes with real lists."""
+    """Register, revoke and propose without the CA's signature, and revoke using genuine revocation lists."""
     others = context.heard[-1].message.client if context.heard else bytes(32)
     certificate = context.random.choice((b"", bytes(64), context.certificate[:-1], context.certificate + others))
     request = context.registration(nonce=context.time_ns, certificate=certificate)
-    kind = (RequestKind.PROPOSAL, RequestKind.REVOKE)[context.number % 3 > 0]
+    kind = RequestKind.REVOKE if context.number % 3 else RequestKind.PROPOSAL
     signed = context.revocations if context.number % 2 else certificate
     commands = Request(context.key, context.session, context.number, 0, kind, (signed,) * 3)
     return context.to_all(context.signer.sign(request)) + context.to_all(context.signer.sign(commands))
 
 
 def _writing_query(context: ClientContext) -> Strike:
-    """Writes to the keys of correct clients, sent as ordered queries."""
+    """Send writes to the keys of correct clients, disguised as ordered queries."""
     key = b"key-%d" % context.random.randrange(KEYS)
     value = b"written by a query " + context.random.randbytes(8)
     return _in_session(context, RequestKind.QUERY, kv.encode_put(key, value))
 
 
 def _seize(context: ClientContext) -> Strike:
-    """The hostile member, with its own CA and administrator's key, tries to exceed its rights or to take over."""
+    """Try to exceed the hostile member's permissions or take over the cluster, using its CA and administrator key."""
     attack = context.random.choice((_trespass, _pass_as_another, _revoke_others, _copy_approvals, _propose, _new_names))
     return attack(context)
 
@@ -205,7 +208,7 @@ def _in_session(context: ClientContext, kind: RequestKind, operation: bytes) -> 
 
 
 def _trespass(context: ClientContext) -> Strike:
-    """Writes and reads the other members' keys, and writes a key of its own."""
+    """Read and write the other members' keys, and write one of the hostile member's own keys."""
     if not context.members.are_several:  # the owner's policy may allow everything
         return []
     key = b"key-%d" % context.random.randrange(KEYS)
@@ -221,7 +224,7 @@ def _trespass(context: ClientContext) -> Strike:
 
 
 def _pass_as_another(context: ClientContext) -> Strike:
-    """Registers with the certificate of another member's client, and uses that client's session."""
+    """Register with the certificate of another member's client, and use that client's session."""
     strike = _other_session(context)
     for overheard in context.heard[-1:]:
         certificate = context.members.certificate_of(overheard.message.client)
@@ -231,14 +234,14 @@ def _pass_as_another(context: ClientContext) -> Strike:
 
 
 def _revoke_others(context: ClientContext) -> Strike:
-    """Puts the serial numbers of other members' clients on the list of its own CA."""
+    """Add the serial numbers of other members' clients to the hostile CA's revocation list."""
     authority = context.members.authorities[HOSTILE]
     authority.revoked += sorted({overheard.message.client for overheard in context.heard} - set(authority.revoked))
     return _in_session(context, RequestKind.REVOKE, authority.revocations())
 
 
 def _copy_approvals(context: ClientContext) -> Strike:
-    """Sends another member's proposal or approval as its own, votes against it, or approves it."""
+    """Resend another member's proposal or approval as the attacker's own, vote against it, or approve it."""
     operations = [r.message.operations[0] for r in context.heard if r.message.kind is RequestKind.PROPOSAL][-2:]
     for overheard in [r.message for r in context.heard if r.message.kind is RequestKind.PROPOSAL][-1:]:
         match decode_decision(overheard.operations[0]):
@@ -254,7 +257,7 @@ def _copy_approvals(context: ClientContext) -> Strike:
 
 
 def _propose(context: ClientContext) -> Strike:
-    """Proposes, beyond any bound, to make itself root or to change the members."""
+    """Keep proposing to grant the hostile member the root role, or to change the membership."""
     members = context.members
     change = PolicyChange(members.policy.revision, (), (("grant", f"{HOSTILE}/*", "root"),))
     kind, command = context.random.choice(
@@ -264,7 +267,7 @@ def _propose(context: ClientContext) -> Strike:
 
 
 def _new_names(context: ClientContext) -> Strike:
-    """Opens sessions under new names, to evict the sessions of the other members."""
+    """Open sessions under new names in order to evict the other members' sessions."""
     return [sent for _ in range(_NEW_NAMES) for sent in context.to_all(context.register_new_name())]
 
 
@@ -289,7 +292,7 @@ _REGISTRY: dict[str, tuple[Callable[..., Strike], int]] = {
 NAMES = tuple(_REGISTRY)
 DESCRIPTIONS = {name: (attack.__doc__ or "").split("\n")[0] for name, (attack, _) in _REGISTRY.items()}
 
-# seeds choose from this list: each behaviour alone, and some together; runs with several members add `seize`
+# Seeds choose from this list: each behaviour alone, plus some combinations.  Runs with several members add `seize`.
 SWARM = (
     *NAMES[:-1],
     "two_faced+few_backups",
@@ -300,7 +303,10 @@ SWARM = (
 
 
 def parse(text: str) -> ClientBehaviour:
-    """The behaviour written as `name`, `name:key=integer,...` or several joined by `+`.  Raises ValueError."""
+    """Parse a client behaviour of the form `name` or `name:key=integer,...`, or several of these joined by `+`.
+
+    Raises ValueError if a name or a setting is invalid.
+    """
     parts = [_parse_one(part) for part in text.split("+")]
     return ClientBehaviour(
         lambda context: [sent for part in parts for sent in part.strike(context)],
@@ -312,18 +318,18 @@ def parse(text: str) -> ClientBehaviour:
 def _parse_one(text: str) -> ClientBehaviour:
     name, _, arguments = text.partition(":")
     if name not in _REGISTRY:
-        raise ValueError(f"there is no client behaviour {name!r}; there are {', '.join(NAMES)}")
+        raise ValueError(f"unknown client behaviour {name!r}: expected one of {', '.join(NAMES)}")
     attack, every_ms = _REGISTRY[name]
     settings: dict[str, int] = {}
     for argument in filter(None, arguments.split(",")):
         key, separator, value = argument.partition("=")
         if not separator or not value.isdecimal():
-            raise ValueError(f"{argument!r} is not key=integer")
+            raise ValueError(f"invalid setting {argument!r}: expected key=integer")
         settings[key] = int(value)
     every_ms = settings.pop("every_ms", every_ms)
     try:
         signature(attack).bind(None, **settings)
     except TypeError as error:
-        raise ValueError(f"client behaviour {name!r} takes no such settings: {arguments}") from error
+        raise ValueError(f"unsupported settings for client behaviour {name!r}: {arguments}") from error
     numbers = settings.get("count", _FLOOD) if attack is _flood else 1
     return ClientBehaviour(partial(attack, **settings), every_ns=every_ms * MS, numbers=numbers)

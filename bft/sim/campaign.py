@@ -1,4 +1,4 @@
-"""A campaign of the simulator: many seeds, in several processes, and the summary of the results."""
+"""Run a simulator campaign, which is many seeds spread over several processes, and summarize the results."""
 
 import multiprocessing
 import os
@@ -23,7 +23,7 @@ class SeedResult:
 
     seed: int
     n: int
-    violation: str | None  # None: everything held
+    violation: str | None  # None if every property held
     events: int
     virtual_ms: int
     accepted: int
@@ -32,7 +32,7 @@ class SeedResult:
     families: tuple[str, ...]
     trace_hash: str
     options: str  # expanded; empty unless the run failed
-    coverage: dict[str, int] = field(default_factory=dict)  # buckets of bft.sim.coverage, how often each
+    coverage: dict[str, int] = field(default_factory=dict)  # the count for each bucket of bft.sim.coverage
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class Summary:
 
     @property
     def coverage(self) -> Counter[str]:
-        """How often each bucket of `bft.sim.coverage` occurred."""
+        """The number of times each bucket of `bft.sim.coverage` occurred, over all seeds."""
         counts: Counter[str] = Counter()
         for result in self.results:
             counts.update(result.coverage)
@@ -57,14 +57,17 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class Draw:
-    """The choices from which the seeds draw."""
+    """Constraints on the options that each seed draws."""
 
     families: tuple[str, ...]
-    kind: RunKind | None = None  # None: each seed has its own kind
+    kind: RunKind | None = None  # if None, the seed determines the kind
     behaviours: tuple[tuple[int, str], ...] = ()  # by replica; replace the drawn permanently faulty replicas
 
     def options(self, seed: int, n: int) -> SimOptions:
-        """The options of a run.  Raises InvalidArgument when more replicas are faulty than any promise holds for."""
+        """Return the options for one seed and cluster size.
+
+        Raises InvalidArgument if `behaviours` makes more replicas faulty than the cluster can tolerate.
+        """
         kind = self.kind or RunKind.of(seed)
         if kind is RunKind.DENSE:
             options = draw_dense(seed, n)
@@ -81,7 +84,7 @@ class Draw:
 
 
 def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
-    """Run one drawn seed: (seed, n, the choices to draw from)."""
+    """Run a single seed.  `task` contains the seed, the cluster size and the constraints on the options."""
     seed, n, draw = task
     options = draw.options(seed, n)
     drawn = tuple(str(family) for family in options.families)
@@ -110,9 +113,9 @@ def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
 
 
 def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Draw) -> Iterator[SeedResult]:
-    """The result of every seed with every cluster size, in order of completion; with `jobs` 0, a process per core.
+    """Run every seed with every cluster size, and yield the results in order of completion.
 
-    Without `sizes`, each seed draws its own.
+    If `jobs` is 0, one process per core is used.  If `sizes` is empty, each seed draws its own cluster size.
     """
     tasks = [(seed, n, draw) for n in sizes for seed in seeds] or [(seed, dense_size(seed), draw) for seed in seeds]
     jobs = jobs or multiprocessing.cpu_count()
@@ -124,7 +127,7 @@ def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Dr
         resource_tracker.ensure_running()  # would unblock the signal if the pool started the tracker
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
-        # spawned, not forked: a fresh interpreter per worker, whatever threads the parent has
+        # Spawn instead of forking, so that each worker is a fresh interpreter regardless of the parent's threads.
         with _safe_path(), multiprocessing.get_context("spawn").Pool(jobs) as pool:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
             yield from pool.imap_unordered(run_seed, tasks)
@@ -133,7 +136,10 @@ def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Dr
 
 
 def within(budget: float | None, results: Iterator[SeedResult], started: float) -> Iterator[SeedResult]:
-    """The results that come in time; abandoning the generator ends the worker processes."""
+    """Yield results until `budget` seconds have passed since `started`.
+
+    Abandoning the generator terminates the worker processes.
+    """
     for result in results:
         yield result
         if budget is not None and time.monotonic() - started >= budget:
@@ -142,9 +148,9 @@ def within(budget: float | None, results: Iterator[SeedResult], started: float) 
 
 @contextmanager
 def _safe_path() -> Iterator[None]:
-    """Keep the processes that start within the block from importing anything from the current directory."""
+    """Prevent processes started within the block from importing anything from the current directory."""
     before = os.environ.get("PYTHONSAFEPATH", "")
-    os.environ["PYTHONSAFEPATH"] = "1"  # as `python -P`, which multiprocessing has no setting for
+    os.environ["PYTHONSAFEPATH"] = "1"  # equivalent to `python -P`, for which multiprocessing has no setting
     try:
         yield
     finally:

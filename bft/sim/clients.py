@@ -1,4 +1,4 @@
-"""Simulated clients: sessions, several requests in flight, retries to all, acceptance at f+1 equal outcomes."""
+"""Simulated clients, which open sessions, pipeline and retry requests, and wait for f + 1 matching outcomes."""
 
 from __future__ import annotations
 
@@ -49,19 +49,19 @@ from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
 from bft.sim.signatures.symbolic import ClientSigner, Registry, Sealed
 from bft_crypto.merkle import verify_inclusion
 
-_RETRY_NS = 700 * MS  # where the run is not timely
+_RETRY_NS = 700 * MS  # for runs that are not timely
 _RETRY_MAX_NS = 4 * SECOND
-_DELAY_NS = 5 * MS  # of a message; on a slower network, Byzantine clients strike proportionally less often
-_DENSE_TO_ALL = 10  # a dense run has few requests, so they go to all replicas so many times as often
-_NEXT_KEY = 1000  # between the numbers of one client's keys
+_DELAY_NS = 5 * MS  # message delay; on a slower network, Byzantine clients strike proportionally less often
+_DENSE_TO_ALL = 10  # a dense run has few requests, so they are broadcast this many times more often
+_NEXT_KEY = 1000  # the distance between the numbers of one client's keys
 _SESSIONS_PER_KEY = 5
-_POLICY_CHANGED = 0.15  # of a client's requests
+_POLICY_CHANGED = 0.15  # the fraction of a client's requests that change the policy
 _STRANGERS = 100  # certificates that nobody uses, revoked while a Byzantine client strikes
-_STRIKES_PER_NAME = 25  # of a client of the hostile member
+_STRIKES_PER_NAME = 25  # for a client of the hostile member
 
 Transmit = Callable[[int, ReplicaId, Authenticated[Request]], None]
 OnAccepted = Callable[["SimulatedClient", Request, AcceptedOutcome], None]
-OnLease = Callable[..., None]  # as `TimeChecker.on_lease`
+OnLease = Callable[..., None]  # has the signature of `TimeChecker.on_lease`
 OnProposed = Callable[["SimulatedClient", Digest], None]
 
 
@@ -73,17 +73,18 @@ class _InFlight:
     actions: tuple[Action, ...]  # only in a request for the service
     collector: ReplyCollector
     submitted_ns: int
-    to_all: bool  # at once
+    to_all: bool  # sent to all replicas from the start
 
 
 class SimulatedClient:
-    """A correct client that wants `options.requests` requests done.
+    """A correct client that submits `options.requests` requests.
 
-    The client signs no operation twice, so that the checker can tell all operations apart.  After
-    `options.session_requests` requests the client opens another session, like a program that restarts.  Now and then
-    the new session uses a new certificate; the client then has the old certificate revoked, and checks that the old
-    certificate is refused.  With `options.access_control` the client also proposes changes of the policy: a refused
-    operation counts as done.
+    The client never signs the same operation twice, so the checker can tell all operations apart.  After
+    `options.session_requests` requests it opens a new session, like a program that has restarted.  Occasionally the new
+    session uses a new certificate, in which case the client revokes the old one and checks that it is refused.
+
+    With `options.access_control`, the client also proposes policy changes.  An operation that is refused is then
+    considered complete.
     """
 
     def __init__(
@@ -103,7 +104,7 @@ class SimulatedClient:
         self._name = f"client {index}"
         self.key = registry.client_key(index)
         self.keys = [self.key]  # all keys that the client ever had
-        self.accepted = 0  # requests, without registrations
+        self.accepted = 0  # completed requests, excluding registrations
         self.wanted = options.requests
         self.latencies_ns: list[int] = []
         self._options = options
@@ -125,7 +126,7 @@ class SimulatedClient:
         self._leases: dict[tuple[bytes, ...], tuple[bytes, int]] = {}  # by a request's operations: key and ttl
         self._renewals: list[tuple[bytes, ...]] = []  # the operations that would renew a lease
         self._policy_random = random.Random(f"policy {options.seed} {index}")
-        self._unsent: deque[tuple[RequestKind, bytes]] = deque()  # about governance, until the window has room
+        self._unsent: deque[tuple[RequestKind, bytes]] = deque()  # admin commands waiting for room in the window
         self._proposed: dict[bytes, Digest] = {}  # by operation, until the answer
         self._retry_ns = options.request_timeout_ns // 4 if options.timely else options.scaled_ns(_RETRY_NS)
         self._think_ns = options.think_ns
@@ -145,12 +146,12 @@ class SimulatedClient:
 
     @property
     def waiting(self) -> list[tuple[int, int]]:
-        """(session, number) of each request without a result."""
+        """The (session, number) of each request that has no result yet."""
         return list(self._collecting)
 
     @property
     def history(self) -> list[RecordedCall]:
-        """The client's operations and results; without a result the outcome is unknown."""
+        """The client's operations and their results.  An operation without a result has an unknown outcome."""
         unknown = [
             RecordedCall(self._name, action, entry.submitted_ns)
             for entry in self._collecting.values()
@@ -169,7 +170,7 @@ class SimulatedClient:
         return Request(key, 0, nonce, 0, RequestKind.REGISTER, (self._members.certificate_of(key),))
 
     def _next(self) -> None:
-        """Submit another request if possible, and come back later."""
+        """Submit another request if possible, and schedule the next attempt."""
         if self._window is None or self._issued == self.wanted:
             return
         if self._issued - self._issued_before == self._options.session_requests > 0:
@@ -200,19 +201,22 @@ class SimulatedClient:
             self._submit_in_session(window, RequestKind.APPLICATION, self._lease_operations())
 
     def request_once_more(self) -> None:
-        """Make an additional request now, if possible."""
+        """Submit one additional request immediately, if possible."""
         if self._window is not None and self._has_room and not self._options.session_requests:
             self.wanted += 1
             self._issue(self._window)
 
     def hurry(self) -> None:
-        """Make one last request instead of those that are left, and make it now."""
+        """Replace all remaining requests with a single final request, and submit it immediately."""
         self.wanted = self._issued + 1
         self._think_ns = self._options.delay_ns
         self._next()
 
     def _lease_operations(self) -> tuple[bytes, ...]:
-        """Write a new key with a ttl or with a new lease, or renew a lease.  No range of the history has these keys."""
+        """Return operations that write a new key with a TTL or a new lease, or that renew a lease.
+
+        These keys are outside every range that the history reads.
+        """
         if self._renewals and self._random.random() < 0.5:
             return self._renewals.pop()
         number = self.index * _NEXT_KEY + self._issued
@@ -238,7 +242,7 @@ class SimulatedClient:
             self._renewals.append(renewal)
 
     def _move(self) -> None:
-        """Open another session, every fifth time under a new certificate."""
+        """Open a new session.  Every fifth session also uses a new certificate."""
         self._window = None
         self._issued_before = self._issued
         self._sessions += 1
@@ -249,24 +253,24 @@ class SimulatedClient:
         self._register()
 
     def _new_key(self) -> ClientKey:
-        """A key with a certificate of the client's member, under a new name."""
+        """Create a key with a new name and a certificate from the client's member."""
         self.keys.append(self._registry.client_key(self.index + _NEXT_KEY * len(self.keys)))
         self._members.enrol(self.keys[-1], self._member)
         return self.keys[-1]
 
     def change_policy(self) -> None:
-        """Ask for the policy, and then propose a change."""
+        """Fetch the current policy, then propose a change to it."""
         self._govern(RequestKind.POLICY, b"")
 
     def propose(self, kind: CommandKind, command: bytes, *, goal: bytes = b"") -> None:
-        """Propose the command for the client's member, unless a proposal of the same command is under way."""
+        """Propose a command on behalf of the client's member, unless the same command is already being proposed."""
         if all(command not in operation for operation in self._proposed):
             digest, operation = self._members.propose(self._member, kind, command, goal=goal)
             self._proposed[operation] = digest
             self._govern(RequestKind.PROPOSAL, operation)
 
     def approve(self, digest: Digest) -> None:
-        """Approve a proposal for the client's member."""
+        """Approve a proposal on behalf of the client's member."""
         self._govern(RequestKind.PROPOSAL, self._members.approve(self._member, digest))
 
     def _govern(self, kind: RequestKind, operation: bytes) -> None:
@@ -279,7 +283,7 @@ class SimulatedClient:
             self._submit_in_session(self._window, kind, (operation,))
 
     def enter_epoch(self, options: SimOptions) -> None:
-        """Go on with a later epoch's replicas, keeping the session and the requests in flight."""
+        """Switch to the replicas of a later epoch, keeping the session and the requests in flight."""
         self._options = options
         self._quorums = Quorums.of(options.n)
         self._views = ViewTracker(self._quorums, options.parameters.begins.view)
@@ -295,7 +299,7 @@ class SimulatedClient:
         self._submit(Request(self.key, window.session, number, window.acked, kind, operations), actions)
 
     def _action(self, tag: bytes) -> Action:
-        """The tag makes every operation unique, as the written value or as the end of the range."""
+        """Draw an action.  `tag` makes it unique, by serving as the written value or as the end of the range."""
         key = b"key-%d" % self._random.randrange(KEYS)
         kind = self._random.random()
         is_long = self._options.ballast and key == ballast.KEY_OF_LONG_VALUES
@@ -304,16 +308,17 @@ class SimulatedClient:
             return PutAction(key, value)
         if kind < 0.75:
             return CasAction(key, self._last_known.get(key), value)
-        return (
-            RangeAction(key, key + b" " + tag) if kind < 0.95 else RangeAction(b"key-", b"key-~" + tag)
-        )  # one key, or all
+        if kind < 0.95:
+            return RangeAction(key, key + b" " + tag)  # one key
+        return RangeAction(b"key-", b"key-~" + tag)  # all keys
 
     def _submit(self, request: Request, actions: tuple[Action, ...] = ()) -> None:
         signed = ClientSigner(self._registry, request.client).sign(request)
         collector = ReplyCollector(signed, self._quorums)
         entry = _InFlight(signed, actions, collector, self._scheduler.now_ns, self._probe.chooses())
         self._collecting[request.session, request.number] = entry
-        for replica in range(self._options.n) if entry.to_all else (self._views.primary,):
+        receivers = range(self._options.n) if entry.to_all else (self._views.primary,)
+        for replica in receivers:
             self._transmit(self.index, replica, signed)
         self._scheduler.after(self._retry_ns, self._retry, request.session, request.number, self._retry_ns)
 
@@ -324,7 +329,7 @@ class SimulatedClient:
                 self._transmit(self.index, replica, entry.signed)
 
     def _retry(self, session: int, number: int, waited_ns: int) -> None:
-        """Send to all replicas.  In a timely run the pauses double, as the pauses of the SDK do."""
+        """Resend a request to all replicas.  In a timely run the pause doubles each time, as it does in the SDK."""
         entry = self._collecting.get((session, number))
         if entry is not None:
             for replica in range(self._options.n):
@@ -333,7 +338,7 @@ class SimulatedClient:
             self._scheduler.after(pause_ns, self._retry, session, number, pause_ns)
 
     def receive(self, sender: ReplicaId, key: ClientKey, frame: Sealed) -> None:
-        """A frame that came from `sender`, on the connection of one of the client's keys."""
+        """Handle a frame received from `sender` on the connection that belongs to `key`."""
         for reply in self._registry.open_replies(sender, frame):
             if not isinstance(reply, Refusal):
                 self._on_reply(sender, reply)
@@ -341,7 +346,7 @@ class SimulatedClient:
                 self._on_revoked(sender, key)
 
     def _on_revoked(self, sender: ReplicaId, key: ClientKey) -> None:
-        """As the SDK does, give a certificate up once f + 1 replicas have refused it."""
+        """Stop using a certificate once f + 1 replicas have refused it, as the SDK does."""
         self._revoked_by[key].add(sender)
         if len(self._revoked_by[key]) >= self._quorums.weak:
             self._collecting = {at: each for at, each in self._collecting.items() if each.signed.message.client != key}
@@ -377,7 +382,7 @@ class SimulatedClient:
         self._submit_unsent()
 
     def _note_reply(self, sender: ReplicaId, reply: Reply) -> bool:
-        """Learn the sender's view; False if the sender did not sign the outcome."""
+        """Record the sender's view, and return whether the sender signed the outcome."""
         result = reply.result.message
         if result.replica != sender or not self._registry.is_genuine(reply.result):
             return False
@@ -399,9 +404,8 @@ class SimulatedClient:
     def _on_registered(self, outcome: Outcome) -> None:
         if outcome.status is ReplyStatus.RESULT_DISCARDED:
             self._register()
-        elif (
-            outcome.status is ReplyStatus.EXECUTED
-        ):  # otherwise the certificate was revoked, or the client is Byzantine
+        # Any other status means that the certificate was revoked or that the client is Byzantine.
+        elif outcome.status is ReplyStatus.EXECUTED:
             window_size = self._options.parameters.session_window
             self._window = window = SessionWindow(int.from_bytes(outcome.results[0], "big"), window_size)
             if self._former_key is not None:
@@ -413,7 +417,7 @@ class SimulatedClient:
         now_ns = self._scheduler.now_ns
         if outcome.status is not ReplyStatus.EXECUTED:  # executed before, and the results are gone
             self._told += [RecordedCall(self._name, action, entry.submitted_ns) for action in entry.actions]
-        # The others exceeded the result budget.
+        # Actions without a result exceeded the result budget.
         for action, result in zip(entry.actions, outcome.results, strict=False):
             answer = decode_result(result)
             if not isinstance(answer, Ok):
@@ -426,7 +430,7 @@ class SimulatedClient:
 
 
 class ByzantineClient(SimulatedClient):
-    """Registers like a correct client, and from then on sends the behaviour's requests."""
+    """A client that registers normally and then sends the requests produced by its behaviour."""
 
     def __init__(
         self,

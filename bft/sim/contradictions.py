@@ -1,4 +1,4 @@
-"""Checks that a correct replica never contradicts a statement, and makes each durable first unless it is late."""
+"""Check that a correct replica never contradicts itself, and persists each statement (except late votes) first."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from bft.protocol.messages import (
 
 
 def position(message: SignedMessage) -> tuple[Any, ...] | None:
-    """Of all messages with the same position, a correct replica signs one at most; None: no such limit."""
+    """Return the message's position, for which a correct replica signs at most one message, or None if it has none."""
     match message:
         case PrePrepare() | Prepare() | Commit():
             return type(message).__name__, message.replica, message.view, message.seq
@@ -33,7 +33,7 @@ def position(message: SignedMessage) -> tuple[Any, ...] | None:
 
 
 def claim(message: SignedMessage) -> Any:
-    """The content that the message claims for its position."""
+    """Return the value that the message asserts for its position."""
     match message:
         case PrePrepare() | Prepare() | Commit():
             return message.digest
@@ -44,7 +44,7 @@ def claim(message: SignedMessage) -> Any:
 
 
 def contradict(first: SignedMessage, second: SignedMessage) -> bool:
-    """Whether no correct replica signs both."""
+    """Return whether the two messages conflict, meaning that no correct replica would sign both."""
     if isinstance(first, Commit) and isinstance(second, ViewChange):
         later = first.replica == second.replica and first.view < second.view
         shown = {c.seq: (c.view, c.digest) for c in second.prepared}.get(first.seq, (-1, b""))
@@ -56,17 +56,17 @@ def contradict(first: SignedMessage, second: SignedMessage) -> bool:
 
 
 class Contradictions:
-    """The statements of all correct replicas."""
+    """Tracks the statements signed by all correct replicas."""
 
     def __init__(self, n: int) -> None:
         self.left_view = [0] * n  # the highest view of a VIEW-CHANGE that each replica sent
-        self.highest_view = [0] * n  # in which each replica signed anything
-        self.highest_seq = [0] * n  # for which each replica signed anything
-        self.bound_view = [0] * n  # as `left_view`, without the lost VIEW-CHANGEs
+        self.highest_view = [0] * n  # the highest view in which each replica signed anything
+        self.highest_seq = [0] * n  # the highest sequence number for which each replica signed anything
+        self.bound_view = [0] * n  # like `left_view`, but ignoring lost VIEW-CHANGEs
         self.lost: list[set[bytes]] = [set() for _ in range(n)]  # signatures of statements lost with a disk
-        self.excused: list[set[bytes]] = [set() for _ in range(n)]  # lost statements of which no peer could tell
+        self.excused: list[set[bytes]] = [set() for _ in range(n)]  # lost statements that no peer could report
         self._written: list[list[bytes]] = [[] for _ in range(n)]  # in order of becoming durable
-        self._durable: set[bytes] = set()  # signatures, of which no two statements have the same
+        self._durable: set[bytes] = set()  # signatures, which identify statements uniquely
         self._late: set[bytes] = set()
         self._sent: set[bytes] = set()
         self._claims: dict[tuple[Any, ...], tuple[Any, bytes]] = {}  # and the signature
@@ -78,15 +78,15 @@ class Contradictions:
         self._durable.update(signatures)
 
     def on_late(self, statements: Iterable[Authenticated[Any]]) -> None:
-        """The statements may leave before they are durable, if they are votes of the first phase."""
+        """Allow the statements to be sent before they are durable, if they are PRE-PREPAREs or PREPAREs."""
         self._late.update(s.signature for s in statements if isinstance(s.message, PrePrepare | Prepare))
 
     def written(self, replica: ReplicaId) -> frozenset[bytes]:
-        """The signatures of the replica's durable statements, which a copy of the disk holds."""
+        """Return the signatures of the replica's durable statements, as a copy of its disk would contain them."""
         return frozenset(self._durable.intersection(self._written[replica]))
 
     def lose(self, replica: ReplicaId, kept: frozenset[bytes]) -> None:
-        """The replica's disk now holds only the statements `kept`."""
+        """Record that the replica's disk now contains only the statements in `kept`."""
         lost = self._durable.intersection(self._written[replica]) - kept
         self.lost[replica] = (self.lost[replica] | lost) - kept
         self._durable = (self._durable - lost) | kept
@@ -95,36 +95,36 @@ class Contradictions:
         self.bound_view[replica] = max((v for said, v in self._left[replica].items() if said not in gone), default=0)
 
     def telling(self, replica: ReplicaId) -> set[bytes]:
-        """The lost statements that prove a loss.  A late vote does not, because a crash may lose it too."""
+        """Return the lost statements that prove data loss.  Late votes do not, since a crash can also lose them."""
         return self.lost[replica] - self._late
 
     def may_contradict(self, statement: Authenticated[Any]) -> bool:
-        """Whether the signer lost this statement, and no peer that answered could tell."""
+        """Return whether the signer lost this statement and none of the responding peers could report it."""
         return statement.signature in self.excused[statement.message.replica]
 
     def resume_signing(self, replica: ReplicaId, *, excused: bool) -> None:
-        """The replica signs again: the lost statements no longer matter, or are excused."""
+        """Record that the replica has resumed signing, so its lost statements are either excused or irrelevant."""
         if excused:
             self.excused[replica] |= self.lost[replica]
         self.lost[replica].clear()
 
     def on_sent(self, replica: ReplicaId, statement: Authenticated[Any]) -> str | None:
-        """The violation if the signer sends `statement`, or None."""
+        """Record that the signer sent `statement`.  Return a description of the violation this causes, or None."""
         if statement.signature in self._sent:
             return None
         message = statement.message
         name = type(message).__name__
         if statement.signature in self._late:
-            self.on_durable(replica, (statement,))  # the replica is bound all the same
+            self.on_durable(replica, (statement,))  # the replica is bound by it anyway
         if statement.signature not in self._durable:
-            return f"replica {replica} sent a {name} that its disk does not hold"
+            return f"replica {replica} sent a {name} that has not been written to its disk"
         self._sent.add(statement.signature)
         where = position(message)
         if where is not None:
             said = claim(message)
             known, signature = self._claims.get(where, (said, statement.signature))
             if known != said and signature not in self.excused[replica]:
-                return f"replica {replica} contradicts itself: two {name}s for {where[2:]}"
+                return f"replica {replica} contradicted itself: it sent two conflicting {name}s for {where[2:]}"
             self._claims[where] = (said, statement.signature)
         view = getattr(message, "view", 0)
         self.highest_view[replica] = max(self.highest_view[replica], view)

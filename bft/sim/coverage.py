@@ -1,4 +1,4 @@
-"""The events of a run, as buckets that can be counted.  Seeds that add no bucket teach nothing new."""
+"""Classify a run's events into buckets and count them.  A seed that hits no new bucket adds no coverage."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from bft.protocol.messages import Authenticated
 
 
 class Occasion(Enum):
-    """Something rare that a correct replica does, at which a fault of a dense run may begin or end."""
+    """A rare action of a correct replica that can trigger the start or end of a fault in a dense run."""
 
     VIEW_LEFT = auto()
     VIEW_ENTERED = auto()
@@ -25,7 +25,7 @@ class Occasion(Enum):
 
 
 class ActiveFaults:
-    """Which kinds of faults are at work."""
+    """Tracks which kinds of faults are currently active."""
 
     def __init__(self) -> None:
         self._active: Counter[str] = Counter()
@@ -45,25 +45,35 @@ class ActiveFaults:
 
     def _name(self) -> None:
         kinds = sorted(kind for kind, count in self._active.items() if count > 0)
-        self.now = " and ".join(kinds) if 0 < len(kinds) < 3 else ("many" if kinds else "calm")
+        if not kinds:
+            self.now = "calm"
+        elif len(kinds) < 3:
+            self.now = " and ".join(kinds)
+        else:
+            self.now = "many"
 
 
 class Coverage:
-    """Counts each type of event by phase of the view and by faults at work, and every unusual effect."""
+    """Counts events by type, view phase and active faults, and also counts every unusual effect."""
 
     def __init__(self) -> None:
         self._steps: Counter[tuple[str, type, str]] = Counter()
         self._happened: Counter[str] = Counter()
 
     def add(self, core: Replica, event: Event | None, active_faults: str) -> None:
-        """One step of a correct replica."""
+        """Count one step of a correct replica."""
         if event is None:
             return
         kind: type = type(event)
         if isinstance(event, Received):
             message = event.message
             kind = type(message.message) if isinstance(message, Authenticated) else type(message)
-        phase = "changing" if not core.active else "view 0" if not core.view else "later view"
+        if not core.active:
+            phase = "changing"
+        elif core.view == 0:
+            phase = "view 0"
+        else:
+            phase = "later view"
         self._steps[phase, kind, active_faults] += 1
 
     def on_effect(self, effect: Rejected | ViewChangeStarted | EvidenceFound | CatchingUp) -> None:
@@ -71,16 +81,16 @@ class Coverage:
         self.note(_NAMED[type(effect)](effect))
 
     def note(self, what: str) -> None:
-        """Count something by name."""
+        """Increment the bucket named `what`."""
         self._happened[what] += 1
 
     @property
     def buckets(self) -> dict[str, int]:
-        """How often each was seen, by name."""
-        steps = {
-            f"{'request from a client' if kind is ClientRequest else kind.__name__} in {phase}, {active_faults}": count
-            for (phase, kind, active_faults), count in self._steps.items()
-        }
+        """The count for each bucket, keyed by name."""
+        steps = {}
+        for (phase, kind, active_faults), count in self._steps.items():
+            name = "request from a client" if kind is ClientRequest else kind.__name__
+            steps[f"{name} in {phase}, {active_faults}"] = count
         return {**steps, **self._happened}
 
 
@@ -93,7 +103,10 @@ _NAMED: dict[type, Callable[[Any], str]] = {
 
 
 def rare_last(found: Iterable[Iterable[str]]) -> tuple[int, int]:
-    """The number of all buckets, and of buckets that only the last tenth of the seeds found; `found` is in order."""
+    """Return the total number of buckets, and the number found only by the last tenth of the seeds.
+
+    `found` contains the buckets of each seed, in order.
+    """
     seeds = [set(buckets) for buckets in found]
     late = len(seeds) - max(1, len(seeds) // 10)
     before: set[str] = set().union(*seeds[:late])

@@ -1,10 +1,11 @@
-"""The options of a dense run: short, with every threshold in reach, and with faults of all kinds crossing each other.
+"""Options for dense runs, which are short, can reach every threshold, and have overlapping faults of all kinds.
 
-Time passes in *beats*.  A message takes one beat, and a replica reads all that has arrived in one round.  Every span of
-the protocol is a few status intervals, and every table holds a few entries.  The status interval itself varies from a
-tenth of a second to seconds, so that some runs also outlast the spans that are constants, such as the clock's error.
+Time passes in *beats*.  A message takes one beat, and a replica reads everything that has arrived in one round.  Every
+duration in the protocol is a few status intervals long, and every table holds only a few entries.  The status interval
+itself varies from a tenth of a second to several seconds, so that some runs also outlast fixed durations such as the
+permitted clock error.
 
-Each run leaves out about half of the kinds of faults (swarm testing; Groce et al., ISSTA 2012).
+Each run omits about half of the kinds of faults (swarm testing; Groce et al., ISSTA 2012).
 """
 
 from __future__ import annotations
@@ -16,22 +17,22 @@ from bft.protocol.parameters import Thresholds
 from bft.sim.options import SimOptions, draw_limits
 from bft.sim.scheduler import MS
 
-#: How often each size of a cluster is drawn.  A run's cost grows with n², and most bugs show in a small cluster.
+#: The relative frequency of each cluster size.  The cost of a run grows with n², and small clusters reveal most bugs.
 SIZES: Final = {4: 62, 5: 11, 6: 5, 7: 17, 8: 2, 9: 1, 10: 2}
-_BARE: Final = 0.4  # the fraction of the runs that leave the machines alone, and are the cheapest
-_KEYED_EVERY: Final = 100  # one seed in so many has real signatures, real frames and real records
+_BARE: Final = 0.4  # the fraction of runs without machine faults, which are the cheapest
+_KEYED_EVERY: Final = 100  # one seed in this many uses real signatures, frames and WAL records
 
 
 def dense_size(seed: int) -> int:
-    """The number of replicas of a seed, in a campaign that chooses none."""
+    """Draw the number of replicas for a seed, for campaigns that do not specify a cluster size."""
     return random.Random(f"size {seed}").choices(list(SIZES), list(SIZES.values()))[0]
 
 
 def draw_dense(seed: int, n: int) -> SimOptions:
-    """The options of a seed."""
+    """Draw the options of a dense run with `n` replicas from `seed`."""
     chance = random.Random(f"dense {seed} {n}")
 
-    is_bare = chance.random() < _BARE  # only the network and the liar are at work
+    is_bare = chance.random() < _BARE  # the only faults come from the network and the liar
 
     def sometimes(odds: float, most: int = 1) -> int:
         return chance.randint(1, most) if chance.random() < odds and not is_bare else 0
@@ -46,10 +47,11 @@ def draw_dense(seed: int, n: int) -> SimOptions:
     clients = chance.choice((1, 1, 2))
     requests = chance.randint(2, 6) // clients
     count = f if is_bare else max(0, chance.choice((f, f - 1, f - 1, 0, 0) if f > 1 else (f, 0)))
-    first = chance.choice((0, 1, 1, 1, chance.randrange(n)))  # the first views are all that a short run has
-    liars = (
-        tuple(sorted([(first + place) % n for place in chance.sample(range(count + f - 1), count)])) if count else ()
-    )
+    first = chance.choice((0, 1, 1, 1, chance.randrange(n)))  # a short run only reaches the first few views
+    liars: tuple[int, ...] = ()
+    if count:
+        places = chance.sample(range(count + f - 1), count)
+        liars = tuple(sorted([(first + place) % n for place in places]))
     correct = chance.sample([replica for replica in range(n) if replica not in liars], n - len(liars))
     stopped = correct[: f - len(liars)] if chance.random() < (0.5 if f > 1 else 0.3) else []
     latecomers = correct[len(stopped) :][: sometimes(0.45, max(1, f))] if len(stopped) < f else []
@@ -125,7 +127,7 @@ def draw_dense(seed: int, n: int) -> SimOptions:
 
 
 def _scaled_limits(chance: random.Random, interval_ns: int, window: int) -> dict[str, Any]:
-    """The fields of `Parameters` that the other options leave open."""
+    """Draw the fields of `Parameters` that the other options do not determine."""
     thresholds = Thresholds(
         clock_lag_max_ns=chance.choice((1, 1, 3)) * interval_ns,
         transfer_lease_ns=6 * interval_ns,

@@ -1,7 +1,7 @@
 """One epoch of a simulated cluster: its replicas, their connections, its checker and its liar.
 
-Epochs overlap.  Each replica and each client moves to the next epoch by itself, when it has reached the end of its own
-or is shown the proof.
+Epochs overlap.  Each replica and each client moves to the next epoch independently, either when it reaches the end of
+its current epoch or when it receives the epoch-change proof.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from bft.sim.signatures.symbolic import Registry, Sealed
 
 
 class World(Protocol):
-    """The parts of a simulation that outlast an epoch."""
+    """The parts of a simulation that persist across epochs."""
 
     scheduler: Scheduler
     network: SimulatedNetwork
@@ -48,12 +48,15 @@ class World(Protocol):
     def to_client(self, epoch: Epoch, host: Host, client: ClientKey, frame: Sealed) -> None: ...
 
     def leave(self, epoch: Epoch, host: Host, succession: Succession, until: int) -> None:
-        """The replica leaves its epoch for the epoch with the number `until`."""
+        """Move the replica from its current epoch to epoch number `until`."""
         ...
 
 
 class Epoch(Carrier):
-    """`hosts` has each replica under its number, and then the second twins."""
+    """One epoch of a simulated cluster.
+
+    `hosts` is indexed by replica number, with the second instance of each twin appended at the end.
+    """
 
     def __init__(
         self, world: World, options: SimOptions, registry: Registry, checker: Checker, addresses: Sequence[Address]
@@ -63,9 +66,9 @@ class Epoch(Carrier):
         self.quorums = Quorums.of(options.n)
         self.registry = registry
         self.checker = checker
-        self.end: CheckpointCertificate | None = None  # of the last checkpoint, once a replica has left
+        self.end: CheckpointCertificate | None = None  # the final checkpoint, once a replica has left
         self.convicted: set[ReplicaId] = set()  # at the end
-        self.next_address = FIRST_NEWCOMER + self.number  # of the replica that may join the next epoch
+        self.next_address = FIRST_NEWCOMER + self.number  # reserved for a replica that joins the next epoch
         self.liar = Liar(options, world.scheduler, registry, world.network)
         self._world = world
         self._network = world.network
@@ -93,7 +96,7 @@ class Epoch(Carrier):
         self._dialling = Dialling(options, world.scheduler, world.network, self.hosts, self._follow)
 
     def _behaviour(self, replica: ReplicaId) -> Behaviour | None:
-        """The replica's behaviour; None for a correct replica.  Each twin gets a behaviour that changes nothing."""
+        """Return the replica's behaviour, or None if it is correct.  A twin gets a behaviour that changes nothing."""
         options = self.options
         if replica in options.liars:
             chance = random.Random(f"liar's replica {options.seed} {replica}")
@@ -116,7 +119,7 @@ class Epoch(Carrier):
         )
 
     def stale_readers(self, acknowledged: Seq) -> list[ReplicaId]:
-        """The replicas that could answer a fast read now from a state without the batch `acknowledged`."""
+        """Return the replicas that could currently answer a fast read from a state older than batch `acknowledged`."""
         last = acknowledged if self.end is None else self.end.seq
         stale = set(self.options.faulty)
         for host in self.hosts:
@@ -141,8 +144,11 @@ class Epoch(Carrier):
         self._leave(host, host.rounds.epoch_end.advance(), self.number + 1)
 
     def _follow(self, host: Host, until: int) -> None:
-        """A peer has shown the replica the proofs that lead to epoch `until`."""
-        if self.end is not None and (succession := host.rounds.epoch_end.follow(self.end)) is not None:
+        """Move the replica to epoch `until`, after a peer has sent it the necessary epoch-change proofs."""
+        if self.end is None:
+            return
+        succession = host.rounds.epoch_end.follow(self.end)
+        if succession is not None:
             self._leave(host, succession, until)
 
     def _leave(self, host: Host, succession: Succession, until: int) -> None:
@@ -150,7 +156,7 @@ class Epoch(Carrier):
         self._dialling.on_left(host)
 
     def to_replica(self, host: Host, transport: SimulatedTransport, frame: Sealed) -> None:
-        """A position on a connection is the time at which the link has sent everything before."""
+        """Send a frame to a replica.  Its position on the connection is the time when the link has sent it."""
         targets = self.instances[transport.dialled or 0]
         size = frame.size
         if self.options.liars and not frame.is_seen:

@@ -1,4 +1,4 @@
-"""The faults of a run, drawn from the seed.  `heal` ends them."""
+"""Inject the faults of a run, as drawn from its seed, until `Faults.heal` ends them."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from bft.sim.twins import Groups
 _TRANSFER_POLL_NS = 10 * MS
 _AT_THE_START = 0.15  # the fraction of a dense run's faults that strike before the first batch
 _AT_AN_OCCASION = 0.35
-_RARE = (Occasion.CATCH_UP, Occasion.RESTART)  # in most runs these provoke a volley of the liar
-_UNTIL_AN_OCCASION = 0.25  # the fraction that end only then
+_RARE = (Occasion.CATCH_UP, Occasion.RESTART)  # in most runs these provoke a volley from the liar
+_UNTIL_AN_OCCASION = 0.25  # the fraction of faults that last until an occasion
 _NEW_VIEWS = (MessageType.NEW_VIEW, MessageType.SHORT_NEW_VIEW)
 _KINDS = (  # for each part of the protocol, the groups of messages that are held back together
     ((MessageType.REQUEST,), (MessageType.PROPOSAL,), (MessageType.PROPOSAL, MessageType.PREPARE)),
@@ -48,7 +48,7 @@ Note = Callable[[str], None]
 
 
 class Faults:
-    """Schedules the faults of the fault phase, which strike the machines in whichever epoch they are."""
+    """Schedules the faults of the fault phase.  A fault affects a machine regardless of its current epoch."""
 
     def __init__(
         self,
@@ -61,10 +61,10 @@ class Faults:
         operator: Operator,
         note: Note,
     ) -> None:
-        """`epochs` grows during the run."""
+        """Create the fault injector.  The caller appends to `epochs` as the run progresses."""
         self._options = options
         self._scheduler = scheduler
-        self._random = random.Random(f"faults {options.seed}")  # of the fault that strikes now, see `_strike`
+        self._random = random.Random(f"faults {options.seed}")  # belongs to the current fault; see `_strike`
         self._kind = ""
         self._network = network
         self._epochs = epochs
@@ -72,12 +72,12 @@ class Faults:
         self._operator = operator
         self._note = note
         self.is_healed = False
-        self.outsiders: set[Address] = set()  # whose faults stay after `heal`
-        self.changing_until = 0  # the number of the epoch to which a change of members leads that has been proposed
+        self.outsiders: set[Address] = set()  # machines whose faults persist after `heal`
+        self.changing_until = 0  # the epoch that the latest proposed reconfiguration leads to
         self.active_faults = ActiveFaults()
         swarm = random.Random(f"moves {options.seed}")
         moves = list(epochs[0].liar.moves)
-        self._moves = swarm.sample(moves, swarm.choice((3, 5, 8, len(moves))))  # of the liar
+        self._moves = swarm.sample(moves, swarm.choice((3, 5, 8, len(moves))))  # the liar's moves
         self._kinds = [swarm.choice(groups) for groups in swarm.sample(_KINDS, swarm.choice((2, 2, 3, 5)))]
         self._scapegoat = swarm.choice([host.address for host in epochs[0].hosts if host.correct] or [0])
         self._occasions = [each for each in Occasion if each is not Occasion.EPOCH or options.changes]
@@ -88,13 +88,13 @@ class Faults:
 
     @property
     def machines(self) -> list[Host]:
-        """The present host of each machine that is a replica, or is about to become one."""
+        """The current host of each machine that is a replica or is about to become one."""
         hosts = {host.address: host for epoch in reversed(self._epochs) for host in epoch.hosts}  # the first of each
         return [host.current for _, host in sorted(hosts.items()) if not host.current.has_left]
 
     @property
     def _replicas(self) -> list[Host]:
-        """The machines without the second twins."""
+        """The machines, excluding the second instance of each twin."""
         twins = self._epochs[0].hosts[self._options.n :]
         return [host for host in self.machines if host not in twins]
 
@@ -102,9 +102,10 @@ class Faults:
         return self._epochs[host.parameters.begins.epoch]
 
     def faulty(self) -> set[Address]:
-        """The machines that count against f: liars, outsiders, those that stop for good, and amnesiacs.
+        """Return the machines that count against f: liars, outsiders, permanently stopped replicas and amnesiacs.
 
-        An amnesiac that has left its epoch counts until it has the next epoch's initial state, which it may have lost.
+        An amnesiac that has left its epoch is included until it has the next epoch's initial state, which it may have
+        lost.
         """
         found = {*self._options.crash_stop, *self.outsiders}
         for epoch in self._epochs:
@@ -116,7 +117,7 @@ class Faults:
         return found
 
     def _may_fail(self, host: Host) -> bool:
-        """Whether one more faulty machine leaves at most f in the host's epoch and in all later ones."""
+        """Return whether `host` can fail without exceeding f faulty machines in its epoch or any later one."""
         faulty = self.faulty() | {host.address}
         first = min(machine.parameters.begins.epoch for machine in self.machines)
         return all(
@@ -125,7 +126,7 @@ class Faults:
         )
 
     def keep_back_latecomers(self) -> None:
-        """Before the replicas start."""
+        """Delay the start of the latecomers.  Call this before the replicas start."""
         for replica in self._options.latecomers:
             chance = random.Random(f"latecomer {replica} of {self._options.seed}")
             self._strike("late", chance, partial(self._be_late, self._epochs[0].hosts[replica]))
@@ -169,7 +170,7 @@ class Faults:
         begins_ns = 0
         for length_ns, groups in options.rounds:
             self._scheduler.at(
-                begins_ns, self._strike, "twins", self._random, partial(self._begin_round, groups, length_ns)
+                begins_ns, self._strike, "twins", self._random, partial(self._begin_twins_partition, groups, length_ns)
             )
             begins_ns += length_ns
         for replica, begin_ns, end_ns in options.cut_off:
@@ -185,7 +186,7 @@ class Faults:
             self._scheduler.after(at_ns, self._stop_for_good, hosts[replica])
 
     def _plan(self, chance: random.Random, strike: Callable[[], None]) -> None:
-        """Strike at any time.  In a dense run also at the very start, or just when a replica does something rare."""
+        """Schedule `strike` at a random time.  A dense run may instead use the very start, or an `Occasion`."""
         at_ns = chance.randrange(self._options.fault_phase_ns)
         luck = chance.random() if self._options.beat_ns else 1
         if luck < _AT_THE_START:
@@ -200,7 +201,7 @@ class Faults:
         self._waiting[occasion].append(call)
 
     def on_occasion(self, occasion: Occasion, host: Host) -> None:
-        """Let the faults begin and end that wait for this, within the next beats."""
+        """Start or end, within the next few beats, the faults that are waiting for `occasion`."""
         if occasion in self._provoking and host.address == self._scapegoat:
             self._volley(host.address)
         for call in self._waiting.pop(occasion, ()):
@@ -208,10 +209,10 @@ class Faults:
                 self._scheduler.after(self._scheduler.random.randrange(3 * self._options.beat_ns), call)
 
     def heal(self) -> None:
-        """End the faults, except those of the outsiders: the others run, with correct code, and reach each other.
+        """End all faults except those of the outsiders, so the other replicas run correct code and can communicate.
 
-        This is the liveness mode of TigerBeetle's simulator.  An outsider that is down stays down, and one that hears
-        only some peers or some kinds of messages goes on like that.  Without outsiders all faults end.
+        This corresponds to the liveness mode of TigerBeetle's simulator.  An outsider that is down stays down, and one
+        that receives only some messages continues to miss the rest.  If there are no outsiders, all faults end.
         """
         self._choose_outsiders()
         self.is_healed = True
@@ -232,7 +233,7 @@ class Faults:
             self._lie_for_ever(random.Random(f"later lies {self._options.seed}"))
 
     def _choose_outsiders(self) -> None:
-        """The replicas that count against f come first, and then those that are down."""
+        """Choose the outsiders, preferring replicas that already count against f, then replicas that are down."""
         chance = random.Random(f"outsiders {self._options.seed}")
         faulty = self.faulty()
         candidates = self._replicas
@@ -246,13 +247,13 @@ class Faults:
         return self._random.randrange(self._options.fault_phase_ns)
 
     def _strike(self, kind: str, chance: random.Random, strike: Callable[[], None]) -> None:
-        """Every fault has a separate random generator, so that omitting a fault changes no other fault."""
+        """Inject a fault using its own random generator, so that omitting one fault does not change any other."""
         self._random = chance
         self._kind = kind
         strike()
 
     def _some_span(self, least_ns: int, most_ns: int) -> int:
-        """How long a fault lasts.  In a dense run a few beats, a few timeouts and the whole run are equally likely."""
+        """Draw a fault's length.  In a dense run, a few beats, a few timeouts and the whole run are equally likely."""
         options = self._options
         chance = self._random
         if not options.beat_ns:
@@ -280,7 +281,7 @@ class Faults:
             self._scheduler.after(delay_ns, unless_healed)
 
     def _victim(self) -> Host:
-        """Any replica, half of the time the primary of some view in use."""
+        """Choose a replica: half of the time at random, and otherwise the primary of the highest current view."""
         replicas = self._replicas
         if self._random.random() < 0.5:
             return self._random.choice(replicas)
@@ -338,7 +339,7 @@ class Faults:
         self._while_faulty(self._some_span(MS, 4 * SECOND), self._release, hold, what)
 
     def _stall(self) -> None:
-        """Lose one phase of the next batch on its way to most replicas, until some replica leaves the view."""
+        """Block one phase of the next batch from reaching most replicas, until some replica leaves the view."""
         if self.is_healed:
             return
         chance = self._random
@@ -348,14 +349,15 @@ class Faults:
         targets = sorted(chance.sample(everybody, len(everybody) - spared))
         hold = Hold(frozenset(product(everybody, targets)), frozenset({kind}), drops=chance.random() < 0.7)
         what = f"{kind.name} to {targets}"
-        self._note(f"{'drop' if hold.drops else 'hold'} {what}")
+        verb = "drop" if hold.drops else "hold"
+        self._note(f"{verb} {what}")
         self._network.hold(hold)
         self._request()
         self._await(Occasion.VIEW_LEFT, partial(self._release, hold, what))
         self._await(Occasion.VIEW_ENTERED, self._request)
 
     def _blind(self) -> None:
-        """Until the fault phase ends, one replica gets no message of some kinds from any correct replica."""
+        """Block some kinds of messages from all correct replicas to one replica, until the fault phase ends."""
         if self.is_healed:
             return
         kinds = frozenset(self._random.choice(self._random.choice(_KINDS)))
@@ -372,7 +374,7 @@ class Faults:
             self._network.release(hold)
 
     def _lie(self) -> None:
-        """For a while, the liar makes a few kinds of moves against some replicas."""
+        """Have the liar make a few kinds of moves against some replicas for a while."""
         chance = self._random
         moves = chance.sample(self._moves, 2)
         addresses = [host.address for host in self._replicas]
@@ -384,9 +386,9 @@ class Faults:
             self._scheduler.after(step * pause_ns, partial(self._move, chance, moves, audience, is_direct=is_direct))
 
     def _volley(self, address: Address) -> None:
-        """The liar makes a move of each kind against one replica, which reads them first in its next round.
+        """Have the liar make one move of each kind against a replica, which reads them first in its next round.
 
-        It does so when the replica has just done something rare, and before the replica reads a backlog.
+        A volley is sent just after the replica has done something rare, or just before it reads a backlog.
         """
         if not self._volleys_left or not self._epochs[-1].liar.is_active:
             return
@@ -412,7 +414,11 @@ class Faults:
         self._scheduler.after(self._options.request_timeout_ns, self._lie_for_ever, chance)
 
     def _install_wrong_code(self) -> None:
-        """Not during a change of members: an epoch cannot end if the votes on its last checkpoint are spent."""
+        """Install nondeterministic code on some replicas.
+
+        This is skipped during a reconfiguration, because an epoch cannot end once the replicas have voted for different
+        states at its last checkpoint.
+        """
         machines = [host for host in self.machines if host.correct and host.has_arrived]
         if self.is_healed or any(host.parameters.begins.epoch < self.changing_until for host in self.machines):
             return
@@ -431,7 +437,7 @@ class Faults:
             host.restart()
 
     def _request(self) -> None:
-        """No fault, but it strikes like one, so that the cluster has work at the worst moments."""
+        """Submit an extra request.  It is scheduled like a fault, so that the cluster has work at the worst moments."""
         if not self.is_healed:
             self._random.choice(self._clients).request_once_more()
 
@@ -443,7 +449,7 @@ class Faults:
         self._network.cut(links)
         self._while_faulty(self._some_span(100 * MS, 4 * SECOND), self._mend, links)
 
-    def _begin_round(self, groups: Groups, length_ns: int) -> None:
+    def _begin_twins_partition(self, groups: Groups, length_ns: int) -> None:
         instances = sorted({instance for group in groups for instance in group})
         links = [(a, b) for a in instances for b in instances if not any(a in g and b in g for g in groups)]
         self._note(f"round: {' | '.join(str(list(group)) for group in groups)}")
@@ -463,7 +469,7 @@ class Faults:
         self._while_faulty(self._some_span(1 * MS, 3 * SECOND), self._restart, host)
 
     def _be_late(self, host: Host) -> None:
-        """The replica starts only after the others have worked for a while, or have begun the next epoch."""
+        """Start the replica only after the others have been running for a while, or have begun the next epoch."""
         self._note(f"{host.id} is not started yet")
         host.crash()
         if self._options.changes:
@@ -472,11 +478,11 @@ class Faults:
             self._while_faulty(self._some_time(), self._restart, host)
 
     def _plan_power_loss(self) -> None:
-        """Any replicas, or all, lose power together: now, or right after the next late vote of one of them."""
+        """Cut power to some or all replicas at once, either now or right after one of them sends a late vote."""
         chance = self._random
         hosts = self.machines
         victims = hosts if chance.random() < 0.4 else chance.sample(hosts, chance.randint(1, len(hosts)))
-        if self._options.beat_ns and chance.random() < 0.6:  # one more than a cluster can do without
+        if self._options.beat_ns and chance.random() < 0.6:  # one more than the cluster can tolerate
             running = [host for host in hosts if host.up]
             victims = chance.sample(running, min(len(running), self._epochs[-1].quorums.weak)) or victims
         if chance.random() < 0.5:
@@ -497,7 +503,7 @@ class Faults:
                 self._while_faulty(self._some_span(1 * MS, SECOND), self._restart, host)
 
     def _stop_as_planned(self) -> None:
-        """The replica hands over, stops and is started again, also if the faults end meanwhile."""
+        """Have a replica transfer leadership, stop and restart.  This completes even if the fault phase ends first."""
         host = self._victim()
         if not self.is_healed and host.is_serving:
             self._note(f"{host.id} is about to stop")
@@ -518,7 +524,7 @@ class Faults:
             self._scheduler.after(self._options.beat_ns or _TRANSFER_POLL_NS, self._restart, host)
 
     def _install(self, host: Host) -> None:
-        """Install the newest code: a running replica is restarted, a stopped replica will start with the code."""
+        """Install the newest code.  A running replica is restarted; a stopped one uses the code when it next starts."""
         if host.old_code or host.is_unapproved:
             host.old_code = host.is_unapproved = False
             self._note(f"{host.id} has new code")
@@ -535,7 +541,7 @@ class Faults:
         host.restart()
 
     def restart(self, host: Host) -> None:
-        """Kill and at once restart the process, also after healing."""
+        """Kill the process and immediately restart it.  This works even after `heal`."""
         host = host.current
         if host.up:
             self._note(f"{host.id} is restarted")
@@ -543,7 +549,7 @@ class Faults:
             host.restart()
 
     def _may_lose_disk(self, host: Host) -> bool:
-        """Whether the replica may lose its disk: the replica is correct, and at most f replicas are faulty then."""
+        """Return whether the replica is correct and can lose its disk without exceeding f faulty replicas."""
         is_sound = host.correct and host.up and host.address not in self.faulty()
         return not self.is_healed and is_sound and self._may_fail(host)
 
@@ -579,7 +585,7 @@ class Faults:
         self._while_faulty(self._some_span(1 * MS, 2 * SECOND), self._restart, host)
 
     def _damage_state(self) -> None:
-        """At one replica at a time, and not during a change of members, when a replica may hold the only copy."""
+        """Damage one replica's state, unless another is damaged or a reconfiguration could leave it the only copy."""
         host = self._victim()
         others = [other for other in self.machines if other.correct]
         is_calm = all(other.has_initial_state and not other.lacks_sound_state for other in others)
@@ -590,7 +596,9 @@ class Faults:
 
     def _fill_disks(self) -> None:
         victims = self._random.sample(self.machines, self._random.randint(1, len(self.machines)))
-        for host in () if self.is_healed else victims:
+        if self.is_healed:
+            return
+        for host in victims:
             self._note(f"the disk of {host.id} is nearly full")
             host.disk_use = self._random.choice(_SHORT_DISKS)
             self._while_faulty(self._some_span(100 * MS, 5 * SECOND), self._free_disk, host)
@@ -610,7 +618,7 @@ class Faults:
         self._note(f"pause {host.id}")
         host.pause()
         self._volley(host.address)
-        if self._options.beat_ns and self._random.random() < 0.5:  # the others go on without it
+        if self._options.beat_ns and self._random.random() < 0.5:  # the others continue without it
             self._request()
             self._await(
                 Occasion.VIEW_ENTERED, partial(self._while_faulty, 2 * self._options.beat_ns, self._resume, host)

@@ -1,8 +1,8 @@
-"""The generic liar: one attacker who controls all faulty replicas of an epoch, and knows no particular attack.
+"""The generic liar: a single attacker that controls all faulty replicas of an epoch and follows no scripted attack.
 
-The liar sees every frame, and knows each replica's position.  It replays what it has seen, changes any field of it,
-assembles certificates from the votes that it has seen and its own, and signs whatever its keys can sign.  Its replicas
-also run the correct core, so that the cluster comes to depend on them; the liar withholds or changes their messages.
+The liar sees every frame and knows how far each replica has progressed.  It replays messages, alters any of their
+fields, assembles certificates from observed votes and its own, and signs whatever its keys allow.  Its replicas also
+run the correct core, so that the cluster comes to depend on them, and the liar withholds or alters their messages.
 """
 
 from __future__ import annotations
@@ -66,8 +66,8 @@ T = TypeVar("T")
 Header = Authenticated[PrePrepare]
 Move = Callable[[Replica], Sequence[Any]]  # the messages for a replica with this core
 
-_SLOPPY: Final = 0.1  # the fraction of the certificates that lack votes and are sent all the same
-_ALTERED: Final = 0.05  # of the messages of any move
+_SLOPPY: Final = 0.1  # the fraction of incomplete certificates that are sent anyway
+_ALTERED: Final = 0.05  # the fraction of each move's messages that are altered
 _REPLICA_STATEMENTS: Final = (PrePrepare, Prepare, Commit, Checkpoint, ViewChange)
 
 
@@ -76,7 +76,7 @@ class _Impossible(Exception):
 
 
 class Liar:
-    """Call `see` with every message between replicas, and `strike` now and then."""
+    """The attacker.  Call `see` with every message between replicas, and call `strike` to make a move."""
 
     def __init__(
         self, options: SimOptions, scheduler: Scheduler, registry: Registry, network: SimulatedNetwork
@@ -98,7 +98,7 @@ class Liar:
         self._certificates = [CheckpointCertificate((), self._parameters.begins)]
         self._nonces: dict[ReplicaId, int] = {}  # of each replica's latest QUERY-STABLE
         self._lost_until: Seq = 0  # the checkpoint that the liar claims to wait for, as an amnesiac
-        self._clock_offset_ns = WALL_EPOCH_NS  # of the agreed clock from virtual time, as a replica reported last
+        self._clock_offset_ns = WALL_EPOCH_NS  # the agreed clock minus virtual time, as last reported by a replica
         self.moves: Final[dict[str, Move]] = {
             "replay": self._replay,
             "alter": self._alter,
@@ -120,7 +120,7 @@ class Liar:
     # --- what the liar knows
 
     def see(self, sender: ReplicaId | None, message: Any) -> None:
-        """Note a message of a replica, or a client's request."""
+        """Record a message from a replica, or a request from a client."""
         inner = message.message if isinstance(message, Authenticated) else message
         self._seen[type(inner)].append(message)
         match inner:
@@ -146,7 +146,7 @@ class Liar:
                 self._nonces[sender] = nonce
 
     def _see_whole(self, sender: ReplicaId | None, short: ShortNewView) -> None:
-        """The liar has seen every VIEW-CHANGE, so it can rebuild each genuine NEW-VIEW."""
+        """Rebuild and record a genuine NEW-VIEW.  This is always possible, as the liar has seen every VIEW-CHANGE."""
         held = {vote.digest: vote for vote in self._seen[ViewChange]}
         with suppress(InvalidMessage):
             whole = self._registry.opener(self._own[0]).open_short_new_view(self._registry.seal(short), held)
@@ -160,10 +160,10 @@ class Liar:
     # --- a strike
 
     def strike(self, chance: random.Random, moves: Sequence[str], audience: Sequence[Host], *, is_direct: bool) -> str:
-        """Make the first of the moves that is possible against a replica of the audience, and send it to all of them.
+        """Make the first of `moves` that is possible against one replica in `audience`, and send it to all of them.
 
-        Returns the move's name; empty if none is possible.  If `is_direct`, the messages pass all faults of the
-        network.  Otherwise they may be held back like any others, and then arrive in the midst of a backlog.
+        Returns the name of the move, or an empty string if none is possible.  If `is_direct` is true, the messages
+        bypass all network faults.  Otherwise they may be held back like any others, and arrive as part of a backlog.
         """
         self._random = chance
         cores = [host.core for host in audience if host.core is not None]
@@ -182,7 +182,7 @@ class Liar:
         return ""
 
     def _send(self, message: Any, audience: Sequence[Host], *, is_direct: bool) -> None:
-        """Send from the signer if the liar controls it.  A message without a signer comes from each faulty replica."""
+        """Send a message from its signer if the liar controls that replica, and otherwise from each faulty replica."""
         statement = message.header if isinstance(message, Proposal) else message
         signer = getattr(statement.message, "replica", None) if isinstance(statement, Authenticated) else None
         senders = (signer,) if signer in self._own else self._own
@@ -205,7 +205,7 @@ class Liar:
         return True
 
     def _any(self, items: Sequence[T]) -> T:
-        """A random item, more often one of the latest."""
+        """Choose a random item, favouring the most recent ones."""
         if not items:
             raise _Impossible
         return self._random.choice(items[-self._random.choice((2, 8, len(items))) :])
@@ -222,7 +222,7 @@ class Liar:
         return [self.altered(message) for message in self._replay(target)]
 
     def altered(self, message: T) -> T:
-        """The message with one field changed, at any depth; unchanged if the liar cannot sign the result."""
+        """Return the message with one field changed at any depth, or unchanged if the liar cannot sign the result."""
         with suppress(_Impossible):
             changed: T = self._vary(message)
             return changed
@@ -255,7 +255,7 @@ class Liar:
                 raise _Impossible
 
     def _vary_items(self, items: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Change one item, or else leave one out, repeat one, or put another in its place."""
+        """Alter, omit, duplicate or replace one of the items."""
         at = self._random.randrange(len(items))
         is_pair = isinstance(items[at], bytes) and len(items) == 2  # may be a node's name and block
         if is_pair or self._random.random() < 0.4:
@@ -264,7 +264,7 @@ class Liar:
         return (*items[:at], *instead, *items[at + 1 :])
 
     def _sign(self, statement: Any) -> Any:
-        """The statement in the name of a faulty replica that may make it."""
+        """Sign the statement on behalf of a faulty replica that is entitled to make it."""
         signer = statement.replica
         if isinstance(statement, PrePrepare | NewView):
             signer = self._quorums.primary(statement.view)
@@ -279,7 +279,7 @@ class Liar:
     def _quorum(
         self, subject: tuple[Any, ...], make: Callable[[ReplicaId], Any], *, without: ReplicaId | None = None
     ) -> tuple[Any, ...]:
-        """A quorum of votes on the subject, counting `without`: those of correct replicas, and the liar's own."""
+        """Assemble a quorum on `subject` from observed votes and the liar's own.  `without` counts without voting."""
         known = self._votes.get(subject, {})
         voters = sorted({*known, *self._own} - {without})
         size = self._quorums.quorum - (without is not None)
@@ -308,7 +308,7 @@ class Liar:
         raise _Impossible
 
     def _stable(self) -> CheckpointCertificate:
-        """Any stable checkpoint, perhaps one that no correct replica knows to be stable."""
+        """Choose a stable checkpoint, possibly one that no correct replica knows to be stable."""
         with suppress(_Impossible):
             if self._random.random() < 0.5:
                 vote = self._any(self._seen[Checkpoint]).message
@@ -317,7 +317,7 @@ class Liar:
         return self._random.choice(self._certificates)
 
     def _view_change(self, view: View, replica: ReplicaId) -> ViewChange:
-        """Shows any of the prepared certificates that can be assembled, and hides the others."""
+        """Create a VIEW-CHANGE with a random subset of the prepared certificates that the liar can assemble."""
         stable = self._stable()
         shown = self._random.choice((0, 0.5, 1, 1))
         prepared: dict[Seq, PreparedCertificate] = {}
@@ -360,7 +360,7 @@ class Liar:
         return [Proposal(header, batch), *self._votes_for(header)]
 
     def reading_ns(self) -> int:
-        """A reading of the agreed clock: the correct replicas' own, or a little or a lot before or after it."""
+        """Return a reading of the agreed clock that either matches the correct replicas' or is off by a random span."""
         limits = self._parameters
         span_ns = self._random.choice((0, CLOCK_ERROR_NS // 6, CLOCK_ERROR_NS, *[limits.clock_bound_ns // 2] * 3))
         error_ns = self._random.choice((span_ns, self._random.randint(-span_ns, span_ns)))
@@ -371,7 +371,7 @@ class Liar:
         return [self._sign(self._view_change(view, replica)) for replica in self._own]
 
     def _begin_view(self, target: Replica) -> list[Any]:
-        """A NEW-VIEW that the target could still enter: a correct primary's, or the liar's from any VIEW-CHANGEs."""
+        """Send a NEW-VIEW that the target could still enter, either a correct primary's or one built by the liar."""
         shown = [each for each in self._seen[NewView] if each.message.view >= target.view + target.active]
         views = [
             subject[1]
@@ -398,7 +398,7 @@ class Liar:
         return [ViewChangeAck(target.view, tuple([vote.digest for vote in self._random.sample(votes, count)]))]
 
     def _shorten(self, target: Replica) -> list[Any]:
-        """A NEW-VIEW without some VIEW-CHANGEs, whether or not the target holds them."""
+        """Send a NEW-VIEW that omits some VIEW-CHANGEs, whether or not the target has them."""
         new_view, *votes = self._begin_view(target)
         omitted = {vote.digest for vote in new_view.message.view_changes if self._random.random() < 0.5}
         if self._random.random() < 0.7:
@@ -408,7 +408,7 @@ class Liar:
     # --- proofs
 
     def _serve(self, target: Replica) -> list[Any]:
-        """The batches that the target lacks, and a claim to have more, so that it asks again."""
+        """Send the batches that the target is missing, and claim to have more so that it asks again."""
         batches: list[CertifiedBatch] = []
         with suppress(_Impossible):
             while len(batches) < self._parameters.window:
@@ -425,7 +425,7 @@ class Liar:
         return [statement for statement in seen if statement.message.replica == replica]
 
     def _accuse(self, _: Replica) -> list[Any]:
-        """Any two statements of a replica that have the form of evidence."""
+        """Present two arbitrary statements of a replica as evidence against it."""
         statements = self._statements_of(self._random.randrange(self._quorums.n))
         first = self._any(statements)
         kinds = {type(first.message), ViewChange} if isinstance(first.message, Commit) else {type(first.message)}
@@ -466,7 +466,7 @@ class Liar:
 
 
 class LiarsReplica(Behaviour):
-    """The correct core of a faulty replica, whose proposals and messages pass through the liar."""
+    """The behaviour of a faulty replica that runs a correct core, but whose output is controlled by the liar."""
 
     def __init__(self, liar: Liar, chance: random.Random, *, wrong_readings: float) -> None:
         self._liar = liar
@@ -487,6 +487,8 @@ class LiarsReplica(Behaviour):
             luck = context.random.random()
             if luck >= self._withheld + self._altered:
                 sends.append(effect if isinstance(effect, Send) else Send(receiver, effect.message))
-            elif luck >= self._withheld and self._liar.is_encodable(changed := self._liar.altered(effect.message)):
-                sends.append(Send(receiver, changed))
+            elif luck >= self._withheld:
+                changed = self._liar.altered(effect.message)
+                if self._liar.is_encodable(changed):
+                    sends.append(Send(receiver, changed))
         return sends

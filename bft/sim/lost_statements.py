@@ -1,4 +1,4 @@
-"""Tracks which replicas lost statements with a disk, how long each counts as faulty, and which peers can tell."""
+"""Track which replicas lost statements with their disk, how long they count as faulty, and which peers can tell."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ class Loss:
 
 
 class AmnesiaTracker:
-    """The simulator's own knowledge, which no replica has."""
+    """Tracks lost statements using the simulator's global knowledge, which no replica has."""
 
     def __init__(self, said: Contradictions, n: int) -> None:
         self._said = said
         self._losses: dict[ReplicaId, Loss] = {}
         self.ever: set[ReplicaId] = set()
-        self._fresh: set[ReplicaId] = set()  # struck and not restarted yet
+        self._fresh: set[ReplicaId] = set()  # replicas that lost data and have not restarted yet
         self._unaware: dict[ReplicaId, int] = {}  # rolled back and not signing yet: the incarnation at the rollback
         self._heard: list[dict[bytes, Any]] = [{} for _ in range(n)]  # by replica: statements received from the signer
         self._saved = [0] * n  # by replica: the stable checkpoint of the disk that was put in place
@@ -48,7 +48,7 @@ class AmnesiaTracker:
         self._shown: set[ReplicaId] = set()  # unaware replicas that accepted such an answer
 
     def strike(self, host: Host, *, told: bool, kept: frozenset[bytes] = frozenset()) -> None:
-        """The replica's disk was just lost, or rolled back to a copy that holds the statements `kept`."""
+        """Record that the replica's disk was lost, or rolled back to a copy containing the statements in `kept`."""
         self.ever.add(host.id)
         self._fresh.add(host.id)
         self._saved[host.id] = host.disk.saved_seq
@@ -60,21 +60,21 @@ class AmnesiaTracker:
             self._unaware[host.id] = host.incarnation
 
     def set_back(self, host: Host) -> None:
-        """The disk was rolled back to a copy with the same records, but perhaps without the newest snapshot."""
+        """Record a rollback to a copy that has the same WAL records, but may be missing the newest snapshot."""
         self._fresh.add(host.id)
 
     def written(self, host: Host) -> frozenset[bytes]:
-        """The replica's durable statements, in the form that `strike` takes."""
+        """Return the replica's durable statements, in the form that `strike` accepts as `kept`."""
         return self._said.written(host.id)
 
     def starts_over(self, replica: ReplicaId) -> bool:
-        """Whether the disk was lost or rolled back since the last start, so the replica need not recover everything."""
+        """Return whether the disk was lost or rolled back since the last start, so full recovery is not expected."""
         struck = replica in self._fresh
         self._fresh.discard(replica)
         return struck
 
     def victims(self, hosts: Sequence[Host]) -> set[ReplicaId]:
-        """Replicas that count as faulty: a lost statement still matters, or the replica is recovering."""
+        """Return the replicas that count as faulty because a lost statement still matters or they are recovering."""
         for replica, loss in list(self._losses.items()):
             core = hosts[replica].core
             if core is not None and not core.recovery_state and core.stable.seq >= loss.seq and core.view > loss.view:
@@ -84,7 +84,7 @@ class AmnesiaTracker:
     # --- peers that can report a lost statement
 
     def on_step(self, host: Host, event: Event | None, effects: Sequence[Effect]) -> None:
-        """Called for each step of a correct replica, before the step's effects are checked."""
+        """Observe a step of a correct replica.  Call this before the step's effects are checked."""
         if not isinstance(event, Received):
             return
         message = event.message
@@ -103,22 +103,22 @@ class AmnesiaTracker:
                 self._heard[host.id][statement.signature] = statement.message
 
     def _can_tell(self, peer: ReplicaId, replica: ReplicaId) -> bool:
-        """Whether the peer has heard a lost statement that matters.  None does up to the replica's saved state."""
+        """Return whether the peer received a lost statement that the replica's saved state does not already cover."""
         heard = self._heard[peer]
         lost = [heard[signature] for signature in self._said.telling(replica) if signature in heard]
         return any(isinstance(each, ViewChange) or each.seq > self._saved[replica] for each in lost)
 
     def on_restart(self, host: Host) -> None:
-        """The replica lost its memory, and asks the peers again."""
+        """Record that the replica has lost its volatile state and will query its peers again."""
         self._heard[host.id].clear()
         self._shown.discard(host.id)
 
     def on_may_sign(self, host: Host, *, was_amnesiac: bool) -> bool:
-        """The replica may sign again; False if a peer showed a lost statement and the replica detected no amnesia.
+        """Record that the replica resumes signing.  Return False if it ignored a lost statement shown by a peer.
 
-        A replica that no peer told may contradict the lost statements, and be accused.  So may a replica that was told
-        in an earlier incarnation: after another restart the replica cannot tell statements learned then from statements
-        known before.
+        A replica that was not warned by any peer may contradict its lost statements and be accused.  So may a replica
+        that was warned in an earlier incarnation, because after another restart it cannot distinguish the statements it
+        learned about then from those it already knew.
         """
         began = self._unaware.pop(host.id, None)
         excused = began is not None and not was_amnesiac

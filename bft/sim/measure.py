@@ -1,4 +1,7 @@
-"""The cost of a Byzantine replica: the same runs with and without the fault, in virtual time and so repeatable."""
+"""Measure the cost of a Byzantine replica by comparing runs with and without it.
+
+The runs use virtual time, so the results are repeatable.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +14,14 @@ from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Run, simulate
 
 SIZES = (4, 7)  # the documentation shows the first
-SEEDS = (1, 2, 3)  # the goodput of one seed alone varies by some 6 %
+SEEDS = (1, 2, 3)  # the goodput of a single seed varies by about 6%
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """The measurements with the Byzantine replica."""
+    """The results measured with a Byzantine replica."""
 
-    run: Run  # of the first seed
+    run: Run  # the run of the first seed
     liar: int
     goodput: float  # results per virtual second, relative to the runs without the fault
 
@@ -29,7 +32,10 @@ class Cost:
 
 
 def measure(entry: CatalogueEntry, n: int, seeds: tuple[int, ...] = SEEDS) -> Cost:
-    """Raises `Violation` when safety or progress is lost."""
+    """Measure the cost of one behaviour in a cluster of `n` replicas.
+
+    Raises `Violation` if safety or liveness is violated.
+    """
     scene, liar = _scenario(entry.role, n)
     runs = [simulate(replace(scene, seed=seed, byzantine=((liar, entry.name),))) for seed in seeds]
     return Cost(runs[0], liar, _undisturbed(entry.role, n, seeds) / sum(run.done_ns for run in runs))
@@ -41,11 +47,11 @@ def _undisturbed(role: MeasuredRole, n: int, seeds: tuple[int, ...]) -> int:
 
 
 def _scenario(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
-    """Three clients with four requests in flight each, on a network of 20 ms, and the Byzantine replica's number.
+    """Return the options for measuring `role`, and the number of the Byzantine replica.
 
-    A replica that lies about new views has to lead a view, so the first primary is cut off for a while.  A replica that
-    lies about state transfer needs a lagging replica, so a replica is cut off until the peers have discarded the missed
-    batches.
+    Three clients each keep four requests in flight, on a network with a delay of 20 ms.  A replica that lies about new
+    views has to lead a view, so the first primary is cut off for a while.  A replica that lies about state transfer
+    needs a lagging peer, so one replica is cut off until the others have discarded the batches it missed.
     """
     base = SimOptions(
         seed=SEEDS[0],
@@ -73,7 +79,7 @@ def _scenario(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
 
 
 def document() -> str:
-    """The table of docs/reference/behaviours.md, measured anew."""
+    """Measure every behaviour, and return the table for docs/reference/behaviours.md."""
     lines = []
     for entry in CATALOGUE:
         view, goodput = measure(entry, SIZES[0]).cells

@@ -1,8 +1,8 @@
-"""The members of a simulated cluster: whose client each key is, and what each member's keys have signed.
+"""The members of a simulated cluster: which member each client key belongs to, and what each member has signed.
 
-With a threshold of 1 the only member is the owner, and attackers hold certificates of the owner, but no key of a
-member.  With a higher threshold each correct client is a member, and all attackers together are the member `HOSTILE`,
-with its own CA and administrator's key, and with rights to `HOSTILE_PREFIX` alone.
+With a threshold of 1, the owner is the only member.  Attackers then hold certificates issued by the owner, but no
+member's key.  With a higher threshold, each correct client is a member, and the attackers together form the member
+`HOSTILE`, which has its own CA and administrator key and may access only `HOSTILE_PREFIX`.
 """
 
 from __future__ import annotations
@@ -29,12 +29,15 @@ from bft_crypto.names import OWNER
 
 HOSTILE: Final = "hostile"
 HOSTILE_PREFIX: Final = b"hostile/"
-TRESPASS: Final = b"trespass"  # is part of every operation with which an attacker exceeds its rights
-KEYS: Final = 5  # of the correct clients: few, so that operations of different clients meet
+TRESPASS: Final = b"trespass"  # appears in every operation with which an attacker exceeds its permissions
+KEYS: Final = 5  # used by the correct clients; few, so that the operations of different clients collide
 
 
 class Members:
-    """Shared by all epochs of a run.  Every approval is signed here, so the checker need not trust a replica."""
+    """The members, shared by all epochs of a run.
+
+    Every approval is signed here, so the checker does not need to trust any replica.
+    """
 
     def __init__(self, *, clients: int = 1, threshold: int = 1, store_bytes_max: int = STORE_BYTES_MAX) -> None:
         self.threshold = threshold
@@ -43,7 +46,7 @@ class Members:
         self.of_attackers = HOSTILE if self.are_several else OWNER
         self.present = {*self.of_clients, self.of_attackers}
         self.authorities = {member: SymbolicAuthority(member) for member in (*self.present, HOSTILE)}
-        self.begun: Seq = 0  # the epoch
+        self.begun: Seq = 0  # the sequence number at which the current epoch began
         self.first_policy = Policy(self._first_rules(store_bytes_max))
         self.policy = self.first_policy  # the latest, which attackers read from their replica
         self.clock_ns = 0  # the latest reading of the agreed clock
@@ -63,13 +66,13 @@ class Members:
         return rules
 
     def member_keys(self, n: int) -> SymbolicMemberKeys:
-        """For one of the `n` replicas of the present epoch."""
+        """Return the member keys for one of the `n` replicas in the current epoch."""
         return SymbolicMemberKeys(self.begun, members=sorted(self.present), threshold=self.threshold, n=n)
 
     # --- clients
 
     def enrol(self, client: ClientKey, member: str) -> None:
-        """The key is of a correct client of `member`; every other key is an attacker's."""
+        """Register `client` as a correct client of `member`.  Any key that is not enrolled belongs to an attacker."""
         self._member_of[client] = member
 
     def member_of(self, client: ClientKey) -> str:
@@ -90,7 +93,10 @@ class Members:
     # --- proposals
 
     def propose(self, member: str, kind: CommandKind, command: bytes, *, goal: bytes = b"") -> tuple[Digest, bytes]:
-        """The digest of a new proposal, and the operation.  `goal`: the record that a change of the policy leads to."""
+        """Create a proposal, and return its digest and the encoded operation.
+
+        For a policy change, `goal` is the encoded policy that the change produces.
+        """
         self._since_ns = max(self._since_ns + 1, self.clock_ns - VALID_NS_MAX // 2)
         times = self._since_ns, self._since_ns + VALID_NS_MAX
         proposal = PendingCommand(member, *times, kind, command)
@@ -98,11 +104,11 @@ class Members:
         return proposal.digest, encode_decision(*proposal.proposing(self._sign(member, proposal.digest)))
 
     def approve(self, member: str, digest: Digest) -> bytes:
-        """The operation."""
+        """Sign an approval on behalf of `member`, and return the encoded operation."""
         return encode_decision("approve", digest, self._sign(member, digest))
 
     def reject(self, member: str, digest: Digest) -> bytes:
-        """The operation."""
+        """Sign a rejection on behalf of `member`, and return the encoded operation."""
         return encode_decision("reject", digest, self._sign(member, rejection_of(digest)))
 
     def _sign(self, member: str, digest: Digest) -> bytes:
@@ -110,15 +116,18 @@ class Members:
         return symbolic_approval(digest, member, begun=self.begun)
 
     def has_signed(self, member: str, digest: Digest) -> bool:
-        """In any epoch."""
+        """Return whether `member` has signed `digest` in any epoch."""
         return any(member in signers for signers in self._signers[digest].values())
 
     def signers_of(self, goal: bytes) -> int:
-        """The most members that signed, in one epoch, one proposal with this command or this resulting policy."""
+        """Return the largest number of members that signed a single proposal for `goal` within one epoch.
+
+        `goal` is either the command or the policy that results from it.
+        """
         return max((len(each) for d in self._proposals[goal] for each in self._signers[d].values()), default=0)
 
     def draw_policy(self, policy: Policy, client: ClientKey, chance: random.Random) -> Policy:
-        """The next revision, as a correct client wants it: a few rules come or go, and `HOSTILE` gains no right."""
+        """Draw the policy's next revision by adding or removing a few rules, never granting anything to `HOSTILE`."""
         rules = set(policy.rules)
         for _ in range(chance.randint(1, 4)):
             rule = self._draw_rule(self.name_of(client), chance)

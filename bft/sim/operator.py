@@ -1,4 +1,4 @@
-"""The operator of a simulated cluster: ends a halt, and asks the replicas an administrator's questions."""
+"""The operator of a simulated cluster, who resumes it after a halt and sends administrative queries to replicas."""
 
 from __future__ import annotations
 
@@ -25,14 +25,17 @@ from bft.sim.signatures.symbolic import Registry
 
 
 class Operator:
-    """Reaches every replica that runs, whatever the network does."""
+    """A simulated operator who can reach every running replica, regardless of network faults."""
 
     def __init__(self, key: ClientKey, registry: Registry) -> None:
         self._key = key
         self._registry = registry
 
     def resume(self, hosts: Sequence[Host]) -> bool:
-        """Send RESUME if a quorum of the hosts of one epoch stands at the high watermark with one state."""
+        """Send RESUME if a quorum of `hosts` has halted at the high watermark in the same state.
+
+        All hosts must belong to the same epoch.  Returns whether RESUME was sent.
+        """
         cores = [host.core for host in hosts if host.core is not None and host.is_serving]
         window = hosts[0].parameters.window
         halted = [core for core in cores if core.last_executed == core.stable.seq + window and not core.repairing]
@@ -46,7 +49,7 @@ class Operator:
         return True
 
     def ask(self, host: Host, chance: random.Random) -> None:
-        """Ask any question.  No answer is checked, but a question must not disturb the replica."""
+        """Send a random administrative query.  The answer is ignored, but the query must not disturb the replica."""
         stable = 0 if host.core is None else host.core.stable.seq
         seq = chance.randint(0, stable + 1)
         questions: tuple[FrameMessage, ...] = (

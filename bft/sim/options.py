@@ -1,4 +1,4 @@
-"""Everything that decides a simulated run; printed in full for each seed."""
+"""The options that fully determine a simulated run, and how they are drawn from a seed."""
 
 from __future__ import annotations
 
@@ -45,24 +45,24 @@ class Family(StrEnum):
 
 
 class RunKind(StrEnum):
-    """The kinds of drawn runs."""
+    """The kinds of runs that can be drawn from a seed."""
 
-    FAULTS = "faults"  # any faults, small tables and short timeouts; progress is demanded after the faults
-    TIMELY = "timely"  # attackers alone, production parameters; the bound on delay is demanded throughout
-    DENSE = "dense"  # short runs in which all faults cross; progress is demanded of one quorum: see `bft.sim.dense`
+    FAULTS = "faults"  # any faults, small tables and short timeouts; progress is required after the faults end
+    TIMELY = "timely"  # only attackers, with production parameters; the delay bound must hold throughout
+    DENSE = "dense"  # short runs with overlapping faults; one quorum must make progress (see `bft.sim.dense`)
 
     @classmethod
     def of(cls, seed: int) -> RunKind:
-        """The kind of the seed in a campaign that chooses no kind."""
+        """Return the kind of run for `seed`, for campaigns that do not specify a kind."""
         return cls.TIMELY if seed % _TIMELY_EVERY == _TIMELY_EVERY - 1 else cls.FAULTS
 
 
 ALL_FAMILIES = tuple(Family)
-_TIMELY_EVERY = 3  # one seed in so many is a timely run, unless the kind is chosen
-_KEYED_EVERY = 100  # one seed in so many has real signatures and real bytes
+_TIMELY_EVERY = 3  # one seed in this many is a timely run, unless a kind is specified
+_KEYED_EVERY = 100  # one seed in this many uses real signatures and real bytes
 _DELAYS_PER_REQUEST = 10  # five from client to result, and as many again for view changes and retransmission
 _MESSAGES_PER_STATUS = 10  # from a replica to a peer in a nearly idle cluster: STATUS, and the messages it triggers
-STANDARD_REQUESTS = 200  # of all clients of a drawn seed
+STANDARD_REQUESTS = 200  # the total for all clients of a drawn seed
 _DISK_FAMILIES = (Family.LOST_DISK, Family.ROLLBACK)
 _DRAWN_SEPARATELY = (
     Family.BYZANTINE_CLIENT,
@@ -84,26 +84,29 @@ _TIGHT: dict[str, Any] = {
 }
 _JOURNAL_INTERVALS_NS = (*[3600 * SECOND] * 6, 2 * SECOND)
 _BATCH_MEMORY = (32 << 20, 32 << 10, 0)  # by seed: all batches stay in memory, a few, or none
-QUICK_NS = 1 * MS  # mean delay of a message, when delay is no fault
+QUICK_NS = 1 * MS  # mean message delay when the delay fault is switched off
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SimOptions:
-    """One run; equal options give an equal run, event for event.  Times in nanoseconds of virtual time."""
+    """The options of one run.  Equal options produce identical runs, event for event.
+
+    All times are in nanoseconds of virtual time.
+    """
 
     seed: int
     n: int = 4
     families: tuple[Family, ...] = ()  # as drawn; the fields below follow from the families
 
     clients: int = 3
-    requests: int = 12  # of each client
-    operations: int = 2  # in one request, at most
-    in_flight: int = 4  # requests of one client
+    requests: int = 12  # per client
+    operations: int = 2  # the maximum per request
+    in_flight: int = 4  # concurrent requests per client
     think_ns: int = 300 * MS  # mean pause of a client before the next request
     queries: bool = False  # after each result a client also reads without ordering
     leases: float = 0.0  # the fraction of a client's turns in which it also takes or renews a lease
-    watched: int = 0  # so many correct replicas are watched
-    session_requests: int = 0  # after so many a client opens another session; 0: never
+    watched: int = 0  # the number of correct replicas that are watched
+    session_requests: int = 0  # a client opens a new session after this many requests; 0 means never
 
     checkpoint_interval: int = 4
     window: int = 16
@@ -114,15 +117,15 @@ class SimOptions:
     limits: tuple[tuple[str, Any], ...] = ()  # other fields of `Parameters`
     store_bytes_max: int = STORE_BYTES_MAX
     ballast: bool = False  # a tree of several levels, long values and a short history: see `bft.sim.machine.ballast`
-    changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
-    access_control: bool = False  # clients change the policy, and so get each other refused
-    old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades
+    changes: int = 0  # successive reconfigurations while the clients are active; each begins a new epoch
+    access_control: bool = False  # clients change the policy, causing each other's requests to be refused
+    old_code: tuple[int, ...] = ()  # replicas that initially support only version 1; the cluster later upgrades
     unapproved: tuple[int, ...] = ()  # replicas that are restarted with a release that is not approved, until healing
     threshold: int = 1  # above 1, each correct client is a member, and the attackers one more: see `bft.sim.members`
 
     prologue: bool = False  # the faults begin only when there is a session, and the first change has been approved
     fault_phase_ns: int = 6 * SECOND
-    liveness_bound_ns: int = 240 * SECOND  # from healing to the last result, were messages there at once
+    liveness_bound_ns: int = 240 * SECOND  # from healing to the last result, excluding message delays
     events_max: int = 3_000_000  # besides `events_per_second`
     delay_ns: int = QUICK_NS  # mean, one way
     beat_ns: int = 0  # in a dense run all messages arrive, and all replicas run, at multiples of this; 0: not dense
@@ -131,32 +134,32 @@ class SimOptions:
     reorder: float = 0.0
     sync_ns: int = 500_000  # mean of one fsync
     snapshot_ns: int = 5 * MS  # mean time to save a snapshot
-    round_events_max: int = 1  # that a replica absorbs before settling once; 1: each event is a round
-    round_ns: int = MS  # a round that is not full ends so long after the first event
+    round_events_max: int = 1  # events that a replica absorbs before settling; with 1, each event is a round
+    round_ns: int = MS  # a round that is not full ends this long after its first event
     partitions: int = 0
     asymmetric_cuts: int = 0
-    holds: int = 0  # of some kinds of messages, in some directions
-    stalls: int = 0  # likewise of one phase of a batch, until the view ends
-    blind_spots: int = 0  # likewise towards one replica, until the fault phase ends
-    extra_requests: int = 0  # that strike like faults
-    lies: int = 0  # bursts of moves of the liar, during the fault phase
-    volleys: int = 0  # at most so many moves of all kinds in one beat, when a replica has just done something rare
-    halts: int = 0  # any replicas run code that is not deterministic, until their operators correct it
-    questions: int = 0  # of an administrator
+    holds: int = 0  # faults that hold back some kinds of messages in some directions
+    stalls: int = 0  # faults that hold back one phase of a batch until the view ends
+    blind_spots: int = 0  # faults that hold back messages to one replica until the fault phase ends
+    extra_requests: int = 0  # requests that are scheduled like faults
+    lies: int = 0  # bursts of moves by the liar during the fault phase
+    volleys: int = 0  # the maximum number of times the liar makes all its moves in one beat, after a rare event
+    halts: int = 0  # faults in which some replicas run nondeterministic code until their operators fix it
+    questions: int = 0  # administrative queries
     crashes: int = 0  # each followed by a restart
     restarts: int = 0  # spread evenly over the clients' requests, so that some meet full tables
     pauses: int = 0
     planned_stops: int = 0  # the replica transfers leadership first, and is started again
-    power_losses: int = 0  # of any replicas at once, or of all; half of them right after a late vote
+    power_losses: int = 0  # affect some or all replicas at once; half of them occur right after a late vote
     clock_offset_ns: int = 0  # wall clocks differ by up to twice this
     clock_drift_ppm: int = 0
     clock_steps: int = 0
     lost_disks: int = 0  # each strikes only while fewer than f replicas are faulty otherwise
-    rollbacks: int = 0  # likewise: an older copy of the disk is put in place
+    rollbacks: int = 0  # an older copy of the disk is restored, under the same condition as `lost_disks`
     damages: int = 0  # wrong values, and blocks lost on disk; at one replica at a time, once per incarnation
-    low_disks: int = 0  # any replicas at once measure little space, so that requests are judged by dry runs
-    new_settings: int = 0  # proposals of other timeouts and limits, at any time of the fault phase
-    crash_stop: tuple[int, ...] = ()  # replicas that stop for good, at some time of the fault phase
+    low_disks: int = 0  # some replicas report little free space, so that requests are judged by dry runs
+    new_settings: int = 0  # proposals for new timeouts and limits, at random times in the fault phase
+    crash_stop: tuple[int, ...] = ()  # replicas that stop permanently at a random time in the fault phase
     latecomers: tuple[int, ...] = ()  # replicas that start at some time of the fault phase, or with the next epoch
     transfer_delay_ns: int = 0  # each part of a state takes this much longer, as a large one would
     cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): isolated in both directions
@@ -165,30 +168,36 @@ class SimOptions:
     wrong_readings: float = 0.0  # the fraction of their proposals with a wrong reading of the agreed clock
     byzantine_clients: tuple[str, ...] = ()  # any number of behaviours, active to the end
     twins: tuple[int, ...] = ()  # replicas that run twice: two correct cores, two disks, one key
-    rounds: tuple[Round, ...] = ()  # of the fault phase, one after the other: the groups that can talk
+    rounds: tuple[Round, ...] = ()  # the successive partitions of a Twins scenario; see `bft.sim.twins`
     omitted: tuple[str, ...] = ()  # faults, by kind and index as "crash 2", that do not strike; see `bft.sim.shrinking`
-    outsiders: int = 0  # when the fault phase ends, so many replicas stay as they are, counting the faulty ones
-    liars_stop: bool = False  # then, so that the correct replicas have to do without their votes
-    timely: bool = False  # production parameters, and the promises of `bft.sim.checkers.delay` are demanded
-    link_mbit_per_s: int = 0  # of each link in each direction; 0: messages take no time to send
-    shared_uplink: bool = False  # all links from one machine send one message after the other, at that rate
+    outsiders: int = 0  # the number of replicas, including faulty ones, that are not healed after the fault phase
+    liars_stop: bool = False  # the liars stop after the fault phase, so the correct replicas lose their votes
+    timely: bool = False  # use production parameters, and check the guarantees in `bft.sim.checkers.delay`
+    link_mbit_per_s: int = 0  # per link and direction; with 0, sending takes no time
+    shared_uplink: bool = False  # all links from one machine share that rate
     measured_costs: bool = False  # messages and signatures take CPU time: see `bft.sim.machine.processor`
-    execution_ns_per_byte: int = 0  # of requests and of work; 0: execution takes no time
+    execution_ns_per_byte: int = 0  # per byte of requests and of work; with 0, execution takes no time
     tenants: tuple[tuple[RequestStream, ...], ...] = ()  # hostile, active to the end
-    sabotage: Sabotage | None = None  # of the Byzantine replicas, active to the end
+    sabotage: Sabotage | None = None  # by the Byzantine replicas, active to the end
     keyed: bool = False  # real Ed25519 and the real codec; otherwise signatures are symbolic
-    within_f: bool = True  # False: more than f may be faulty, and safety is not demanded
+    within_f: bool = True  # if False, more than f replicas may be faulty and safety is not checked
 
     def __post_init__(self) -> None:
         faulty = self.faulty | set(self.crash_stop)
-        if self.within_f and len(faulty) > (self.n - 1) // 3:
-            raise ValueError(f"{len(faulty)} faulty replicas of {self.n}: no promise holds")
+        f = (self.n - 1) // 3
+        if self.within_f and len(faulty) > f:
+            raise ValueError(
+                f"too many faulty replicas: a cluster of {self.n} tolerates at most {f}, got {len(faulty)}"
+            )
         if not 1 <= self.threshold <= max(1, self.clients):
-            raise ValueError(f"{self.clients} correct members cannot reach a threshold of {self.threshold}")
+            raise ValueError(
+                f"the threshold must be between 1 and the number of correct members ({self.clients}), "
+                f"got {self.threshold}"
+            )
 
     @classmethod
     def draw(cls, seed: int, n: int, families: Sequence[Family] = ALL_FAMILIES) -> SimOptions:
-        """Options of a seed: each family is on in about half of the seeds."""
+        """Draw the options of a run with faults from `seed`.  Each family is enabled in about half of the seeds."""
         chance = random.Random(f"options {seed} {n}")  # hashed with SHA-512: the same in every process
         on = {family for family in Family if family not in _DRAWN_SEPARATELY and chance.random() < 0.5} & set(families)
         f = (n - 1) // 3
@@ -205,7 +214,10 @@ class SimOptions:
         apart = random.Random(f"twins and clients {seed} {n}")
         twins = apart.random() < 0.1 and f > len(byzantine) + len(stopped) and Family.TWINS in families
         hostile = apart.random() < 0.25 and Family.BYZANTINE_CLIENT in families
-        on |= ({Family.TWINS} if twins else set()) | ({Family.BYZANTINE_CLIENT} if hostile else set())
+        if twins:
+            on.add(Family.TWINS)
+        if hostile:
+            on.add(Family.BYZANTINE_CLIENT)
         twin = apart.choice([replica for replica in others if replica not in stopped])
         disks = random.Random(f"disks {seed} {n}")
         spare -= len(stopped) + twins
@@ -213,7 +225,8 @@ class SimOptions:
         lost_disks = disks.randint(1, 4) if Family.LOST_DISK in on else 0
         rollbacks = disks.randint(1, 4) if Family.ROLLBACK in on else 0
         damage = random.Random(f"damage {seed} {n}")
-        on |= {Family.DAMAGE} if damage.random() < 0.3 and n > 1 and Family.DAMAGE in families else set()
+        if damage.random() < 0.3 and n > 1 and Family.DAMAGE in families:
+            on.add(Family.DAMAGE)
         space = random.Random(f"low disks {seed} {n}")
         planned = random.Random(f"planned stops {seed} {n}")
         power = random.Random(f"power losses {seed} {n}")
@@ -222,7 +235,7 @@ class SimOptions:
         store = random.Random(f"store {seed} {n}")
         round_ = random.Random(f"round {seed} {n}")
         batches = random.Random(f"batches {seed} {n}")
-        large = batches.random() < 0.2  # a proposal then waits until the batch is worth a round of votes
+        large = batches.random() < 0.2  # a proposal then waits until the batch is large enough to be worth voting on
         interval = chance.choice((2, 4, 8))
         clients = chance.choice((1, 2, 4))
         access_control = random.Random(f"rights {seed} {n}").random() < 0.3
@@ -232,14 +245,17 @@ class SimOptions:
         other = random.Random(f"other replicas {seed} {n}")
         is_on = other.random() < 0.15 and 4 <= n <= 7 and not (twins or old_code) and seed % _KEYED_EVERY
         changes = other.randint(1, 3) if is_on and Family.RECONFIGURATION in families else 0
-        on |= {Family.RECONFIGURATION} if changes else set()
+        if changes:
+            on.add(Family.RECONFIGURATION)
         tables = random.Random(f"tables {seed} {n}")
         requests = STANDARD_REQUESTS // clients
         timeout = chance.randint(400, 1200) * MS
         hostile_clients = tuple(apart.choices(CLIENT_SWARM, k=apart.randint(1, 3)) if hostile else ())
         threshold = _draw_threshold(f"{seed} {n}", clients)
-        hostile_clients += ("seize",) if threshold > 1 and Family.BYZANTINE_CLIENT in families else ()
-        on |= {Family.BYZANTINE_CLIENT} if hostile_clients else set()
+        if threshold > 1 and Family.BYZANTINE_CLIENT in families:
+            hostile_clients += ("seize",)
+        if hostile_clients:
+            on.add(Family.BYZANTINE_CLIENT)
         return cls(
             seed=seed,
             n=n,
@@ -297,7 +313,7 @@ class SimOptions:
 
     @classmethod
     def draw_timely(cls, seed: int, n: int) -> SimOptions:
-        """Options of a seed in which only attackers are faulty, and sending, syncing and executing take time."""
+        """Draw the options of a timely run, in which only attackers are faulty and all I/O and execution take time."""
         chance = random.Random(f"timely {seed} {n}")
         production = Parameters(n=n)
         f = (n - 1) // 3
@@ -334,12 +350,12 @@ class SimOptions:
 
     @property
     def versions(self) -> Versions:
-        """The initial versions of execution: the first in a run with an upgrade, and otherwise bft's newest."""
+        """The initial execution versions: the first ones in a run with an upgrade, and otherwise bft's newest."""
         return FIRST if self.old_code else Versions(NEWEST, 1)
 
     @property
     def liveness_timeout_ns(self) -> int:
-        """From healing to the last result: each request may have to wait for the previous request.
+        """The time allowed from healing to the last result, assuming that each request waits for the previous one.
 
         Between two turns of a correct client, a Byzantine client has a turn on its own link and, by relay, on every
         backup's link.
@@ -351,7 +367,7 @@ class SimOptions:
 
     @property
     def events_per_second(self) -> int:
-        """The events that a run may need besides requests, because replicas keep sending STATUS.
+        """The number of events allowed per second in addition to requests, since replicas keep sending STATUS.
 
         On a slow network a run may last all of `liveness_timeout_ns`, with few requests per second.
         """
@@ -359,12 +375,12 @@ class SimOptions:
 
     @property
     def delay_bound_ns(self) -> int:
-        """The promise of docs/consensus.md for up to twelve tenants: three request timeouts at n = 4."""
+        """The delay bound from docs/consensus.md for up to twelve tenants.  It is three request timeouts for n = 4."""
         f = max(1, (self.n - 1) // 3)
         return ((2 << f) - 2 + f) * self.request_timeout_ns
 
     def sending_ns(self, size: int) -> int:
-        """How long a link takes to send `size` bytes."""
+        """Return how long a link takes to send `size` bytes."""
         return size * 8000 // self.link_mbit_per_s if self.link_mbit_per_s else 0
 
     @property
@@ -373,12 +389,12 @@ class SimOptions:
         return {*dict(self.byzantine), *self.liars, *self.twins}
 
     def scaled_ns(self, span_ns: int) -> int:
-        """A span of time that suits a request timeout of 800 ms, scaled to the timeout of a dense run."""
+        """Scale a duration chosen for a request timeout of 800 ms to the timeout of a dense run."""
         return span_ns * self.request_timeout_ns // (800 * MS) if self.beat_ns else span_ns
 
     @property
     def behaviours(self) -> list[str]:
-        """Every Byzantine behaviour of the run, as "silent as backup"."""
+        """A description of every Byzantine behaviour in the run, such as "silent as backup"."""
         parts = [("primary of view 0" if replica == 0 else "backup", text) for replica, text in self.byzantine]
         parts += [("primary of view 0" if replica == 0 else "backup", "generic liar") for replica in self.liars]
         parts += [("client", text) for text in self.byzantine_clients]
@@ -386,7 +402,7 @@ class SimOptions:
 
     @property
     def parameters(self) -> Parameters:
-        """The replicas' parameters: unless the run is timely, small windows and short timeouts, to meet every edge."""
+        """The replicas' parameters.  Unless the run is timely, windows and timeouts are small, to hit edge cases."""
         if self.timely:
             return Parameters(n=self.n, request_timeout_ns=self.request_timeout_ns, **dict(self.limits))
         small: dict[str, Any] = {
@@ -413,12 +429,12 @@ class SimOptions:
         return Parameters(n=self.n, **(small | dict(self.limits)))
 
     def describe(self) -> str:
-        """All options on one line, as Python source."""
+        """Format all options as a single line of Python source."""
         return "SimOptions(" + ", ".join(f"{f.name}={_written(getattr(self, f.name))}" for f in fields(self)) + ")"
 
 
 def draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], ...]:
-    """Limits so small that tables overflow: every replica, restarted or not, must evict the same entries."""
+    """Draw limits small enough for tables to overflow.  Every replica must evict the same entries, even on restart."""
     drawn = {
         "session_window": chance.choice((2, 4, 16)),
         "sessions_per_client_max": chance.choice((1, 3, 8)),
@@ -438,20 +454,24 @@ def _draw_new_settings(run: str) -> int:
 
 
 def _draw_threshold(seed: str, clients: int) -> int:
-    """A threshold that the correct members reach, and the hostile member does not."""
+    """Draw a threshold that the correct members can reach but the hostile member cannot."""
     return min(clients, 3) if random.Random(f"members {seed}").random() < 0.25 else 1
 
 
 def _either(drawn: int, instead: int) -> int:
-    """`instead`, or `drawn` if `instead` is 0. The caller draws both, so that later draws stay the same."""
+    """Return `instead`, or `drawn` if `instead` is 0.  The caller draws both, so that later draws stay the same."""
     return instead or drawn
 
 
 def _written(value: object) -> str:
-    """The value as Python source, in double quotes only."""
+    """Format the value as Python source, using only double quotes."""
     if isinstance(value, tuple):
         return "(" + "".join(f"{_written(item)}, " for item in value) + ")"
     if is_dataclass(value):
-        given = [(f.name, held) for f in fields(value) if (held := getattr(value, f.name)) != f.default]
-        return f"{type(value).__name__}({', '.join(f'{name}={_written(held)}' for name, held in given)})"
+        given = []
+        for field in fields(value):
+            held = getattr(value, field.name)
+            if held != field.default:
+                given.append(f"{field.name}={_written(held)}")
+        return f"{type(value).__name__}({', '.join(given)})"
     return f'"{value}"' if isinstance(value, str) else repr(value)

@@ -1,4 +1,4 @@
-"""Reads without ordering, as the SDK sends them (docs/concepts/reads.md); the results become part of the history."""
+"""Fast reads, sent as the SDK sends them (see docs/concepts/reads.md).  Their results become part of the history."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from bft.sim.signatures.symbolic import Registry
 
 _ALL_KEYS = RangeAction(b"key-", b"key-~")  # so that a read shows any write that it misses
 _OPERATION = encoded(_ALL_KEYS)
-_BACKING_PART = 0.7  # of the lies
+_BACKING_PART = 0.7  # the fraction of lies that back the most outdated correct replica
 
 
 @dataclass(slots=True)
 class _Attempt:
     client: ClientKey
-    invoked_ns: int  # of the read
-    padding: bytes  # of every result, so that some results are large enough for digests
+    invoked_ns: int  # when the read began
+    padding: bytes  # appended to every result, so that some results are large enough for digests
     collector: ReadCollector
     designated: ReplicaId
     failed_attempts: int = 0
@@ -35,7 +35,7 @@ class _Attempt:
 
 
 class Readers:
-    """The queries of all correct clients.  A read on which the replicas do not agree has no result."""
+    """Performs the fast reads of all correct clients.  A read has no result if the replicas do not agree on it."""
 
     def __init__(self, options: SimOptions, scheduler: Scheduler, registry: Registry, hosts: Sequence[Host]) -> None:
         self.history: list[RecordedCall] = []
@@ -50,7 +50,7 @@ class Readers:
         self._random = random.Random(f"queries {options.seed}")
 
     def after_result(self, client: ClientKey) -> None:
-        """The client has a result, and reads at once, or during a view change that may follow."""
+        """Schedule a read after the client received a result: immediately, or during a view change that may follow."""
         pause_ns = self._random.choice((1, self._random.randrange(2 * self._options.request_timeout_ns)))
         self._scheduler.after(pause_ns, self._read, client)
 
@@ -68,18 +68,21 @@ class Readers:
 
     def _arrive(self, attempt: _Attempt, host: Host) -> None:
         if host.correct:
-            self._asked[nonce := next(self._nonces)] = attempt
+            nonce = next(self._nonces)
+            self._asked[nonce] = attempt
             host.receive_from_client(attempt.client, self._registry.seal(Query(nonce, (_OPERATION,))))
-        elif host.up and (correct := [other for other in self._hosts if other.correct and other.up]):
-            lie = self._lie(sorted([other.read(_OPERATION, attempt.client) for other in correct]))
-            self._send_answer(attempt, host.id, *lie)
+        elif host.up:
+            correct = [other for other in self._hosts if other.correct and other.up]
+            if correct:
+                lie = self._lie(sorted([other.read(_OPERATION, attempt.client) for other in correct]))
+                self._send_answer(attempt, host.id, *lie)
 
     def on_sent(self, replica: ReplicaId, answer: QueryAnswer) -> None:
-        """A correct replica's answer leaves."""
+        """Deliver an answer that a correct replica has sent."""
         self._send_answer(self._asked.pop(answer.nonce), replica, answer.seq, answer.results[0])
 
     def _lie(self, answers: list[tuple[Seq, bytes]]) -> tuple[Seq, bytes]:
-        """Mostly back the correct replica that is furthest behind; otherwise lie about the state or the result."""
+        """Choose a false answer.  Usually back the most outdated correct replica; otherwise invent seq or result."""
         lowest, oldest = answers[0]
         highest, _ = answers[-1]
         self._first_lie = self._first_lie or oldest
@@ -107,7 +110,7 @@ class Readers:
             self._scheduler.after(self._delay_ns(), self._ask_again, attempt)
 
     def _ask_again(self, attempt: _Attempt) -> None:
-        """Late answers to the earlier attempts still count."""
+        """Retry an undecided read with the next designated replica.  Late answers to earlier attempts still count."""
         if attempt.collector.undecided:
             designated = (attempt.designated + 1) % self._options.n
             failed = attempt.failed_attempts + 1

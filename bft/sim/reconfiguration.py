@@ -1,4 +1,4 @@
-"""The replicas of a simulated cluster's next epoch."""
+"""Choose the replicas of a simulated cluster's next epoch."""
 
 from __future__ import annotations
 
@@ -9,21 +9,22 @@ from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import Beginning
 from bft.sim.options import SimOptions
 
-_N = (4, 10)  # replicas, between which a cluster grows and shrinks
+_REPLICAS_MIN = 4
+_REPLICAS_MAX = 10
 
 Previous = tuple[ReplicaId | None, ...]  # see `Beginning.previous`
 
 
 def draw_previous(n: int, faulty: set[ReplicaId], chance: random.Random) -> Previous:
-    """One replica is added, replaced or removed; the last replica takes a free number.
+    """Draw a change that adds, replaces or removes one replica.  The last replica takes over a number that is freed.
 
-    The next epoch tolerates the `faulty` replicas that stay.
+    The next epoch is always large enough to tolerate the `faulty` replicas that remain.
     """
     leaves = chance.randrange(n)
     sizes = [n, n]
-    if n < _N[1]:
+    if n < _REPLICAS_MAX:
         sizes.append(n + 1)
-    if n > _N[0] and len(faulty - {leaves}) <= (n - 2) // 3:
+    if n > _REPLICAS_MIN and len(faulty - {leaves}) <= (n - 2) // 3:
         sizes.append(n - 1)
     size = chance.choice(sizes)
     if size > n:
@@ -33,7 +34,7 @@ def draw_previous(n: int, faulty: set[ReplicaId], chance: random.Random) -> Prev
 
 
 def following(options: SimOptions, begins: Beginning, chance: random.Random) -> SimOptions:
-    """The options of the next epoch.  Faulty replicas stay faulty, and the replacement of one may be faulty too."""
+    """Return the options of the next epoch.  Faulty replicas stay faulty, and their replacements may be faulty too."""
     numbers = {old: new for new, old in enumerate(begins.previous) if old is not None}
     if len(begins.previous) == options.n and None in begins.previous and chance.random() < 0.5:
         newcomer = begins.previous.index(None)

@@ -1,11 +1,11 @@
-"""The command that runs a simulation again."""
+"""Build the command that reproduces a simulation."""
 
 from bft.sim.dense import draw_dense
 from bft.sim.options import RunKind, SimOptions
 
 
 def replay_command(options: SimOptions) -> str:
-    """One line for a shell: `bft sim` if the seed draws these options, and otherwise a Python program."""
+    """Return a shell command that repeats the run: `bft sim` if the seed draws these options, otherwise `python -c`."""
     seed = options.seed
     n = options.n
     command = f"bft sim --seed {seed} -n {n}"

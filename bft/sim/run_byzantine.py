@@ -1,7 +1,9 @@
-"""`python -m bft.sim.run_byzantine DIR --behaviour SPEC`: a real replica process that misbehaves, for tests.
+"""Run a real replica process that deliberately misbehaves, for testing.
 
-`bft.sim.byzantine.parse` reads SPEC (`bft sim --list-behaviours` lists the behaviours).  A behaviour with `@signal`
-begins when the process gets SIGUSR1, and ends with the next SIGUSR1.
+Usage: `python -m bft.sim.run_byzantine DIR --behaviour SPEC`
+
+SPEC is parsed by `bft.sim.byzantine.parse`, and `bft sim --list-behaviours` lists the available behaviours.  A
+behaviour with `@signal` starts when the process receives SIGUSR1 and stops at the next SIGUSR1.
 """
 
 import argparse
@@ -22,7 +24,7 @@ SIGNAL = signal.SIGUSR1
 
 
 def parse_behaviour(text: str) -> Behaviour:
-    """The behaviour.  Raises ConfigurationError."""
+    """Parse a behaviour specification, raising ConfigurationError if it is invalid."""
     try:
         return parse(text)
     except ValueError as error:
@@ -30,7 +32,7 @@ def parse_behaviour(text: str) -> Behaviour:
 
 
 def main(arguments: list[str]) -> int:
-    """Run until SIGTERM or SIGINT; the exit codes are a replica's."""
+    """Run the replica until SIGTERM or SIGINT, and return the same exit codes as a normal replica."""
     parser = argparse.ArgumentParser(prog="python -m bft.sim.run_byzantine", description=__doc__.splitlines()[0])
     parser.add_argument("directory", type=Path)
     parser.add_argument("--behaviour", required=True, metavar="SPEC")

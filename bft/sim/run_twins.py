@@ -1,4 +1,4 @@
-"""`python -m bft.sim.run_twins --depth 2 --budget 300`: the enumeration of `bft.sim.twins`, or a sample."""
+"""Run all or some Twins scenarios, for example with `python -m bft.sim.run_twins --depth 2 --budget 300`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from bft.sim.violation import Violation
 
 
 def options_of(scenario: Scenario, n: int) -> SimOptions:
-    """The run of a scenario: the scenario's rounds are the fault phase."""
+    """Return the options that run a scenario, using its rounds as the fault phase."""
     return SimOptions(
         seed=0,
         n=n,
@@ -27,15 +27,15 @@ def options_of(scenario: Scenario, n: int) -> SimOptions:
 
 
 def main(arguments: list[str]) -> int:
-    """Exit code 1 if a guarantee was violated; prints the command that reproduces the violation."""
+    """Run the scenarios.  If one violates a guarantee, print the command that reproduces it and return 1."""
     parser = argparse.ArgumentParser(prog="python -m bft.sim.run_twins", description=__doc__)
-    parser.add_argument("--depth", type=int, default=2, help="rounds in a scenario")
-    parser.add_argument("--budget", type=int, default=300, help="scenarios to run, spread evenly over all there are")
+    parser.add_argument("--depth", type=int, default=2, help="number of rounds in each scenario")
+    parser.add_argument("--budget", type=int, default=300, help="maximum number of scenarios to run, sampled evenly")
     parser.add_argument("-n", type=int, default=4)
     chosen = parser.parse_args(arguments)
     total = sum(1 for _ in enumerate_scenarios(chosen.n, depth=chosen.depth))
     scenarios = sample(chosen.n, depth=chosen.depth, budget=chosen.budget)
-    sys.stdout.write(f"n = {chosen.n}, {chosen.depth} rounds: {total} scenarios, {len(scenarios)} of them run\n")
+    sys.stdout.write(f"n = {chosen.n}, {chosen.depth} rounds: running {len(scenarios)} of {total} scenarios\n")
     outcomes: Counter[str] = Counter()
     for scenario in scenarios:
         try:

@@ -1,4 +1,4 @@
-"""Virtual time: a heap of calls, run in an order that only the seed decides."""
+"""Virtual time, implemented as a heap of scheduled calls whose order depends only on the seed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ WALL_EPOCH_NS = 1_800_000_000 * SECOND  # the wall clock time when virtual time 
 
 
 class Scheduler:
-    """Calls at instants of virtual time (integer nanoseconds); calls at the same instant run in the order of `at`."""
+    """Runs calls at instants of virtual time, measured in integer nanoseconds.
+
+    Calls for the same instant run in the order in which they were scheduled.
+    """
 
     def __init__(self, seed: int) -> None:
         self.now_ns = 0
@@ -30,7 +33,7 @@ class Scheduler:
         self.at(self.now_ns + delay_ns, call, *args)
 
     def exponential(self) -> float:
-        """A draw from the exponential distribution of mean 1, for events that happen now and then."""
+        """Draw from the exponential distribution with mean 1, for spacing out random events."""
         return -log(1.0 - self.random.random())
 
     def run_until(self, end_ns: int) -> None:

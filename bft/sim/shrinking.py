@@ -1,7 +1,7 @@
-"""Makes a failing run small: leaves out everything that it does not need in order to fail the same way.
+"""Minimise a failing run by removing everything that is not needed to reproduce the same failure.
 
-Every fault has a name and its own random generator, so that omitting one fault changes no other.  The result is not
-proven minimal: no single step of the list below makes it smaller.
+Every fault has a name and its own random generator, so omitting one fault does not change any other.  The result is a
+local minimum: none of the steps below can shrink it further, but a smaller failing run may exist.
 """
 
 from __future__ import annotations
@@ -74,14 +74,14 @@ class Failure:
 
 @dataclass(frozen=True, slots=True)
 class FailureReport:
-    """A failing run for people."""
+    """A human-readable report of a failing run."""
 
     script: tuple[str, ...]  # the faults that struck, in order
     tail: tuple[str, ...]  # the end of the trace
 
 
 def attempt(options: SimOptions) -> Failure | None:
-    """The failure of the run; None if everything holds."""
+    """Run a simulation and return its failure, or None if every property holds."""
     try:
         simulate(options)
     except Violation as violation:
@@ -111,7 +111,7 @@ def shrink(
     progress: Callable[[Failure], None] = lambda _: None,
     clock: Callable[[], float] = time.monotonic,
 ) -> Failure:
-    """The smallest run found within `seconds` that fails the same way as `failure`."""
+    """Return the smallest run found within `seconds` that fails in the same way as `failure`."""
     ends = clock() + seconds
     smaller = True
     while smaller:
@@ -129,12 +129,12 @@ def shrink(
 
 
 def _candidates(options: SimOptions) -> Iterator[SimOptions]:
-    """One step smaller each, the largest steps first."""
+    """Yield variants of `options` that are each one step smaller, starting with the largest reductions."""
     for change in _changes(options):
         try:
             candidate = replace(options, **change)  # type: ignore[arg-type]  # names and types are those of Options
         except ValueError:
-            continue  # such a run promises nothing
+            continue  # the options are invalid, for example because too many replicas are faulty
         if candidate != options:
             yield candidate
 
@@ -145,7 +145,7 @@ def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
         if n < options.n and all(replica < n for replica in (*dict(options.byzantine), *options.liars)):
             yield {"n": n, "crash_stop": tuple(r for r in options.crash_stop if r < n), "twins": (), "rounds": ()}
     for name, value in _ORDINARY.items():
-        if not (options.beat_ns and name == "limits"):  # a dense run's spans of time are among its limits
+        if not (options.beat_ns and name == "limits"):  # the limits of a dense run include its timeouts
             yield {name: value}
     for name in ("byzantine_clients", "byzantine", "liars", "crash_stop", "tenants"):
         held = getattr(options, name)
@@ -159,7 +159,9 @@ def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
     yield {"round_events_max": 1}
     yield from ({name: getattr(options, name) - 1} for name in _LOAD if getattr(options, name) > 1)
     for index, (replica, text) in enumerate(options.byzantine):
-        for part in text.split("+") if "+" in text else ():
+        if "+" not in text:
+            continue
+        for part in text.split("+"):
             yield {"byzantine": (*options.byzantine[:index], (replica, part), *options.byzantine[index + 1 :])}
 
 
@@ -178,11 +180,13 @@ def _fewer_faults(options: SimOptions) -> Iterator[Mapping[str, object]]:
         count = getattr(options, field, 0)
         if count:
             yield {field: 0, "omitted": tuple(name for name in options.omitted if name.split()[0] != kind)}
-            names = [name for i in range(count) if (name := f"{kind} {i}") not in options.omitted]
+            all_names = [f"{kind} {index}" for index in range(count)]
+            names = [name for name in all_names if name not in options.omitted]
             if len(names) > 1:
                 for half in (names[len(names) // 2 :], names[: len(names) // 2]):
                     yield {"omitted": (*options.omitted, *half)}
-                for name in names if len(names) > 2 else ():
+            if len(names) > 2:
+                for name in names:
                     yield {"omitted": (*options.omitted, name)}
 
 

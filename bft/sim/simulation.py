@@ -1,4 +1,4 @@
-"""Whole clusters of real cores in virtual time: a phase of faults, then healing and the demand for progress."""
+"""Simulate a whole cluster of real cores in virtual time: inject faults, heal them, and then require progress."""
 
 from __future__ import annotations
 
@@ -59,14 +59,14 @@ from bft.state.blocks import StateDamage
 
 _JOURNAL_TIMEOUT_NS = 200 * SECOND  # two passes of the scrub, and the longest pause of the fetch
 _SETTLED_EVERY_NS = 100 * MS
-_JOURNAL_EVERY = 8  # one dense run in so many also waits until every replica has the whole journal
+_JOURNAL_EVERY = 8  # one dense run in this many also waits until every replica has the whole journal
 _OPERATOR = 999  # the number of a key that no client has
-_DECISION_ATTEMPTS = 5  # a client of a small table may lose the answer that holds the policy
+_DECISION_ATTEMPTS = 5  # with small tables, a client may lose the answer that contains the policy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
-    """A run in which everything held."""
+    """The results of a run in which every property held."""
 
     options: SimOptions
     trace_hash: str
@@ -76,11 +76,11 @@ class Run:
     done_ns: int  # when a client accepted the last result
     last_executed: int
     state_root: str
-    accepted: int  # requests, by clients
-    reads: int  # without ordering, that had a result
+    accepted: int  # requests whose results the clients accepted
+    reads: int  # fast reads that had a result
     latencies_ns: tuple[int, ...]
     view_changes: int  # started, over all correct replicas
-    transfers: int  # of state, to replicas that were behind
+    transfers: int  # state transfers to lagging replicas
     view: int  # the highest at the end
     accused: tuple[int, ...]  # replicas against which a correct replica has evidence
     convicted: tuple[int, ...]  # replicas that the replicated state records as faulty
@@ -89,7 +89,10 @@ class Run:
 
 
 class Simulation:
-    """One world.  `run` once.  The attributes `options`, `hosts` and `checker` are those of the latest epoch."""
+    """One simulated cluster with its clients and network.  Call `run` only once.
+
+    The attributes `options`, `hosts` and `checker` refer to the latest epoch.
+    """
 
     def __init__(self, options: SimOptions, show: Callable[[str], None] | None = None) -> None:
         self._first_options = options
@@ -137,7 +140,7 @@ class Simulation:
             operator=self._operator,
             note=self._note,
         )
-        self._tell_faults()
+        self._connect_faults_to_checker()
         self._target: tuple[Seq, Seq] | None = None  # a batch and a checkpoint that all correct replicas have to reach
         self._acknowledged: Seq = 0
         self._done_ns = 0
@@ -151,7 +154,7 @@ class Simulation:
         self.hosts = self.epochs[-1].hosts
         return self.epochs[-1]
 
-    def _tell_faults(self) -> None:
+    def _connect_faults_to_checker(self) -> None:
         self.checker.active_faults = self._faults.active_faults
         self.checker.on_occasion = self._faults.on_occasion
 
@@ -183,7 +186,7 @@ class Simulation:
         return self.scheduler, self._registry, self._trace
 
     def run(self) -> Run:
-        """Raises `Violation`."""
+        """Run the simulation to completion and return its results.  Raises `Violation` if a property does not hold."""
         try:
             return self._run()
         except Violation as violation:
@@ -227,16 +230,16 @@ class Simulation:
             self._look_around()
 
     def _run_prologue(self) -> None:
-        """Faults from the very start often keep a short run from getting anywhere."""
+        """Run without faults until the cluster is working.  A short run often gets nowhere if faults start earlier."""
         options = self.options
         scheduler = self.scheduler
         while not self._acknowledged or (options.changes and not self._is_approved(self.epochs[0])):
             if scheduler.now_ns >= options.liveness_timeout_ns:
-                raise self._violation(self._why_stuck("the cluster does not begin to work"))
+                raise self._violation(self._why_stuck("the cluster did not start working"))
             scheduler.run_until(scheduler.now_ns + options.delay_ns)
 
     def _look_around(self) -> None:
-        """Once in a status interval: check the fast reads, and let the operator end a halt."""
+        """Check fast reads and let the operator end a halt.  This repeats once per status interval."""
         self._check_readers()
         if self.options.halts and self._operator.resume(self.hosts):
             self._note("the operator resumes")
@@ -244,7 +247,7 @@ class Simulation:
         self.scheduler.after(self._pause_ns, self._look_around)
 
     def _change_settings(self) -> None:
-        """Every proposal has the same keys, so the record of the state is the latest command."""
+        """Propose new settings.  All proposals set the same keys, so the stored settings equal the latest command."""
         chance = self.scheduler.random
         values = {key: chance.randint(bounds.floor, 2 * bounds.floor) for key, bounds in TIMEOUTS.items()}
         self.clients[0].propose(CommandKind.SETTINGS, encode_settings(values | {"leases_per_tenant": 50_000}))
@@ -272,7 +275,7 @@ class Simulation:
         return run
 
     def _check_journal(self) -> None:
-        """All correct replicas come to have the whole journal, with every acknowledged result."""
+        """Check that all correct replicas eventually have the whole journal, including every acknowledged result."""
         journal = self.checker.journal
         files = [host.disk.journal for host in self.correct]
         journal.may_have_gaps |= any(each.has_lost for each in files)
@@ -281,11 +284,12 @@ class Simulation:
         size = self._certified_size
         if self.options.parameters.journal_interval_ns < _JOURNAL_TIMEOUT_NS // 4 and self._is_calm:
             size = -(-journal.acknowledged_until // interval) * interval
-        self._await(lambda: f"an idle cluster reaches no checkpoint at {size}" if self._certified_size < size else "")
+        no_checkpoint = f"the idle cluster did not reach a checkpoint at seq {size}"
+        self._await(lambda: no_checkpoint if self._certified_size < size else "")
         self._await(lambda: journal.lacking(files, size))
 
     def _await(self, trouble: Callable[[], str]) -> None:
-        """Each trouble has a deadline of its own, because a longer journal takes longer to fetch."""
+        """Run until `trouble` reports nothing.  Each problem has its own deadline, since long journals take longer."""
         deadlines_ns: dict[str, int] = {}
         while self.options.within_f and (found := trouble()):
             if self.scheduler.now_ns >= deadlines_ns.setdefault(found, self.scheduler.now_ns + _JOURNAL_TIMEOUT_NS):
@@ -298,12 +302,12 @@ class Simulation:
 
     @property
     def _is_calm(self) -> bool:
-        """Whether an idle cluster has to reach a checkpoint: a faulty primary need not order the empty batches."""
+        """Whether an idle cluster must reach a checkpoint.  A faulty primary may refuse to order the empty batches."""
         is_whole = all(host.correct for host in self.hosts) and not self._faults.outsiders
         return is_whole and not (self.options.byzantine_clients or self.options.tenants)
 
     def _settle(self) -> None:
-        """Run until the correct replicas have done all that is due; each epoch has the whole time for that."""
+        """Run until the correct replicas have finished all pending work.  Each epoch gets a full liveness timeout."""
         scheduler = self.scheduler
         self._target = None
         deadline_ns = scheduler.now_ns + self.options.liveness_timeout_ns * (1 + self.options.changes)
@@ -321,15 +325,18 @@ class Simulation:
             self.scheduler.after(_SETTLED_EVERY_NS, self._upgrade_if_known)
 
     def _upgrade(self) -> None:
-        """All have the new code now, and nobody is left behind."""
+        """Upgrade the cluster once all replicas have the new code, and check that none is left behind."""
         self.clients[0].propose(CommandKind.UPGRADE, str(UPGRADED).encode())
         self._settle()
         versions = {host.state.in_force.versions for host in self.correct if host.core is not None}
         if versions != {UPGRADED}:
-            raise self._violation(f"after the upgrade replicas execute by {', '.join(map(str, versions))}")
+            found = ", ".join(map(str, versions))
+            raise self._violation(
+                f"after the upgrade, all replicas should use versions {UPGRADED}, but they use {found}"
+            )
 
     def _change_policy(self) -> None:
-        """Whatever the hostile member has done and still does, the correct members can decide."""
+        """Check that the correct members can still change the policy, regardless of what the hostile member does."""
         revision = self.members.policy.revision
         for _ in range(_DECISION_ATTEMPTS):
             self.clients[0].change_policy()
@@ -339,18 +346,23 @@ class Simulation:
         raise self._violation("the correct members can no longer change the policy")
 
     def _on_proposed(self, proposer: SimulatedClient, digest: Digest) -> None:
-        """The proposer tells the other correct members, who approve."""
-        for client in self.clients[: self.options.clients] if self.members.are_several else ():
+        """Have the other correct members approve a new proposal."""
+        if not self.members.are_several:
+            return
+        for client in self.clients[: self.options.clients]:
             if client is not proposer:
                 client.approve(digest)
 
     def _check_convictions(self, epoch: Epoch, core: Replica) -> None:
-        """A conviction follows its replica to a new number, and no other replica is convicted without evidence."""
+        """Check that convictions follow renumbered replicas, and that no replica is newly convicted without proof."""
         before = self.epochs[epoch.number - 1].convicted if epoch.number else set()
         kept = {new for new, old in enumerate(epoch.options.parameters.begins.previous) if old in before}
         epoch.convicted = set(core.convictions)
         if not kept <= epoch.convicted <= kept | epoch.checker.accused:
-            raise self._violation(f"replicas {sorted(epoch.convicted)} are convicted; {sorted(kept)} were before")
+            raise self._violation(
+                f"the convicted replicas {sorted(epoch.convicted)} do not match the evidence "
+                f"and the convictions carried over from the previous epoch, {sorted(kept)}"
+            )
 
     # --- epochs
 
@@ -360,11 +372,11 @@ class Simulation:
 
     @staticmethod
     def _is_approved(epoch: Epoch) -> bool:
-        """Whether a change of members has been applied, so that the epoch ends with the next checkpoint."""
+        """Return whether a reconfiguration has been applied, so that the epoch ends at the next checkpoint."""
         return epoch.end is not None or any(host.up and host.executor.epoch_end for host in epoch.hosts if host.correct)
 
     def _propose_change(self, epoch: Epoch) -> None:
-        """Propose a change of members in the midst of faults and requests, again and again until the epoch ends."""
+        """Propose a reconfiguration while faults and requests continue, and repeat it until the epoch ends."""
         if epoch.end is not None:
             return
         if not self._is_approved(epoch) and not any(host.has_wrong_code for host in self._faults.machines):
@@ -373,7 +385,7 @@ class Simulation:
         self.scheduler.after(epoch.options.scaled_ns(4 * SECOND), self._propose_change, epoch)
 
     def leave(self, epoch: Epoch, host: Host, succession: Succession, until: int) -> None:
-        """The replica leaves its epoch for the epoch with the number `until`, or ceases to be a member on the way."""
+        """Move the replica from its current epoch to epoch number `until`, unless it is removed along the way."""
         if epoch.end is None and host.core is not None:
             self._begin_next_epoch(epoch, host.core)
             self._faults.on_occasion(Occasion.EPOCH, host)
@@ -395,10 +407,16 @@ class Simulation:
 
     def _check_last_state(self, epoch: Epoch, core: Replica) -> None:
         if epoch.end is not None and (core.last_executed, core.state_root) != (epoch.end.seq, epoch.end.root):
-            raise self._violation(f"the epoch ended at {epoch.end.seq}, and at {core.last_executed} in another state")
+            raise self._violation(
+                f"the epoch ended at seq {epoch.end.seq}, but a replica left it "
+                f"with a different state at seq {core.last_executed}"
+            )
 
     def _begin_next_epoch(self, epoch: Epoch, core: Replica) -> None:
-        """The first replica has reached the end.  The others stay in their epoch until they reach it or learn of it."""
+        """Create the next epoch when the first replica reaches the end of this one.
+
+        The other replicas stay in their epoch until they reach its end or learn about it.
+        """
         chance = self.scheduler.random
         addresses = self._faults.faulty()
         epoch.end = core.stable
@@ -411,7 +429,7 @@ class Simulation:
         view = chance.choice(liars if liars and chance.random() < 0.7 else list(staying))
         begins = Beginning(epoch.end.seq, epoch.end.root, view, previous, epoch.number + 1)
         self.members.begun = begins.seq
-        if epoch.options.changes == 1:  # the last change also removes the hostile member, whose clients go on trying
+        if epoch.options.changes == 1:  # the last change also removes the hostile member, whose clients keep trying
             self.members.present.discard(HOSTILE)
         later = self._add_epoch(
             following(epoch.options, begins, chance),
@@ -419,7 +437,7 @@ class Simulation:
             [epoch.next_address if old is None else epoch.hosts[old].address for old in previous],
         )
         later.checker.begin_epoch(epoch.checker, begins)
-        self._tell_faults()
+        self._connect_faults_to_checker()
         later.readers.history = epoch.readers.history
         later.checker.coverage.note("epoch began")
         for host, old in zip(later.hosts, previous, strict=True):
@@ -430,7 +448,7 @@ class Simulation:
         self._plan_change(self.options.fault_phase_ns // 3)
 
     def _join(self, newcomer: Host, before: Epoch) -> None:
-        """A new replica dials the members until one shows it the proof of its epoch."""
+        """Have a new replica dial the members until one of them sends it the proof of its epoch."""
         reached = [host for host in before.hosts if self.network.connects(newcomer.address, host.address)]
         if any(host.shown_epoch is not None for host in reached):
             newcomer.arrive(is_first=False)
@@ -448,7 +466,7 @@ class Simulation:
                 client.request_once_more()
 
     def watch(self, after_ns: int) -> None:
-        """Run the fault phase and `after_ns` more in a network that delivers; demand nothing."""
+        """Run the fault phase, heal the network, and run for another `after_ns` without requiring progress."""
         self._begin()
         self.scheduler.run_until(self.scheduler.now_ns + self.options.fault_phase_ns)
         self._faults.heal()
@@ -458,7 +476,7 @@ class Simulation:
 
     @property
     def correct(self) -> list[Host]:
-        """The replicas of the latest epoch of which progress is demanded."""
+        """The replicas in the latest epoch that are required to make progress."""
         excused = {*self._first_options.crash_stop, *self._faults.outsiders}
         return [host for host in self.hosts if host.correct and host.address not in excused]
 
@@ -466,35 +484,35 @@ class Simulation:
     def _cores(self) -> list[Replica]:
         return [host.core for host in self.correct if host.core is not None]
 
-    def _lacking(self) -> str:  # noqa: PLR0911 (one demand after the other)
-        """The first demand for progress that is not met yet; empty if all are."""
+    def _lacking(self) -> str:  # noqa: PLR0911 (one requirement after the other)
+        """Describe the first progress requirement that is not met yet, or return "" if all are met."""
         options = self.options
         hosts = self.correct
         cores = self._cores
         if not all(client.done for client in self.clients):
-            return "a client has no result"
+            return "a client is still waiting for a result"
         if options.changes:
-            return "the epoch does not end"
+            return "the epoch has not ended"
         if len(cores) < len(hosts):
-            return "a replica does not reach the epoch"
+            return "a replica has not reached the latest epoch"
         if any(core.recovery_state or core.repairing for core in cores):
-            return "a replica does not recover"
+            return "a replica has not finished recovering"
         executed = [core.last_executed for core in cores]
         if self._target is None:  # attackers never stop, so fix a target
             self._target = max(*executed, self.checker.early.highest_seq), max(core.stable.seq for core in cores)
         is_attacked = options.byzantine_clients or options.tenants or options.sabotage or options.liars
         if min(executed) < self._target[0] or (len(set(executed)) > 1 and not is_attacked):
-            return "a replica does not catch up"
+            return "a replica has not caught up"
         if not all(self.checker.has_freed_disk(host, self._target[1]) for host in hosts):
-            return "a replica does not save its state, or does not cut its WAL"
+            return "a replica has not saved its state or has not truncated its WAL"
         if options.watched and self._watchers.lagging(hosts, self._history):
-            return "a watch does not show a write"
+            return "a watch has not reported a write"
         if self._has_leases():
-            return "a lease does not end"
+            return "a lease has not expired"
         return ""
 
     def _has_leases(self) -> bool:
-        """Whether a key has yet to expire that nobody can keep: a faulty primary need not order the empty batch."""
+        """Return whether a key has yet to expire under a correct primary.  A faulty one may withhold empty batches."""
         time = self.checker.time
         hosts = self.correct
         if not time.has_leases:
@@ -511,24 +529,27 @@ class Simulation:
         return "; ".join([f"no progress within {within_s:.0f} s of healing: {lacking}", *replicas, *clients])
 
     def _check_readers(self) -> None:
-        """No quorum could answer a fast read from a state that lacks an acknowledged write, in any epoch."""
+        """Check that no quorum in any epoch could answer a fast read from a state without an acknowledged write."""
         for epoch in self.epochs:
             stale = epoch.stale_readers(self._acknowledged)
             if len(stale) >= epoch.quorums.quorum and self.options.within_f:
-                raise self._violation(f"replicas {stale} could answer a fast read without batch {self._acknowledged}")
+                raise self._violation(
+                    f"replicas {stale} could answer a fast read from a state "
+                    f"that is missing acknowledged batch {self._acknowledged}"
+                )
 
     @property
     def _history(self) -> list[RecordedCall]:
         return [operation for client in self.clients[: self.options.clients] for operation in client.history]
 
     def _check_history(self) -> None:
-        """The correct clients' history is linearizable: in the order that the replies claim, and by search.
+        """Check that the correct clients' history is linearizable, both in the order of the replies and by search.
 
-        Reads without ordering have no place in the order of the replies, so only the search covers those reads.
+        Fast reads have no position in the order of the replies, so only the search covers them.
         """
         history = self._history
         for verdict in (check_by_witness(history), check(history + self.epochs[0].readers.history)):
-            if not verdict:  # no verdict is not enough
+            if not verdict:  # an inconclusive search also counts as a failure
                 raise self._violation(str(verdict))
         if trouble := self._watchers.trouble(history):
             raise self._violation(trouble)
@@ -542,7 +563,7 @@ class Simulation:
         last_executed = max(core.last_executed for core in cores)
         roots = {core.state_root for core in cores if core.last_executed == last_executed}
         if len(roots) != 1:
-            raise self._violation(f"after {last_executed} the correct replicas' states differ")
+            raise self._violation(f"the correct replicas have different states after batch {last_executed}")
         return Run(
             options=self.options,
             trace_hash=self._trace.digest,
@@ -576,8 +597,9 @@ class Simulation:
         if isinstance(frame.message, WatchAnswer | WatchProgress):
             self._watchers.on_answer(host, frame.message)
         elif client in self._tenant_addresses:
-            for reply in self._registry.open_replies(host.id, frame) if host.correct else ():
-                self._adversary.receive(client, reply)
+            if host.correct:
+                for reply in self._registry.open_replies(host.id, frame):
+                    self._adversary.receive(client, reply)
         elif known := next((known for known in self.clients if client in known.keys), None):
             address = FIRST_CLIENT + known.index
             self.network.transmit(host.address, address, self._deliver, epoch, known, host.id, client, frame)
@@ -610,7 +632,7 @@ class Simulation:
     def _to_host(
         self, epoch: Epoch, source: Address, client: ClientKey, replica: ReplicaId, request: Authenticated[Request]
     ) -> None:
-        """A client keeps a connection to every replica."""
+        """Send a request to one replica, and make sure that the client is connected to all of them."""
         frame = self._registry.seal(request)
         for host in epoch.hosts:
             host.connect_client(client)
@@ -620,7 +642,7 @@ class Simulation:
     # --- helpers
 
     def behaviour_of(self, text: str) -> Behaviour:
-        """The named behaviour, after the run's sabotage if there is any."""
+        """Parse a behaviour, and chain it after the run's sabotage if there is any."""
         sabotage = self.options.sabotage
         if sabotage is not None:
             return Together(Saboteur(sabotage, self._adversary, self.scheduler), parse(text))
@@ -656,14 +678,17 @@ def _position(host: Host, core: Replica) -> str:
 
 
 def simulate(options: SimOptions, show: Callable[[str], None] | None = None) -> Run:
-    """Run the simulation; `show` gets each event as a line.  Raises `Violation`, with options and replay command."""
+    """Run a simulation and return its results.  If `show` is given, it is called with one line for each event.
+
+    Raises `Violation` if a property does not hold.  The exception includes the options and a command to replay the run.
+    """
     with _gc_disabled():
         return Simulation(options, show).run()
 
 
 @contextmanager
 def _gc_disabled() -> Iterator[None]:
-    """Collect garbage once, at the end: the collector took a seventh of a run, and a run keeps nearly all objects."""
+    """Defer garbage collection until the end.  It took a seventh of the time, and a run keeps nearly all objects."""
     if not gc.isenabled():
         yield
         return
@@ -678,5 +703,5 @@ def _gc_disabled() -> Iterator[None]:
 
 
 def scenario(seed: int = 0, **settings: Any) -> Run:
-    """A run with chosen options instead of drawn options."""
+    """Run a simulation with explicit options instead of drawing them from the seed."""
     return simulate(SimOptions(seed=seed, **settings))

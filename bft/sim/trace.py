@@ -1,4 +1,4 @@
-"""A run as one hash: equal for equal seeds, in every process and under every PYTHONHASHSEED."""
+"""Summarize a run as a single hash.  The same seed gives the same hash in every process, for any PYTHONHASHSEED."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _REPLICA_BITS = 5
 
 
 class Trace:
-    """A running SHA-256 over events and effects; `show` also gets each as a line."""
+    """A running SHA-256 hash of all events and effects.  If `show` is given, it also receives each one as a line."""
 
     def __init__(self, show: Callable[[str], None] | None = None) -> None:
         self._hash = hashlib.sha256()
@@ -74,7 +74,7 @@ class Trace:
                 self._show(f"{'':12} replica {replica} -> {describe(effect)}")
 
     def note(self, now_ns: int, what: str) -> None:
-        """Add something other than an event of a replica: a fault, or a client's acceptance."""
+        """Add an entry that is not a replica's event, such as a fault or a client accepting a result."""
         self._tokens.append(b"%d %s" % (now_ns, what.encode()))
         if self._show is not None:
             self._show(f"{now_ns / MS:10.3f}ms * {what}")
@@ -100,7 +100,7 @@ def _message_token(message: PeerMessage) -> bytes:
 
 
 def describe_event(event: Event | None) -> str:
-    """One line for people."""
+    """Return a one-line, human-readable description of an event."""
     match event:
         case None:
             return "end of the round"
@@ -113,7 +113,7 @@ def describe_event(event: Event | None) -> str:
 
 
 def describe(what: Any) -> str:
-    """One short line about a message, a record, an effect or an event."""
+    """Return a short, one-line description of a message, WAL record, effect or event."""
     if isinstance(what, Authenticated):
         return describe(what.message)
     words = _WORDS.get(type(what))

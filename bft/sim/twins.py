@@ -1,9 +1,9 @@
-"""Twins: two correct cores share one replica's key.  Lists every way to keep the instances apart for a few rounds.
+"""Twins scenarios, in which two correct cores share one replica's key and the network is repeatedly partitioned.
 
-After Bano et al., "Twins: BFT Systems Made Robust" (OPODIS 2021): a twin equivocates, forgets and double-votes without
-a line of faulty code.  In the paper a scenario also names each round's leader.  Here the leader is the view's primary,
-so the module enumerates which replica has the twin (hence in which views the twin leads) and whether a round outlasts
-the timeouts (hence in which view the next round begins).
+This follows Bano et al., "Twins: BFT Systems Made Robust" (OPODIS 2021).  A twin equivocates, forgets and votes twice
+without any faulty code.  In the paper, a scenario also specifies the leader of each round.  Here the leader is the
+view's primary, so this module instead enumerates which replica has the twin (and hence in which views the twin leads)
+and whether a round outlasts the timeouts (and hence in which view the next round begins).
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ LONG_NS = 2 * SECOND  # a view change, or two
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """Which replica has a twin, and the rounds."""
+    """A Twins scenario: the replica that has a twin, and the sequence of partitions."""
 
     twin: int
     rounds: tuple[Round, ...]
 
 
 def partitions(instances: int, groups_max: int) -> list[Groups]:
-    """Every way to split the instances into 1 to `groups_max` groups."""
+    """Return every way to split the instances into between 1 and `groups_max` groups."""
     found: list[list[list[Instance]]] = [[]]
     for instance in range(instances):
         longer: list[list[list[Instance]]] = []
@@ -47,7 +47,10 @@ def partitions(instances: int, groups_max: int) -> list[Groups]:
 
 
 def enumerate_scenarios(n: int, *, depth: int, groups_max: int = 2) -> Iterator[Scenario]:
-    """Every scenario of `depth` rounds for one twin among n replicas, but for the mirror images: twins are alike."""
+    """Yield every scenario of `depth` rounds with one twin among `n` replicas.
+
+    The two instances of a twin are interchangeable, so mirror images are skipped.
+    """
     choices = [(length, groups) for groups in partitions(n + 1, groups_max) for length in (SHORT_NS, LONG_NS)]
     for twin in range(n):
         for rounds in product(choices, repeat=depth):
@@ -56,15 +59,15 @@ def enumerate_scenarios(n: int, *, depth: int, groups_max: int = 2) -> Iterator[
 
 
 def sample(n: int, *, depth: int, budget: int) -> list[Scenario]:
-    """At most `budget` scenarios, evenly spread over the enumeration; all scenarios if the budget allows."""
+    """Return at most `budget` scenarios, spread evenly over the enumeration, or all of them if the budget allows."""
     everything = list(enumerate_scenarios(n, depth=depth))
-    return (
-        everything if len(everything) <= budget else [everything[i * len(everything) // budget] for i in range(budget)]
-    )
+    if len(everything) <= budget:
+        return everything
+    return [everything[i * len(everything) // budget] for i in range(budget)]
 
 
 def _mirrored(rounds: tuple[Round, ...], twin: int, n: int) -> tuple[Round, ...]:
-    """The same rounds with the two instances exchanged, in the form that `partitions` returns."""
+    """Return the same rounds with the twin's two instances swapped, in the form that `partitions` returns."""
     other = {twin: n, n: twin}
     return tuple(
         (length, tuple(sorted(tuple(sorted(other.get(i, i) for i in group)) for group in groups)))
@@ -73,7 +76,7 @@ def _mirrored(rounds: tuple[Round, ...], twin: int, n: int) -> tuple[Round, ...]
 
 
 def draw_rounds(chance: random.Random, *, instances: int, phase_ns: int) -> tuple[Round, ...]:
-    """Rounds that fill the fault phase."""
+    """Draw random rounds that together fill the fault phase."""
     rounds: list[Round] = []
     left = phase_ns
     while left > 0:

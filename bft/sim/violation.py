@@ -1,10 +1,10 @@
-"""A run in which something did not hold."""
+"""The exception raised when a simulated run violates a property."""
 
 from __future__ import annotations
 
 
 class Violation(Exception):
-    """An invariant that did not hold, and the event after which the check failed."""
+    """Raised when an invariant does not hold.  Records the event after which the check failed."""
 
     def __init__(self, what: str, *, event: int, now_ns: int) -> None:
         super().__init__(what, event, now_ns)
@@ -16,5 +16,8 @@ class Violation(Exception):
 
     def __str__(self) -> str:
         lines = [f"{self.what} (event {self.event}, {self.now_ns / 1e9:.3f} s)"]
-        lines += [line for line in (self.options, f"replay: {self.replay}" if self.replay else "") if line]
+        if self.options:
+            lines.append(self.options)
+        if self.replay:
+            lines.append(f"replay: {self.replay}")
         return "\n".join(lines)

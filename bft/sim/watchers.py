@@ -1,7 +1,7 @@
-"""Watches at single correct replicas, and the check that they show every change, once and in order.
+"""Open watches at individual correct replicas, and check that they report every change exactly once and in order.
 
-The SDK believes an event only if f + 1 replicas report it.  That is enough if each correct replica tells the truth,
-which is checked here against the writes that clients know to be done, and against the other replicas' answers.
+The SDK accepts an event only if f + 1 replicas report it.  That is sufficient as long as each correct replica tells the
+truth, which this module checks against the clients' acknowledged writes and against the other replicas' answers.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Change = tuple[int, bytes, bytes | None]  # revision, key, and the value unless 
 
 @dataclass(frozen=True, slots=True)
 class _Claim:
-    """A replica says that these are all changes of a range, from revision `since` to before `until`."""
+    """A replica's claim that these are all the changes to a range, from revision `since` to just before `until`."""
 
     watch: int
     since: int
@@ -54,12 +54,12 @@ class _Watcher:
 
 
 class Watchers:
-    """Watches at the given machines, through restarts and epochs."""
+    """Keeps watches open at the given machines, across restarts and epochs."""
 
     def __init__(
         self, hosts: Iterable[Host], key: ClientKey, scheduler: Scheduler, registry: Registry, pause_ns: int
     ) -> None:
-        """`pause_ns`: between an answer and the next watch, and between attempts to connect."""
+        """Create the watchers.  `pause_ns` is the delay before renewing a watch or retrying a connection."""
         self._watchers = {host.address: _Watcher(host) for host in hosts}
         self._key = key
         self._scheduler = scheduler
@@ -69,7 +69,7 @@ class Watchers:
         self._claims: list[_Claim] = []
 
     def start(self) -> None:
-        """Open the watches that are not open, now and after each pause."""
+        """Open any watches that are not currently open, and repeat this after each pause."""
         for watcher in self._watchers.values():
             host = watcher.host = watcher.host.current
             transport = host.connect_client(self._key)
@@ -100,7 +100,7 @@ class Watchers:
             return
         watcher.denied.discard(watch)
         found = decode_events(result.value)
-        if isinstance(found, int):  # the history is gone up to there
+        if isinstance(found, int):  # the history before this revision has been discarded
             watcher.since[watch] = found
             return
         changes = tuple(map(_change, found.events))
@@ -108,25 +108,31 @@ class Watchers:
         watcher.since[watch] = found.next
 
     def lagging(self, hosts: Iterable[Host], history: Iterable[RecordedCall]) -> list[Host]:
-        """The hosts at which an open watch has not shown the latest acknowledged write yet."""
+        """Return the hosts at which an open watch has not yet reported the latest acknowledged write."""
         writes = list(_writes(history))
-        return [
-            host
-            for host in hosts
-            if (watcher := self._watchers.get(host.address))
-            for watch in set(watcher.open.values()) - watcher.denied
-            if any(map(_Claim(watch, watcher.since[watch], 1 << 64, ()).covers, writes))
-        ]
+        lagging = []
+        for host in hosts:
+            watcher = self._watchers.get(host.address)
+            if watcher is None:
+                continue
+            for watch in set(watcher.open.values()) - watcher.denied:
+                unreported = _Claim(watch, watcher.since[watch], 1 << 64, ())
+                if any(map(unreported.covers, writes)):
+                    lagging.append(host)
+        return lagging
 
     def trouble(self, history: Iterable[RecordedCall]) -> str:
-        """What is wrong with the answers so far; empty if nothing."""
+        """Describe the first problem in the answers received so far, or return "" if there is none."""
         known = {*_writes(history), *[change for claim in self._claims for change in claim.changes]}
         for claim in self._claims:
             expected = sorted(filter(claim.covers, known), key=lambda change: change[:2])
             revisions = [change[0] for change in claim.changes]
             if sorted(claim.changes, key=lambda change: change[:2]) != expected or revisions != sorted(revisions):
                 due = [change[0] for change in expected]
-                return f"a watch from revision {claim.since} to {claim.until} shows the changes {revisions}, not {due}"
+                return (
+                    f"a watch from revision {claim.since} to {claim.until} reported the changes {revisions}, "
+                    f"expected {due}"
+                )
         return ""
 
 

@@ -66,4 +66,4 @@ def test_with_one_faulty_process_clients_go_on_and_nobody_correct_is_accused(
 
 def test_a_senseless_behaviour_is_one_line_that_says_what_makes_sense(cluster: Cluster) -> None:
     said = cluster.bft("cluster", "up", cluster.directory, "--behaviour", "0=after(2s)", code=ExitCode.CONFIGURATION)
-    assert "write after(TIME, BEHAVIOUR)" in said
+    assert "use after(TIME, BEHAVIOUR)" in said

@@ -77,7 +77,7 @@ def test_statements_that_a_second_rollback_restores_are_durable_again():
 
 
 def test_amnesiac_and_faulty_replicas_together_are_at_most_f():
-    with pytest.raises(ValueError, match="no promise holds"):
+    with pytest.raises(ValueError, match="too many faulty replicas"):
         SimOptions(seed=1, crash_stop=(1,), byzantine=((0, "silent"),))
 
 

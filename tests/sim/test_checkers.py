@@ -155,7 +155,7 @@ def test_two_histories_are_a_violation(world):
 
 
 def test_a_gap_is_a_violation(world):
-    with pytest.raises(Violation, match="executed 2 after 0"):
+    with pytest.raises(Violation, match="batch 2 directly after batch 0"):
         world.execute(0, 2, Batch(1, ()))
 
 
@@ -172,7 +172,7 @@ def test_an_operation_executed_twice_in_a_batch_is_a_violation(world):
 
 def test_an_operation_that_only_one_replica_executes_is_a_violation(world):
     world.execute(0, 1, Batch(1, ()), b"operation")
-    with pytest.raises(Violation, match="other operations"):
+    with pytest.raises(Violation, match="different operations"):
         world.execute(1, 1, Batch(1, ()))
 
 
@@ -184,23 +184,23 @@ def test_a_request_that_no_client_signed_is_a_violation(world):
 
 def test_two_prepared_digests_in_one_view_are_a_violation(world):
     world.step(1, world.prepared(A))
-    with pytest.raises(Violation, match="two digests are prepared"):
+    with pytest.raises(Violation, match="digests were prepared"):
         world.step(2, world.prepared(B))
 
 
 def test_a_prepared_certificate_short_of_a_quorum_is_a_violation(world):
-    with pytest.raises(Violation, match="no quorum prepared"):
+    with pytest.raises(Violation, match=r"prepared certificate .* no quorum"):
         world.step(1, world.prepared(A, voters=(1,)))
 
 
 def test_a_prepared_certificate_with_one_voter_twice_is_a_violation(world):
-    with pytest.raises(Violation, match="no quorum prepared"):
+    with pytest.raises(Violation, match=r"prepared certificate .* no quorum"):
         world.step(1, world.prepared(A, voters=(1, 1)))
 
 
 def test_two_roots_of_one_checkpoint_are_a_violation(world):
     world.step(1, world.stable(A))
-    with pytest.raises(Violation, match="two roots"):
+    with pytest.raises(Violation, match="two different state roots"):
         world.step(2, BecameStable(4, B))
 
 
@@ -218,7 +218,7 @@ def test_a_view_that_goes_back_is_a_violation(world):
 
 
 def test_a_vote_sent_before_it_is_durable_is_a_violation(world):
-    with pytest.raises(Violation, match="disk does not hold"):
+    with pytest.raises(Violation, match="not been written to its disk"):
         world.checker.on_sent(world.hosts[1], world.signers[1].sign(Commit(0, 1, A, 1)))
 
 
@@ -227,7 +227,7 @@ def test_a_replica_that_contradicts_itself_is_a_violation(world):
     for header in (first, second):
         world.checker.on_durable(world.hosts[0], [Accepted(Proposal(header, Batch(1, ())), None)])
     world.checker.on_sent(world.hosts[0], Proposal(first, Batch(1, ())))
-    with pytest.raises(Violation, match="contradicts itself"):
+    with pytest.raises(Violation, match="contradicted itself"):
         world.checker.on_sent(world.hosts[0], Proposal(second, Batch(1, ())))
 
 
@@ -261,9 +261,9 @@ def test_after_an_unnoticed_rollback_two_new_votes_that_contradict_each_other_ar
     world.step(0, Rejoined(was_amnesiac=False))
     first, second = world.header(A, seq=2), world.header(B, seq=2)
     world.say(0, first)
-    with pytest.raises(Violation, match="contradicts itself"):
+    with pytest.raises(Violation, match="contradicted itself"):
         world.say(0, second)
-    with pytest.raises(Violation, match="accuses the correct replica 0"):
+    with pytest.raises(Violation, match="accused correct replica 0"):
         world.step(1, EvidenceFound(Evidence(first, second)))
 
 
@@ -274,7 +274,7 @@ def test_after_an_unnoticed_rollback_to_contradict_what_the_copy_held_is_a_viola
     world.say(0, world.header(A, seq=2))
     world.roll_back(0, copy)
     world.step(0, Rejoined(was_amnesiac=False))
-    with pytest.raises(Violation, match="contradicts itself"):
+    with pytest.raises(Violation, match="contradicted itself"):
         world.say(0, world.header(B, seq=1))
 
 
@@ -284,7 +284,7 @@ def test_a_copy_that_holds_what_an_older_one_had_lost_has_it_on_the_disk_again()
     world.say(0, header)
     copy = world.checker.amnesia.written(world.hosts[0])
     world.roll_back(0)
-    with pytest.raises(Violation, match="its disk does not hold"):
+    with pytest.raises(Violation, match="not been written to its disk"):
         world.checker.on_sent(world.hosts[0], Proposal(header, Batch(1, ())))
     world.roll_back(0, copy)
     world.checker.on_sent(world.hosts[0], Proposal(header, Batch(1, ())))
@@ -295,12 +295,12 @@ def test_a_replica_that_detected_amnesia_may_contradict_nothing():
     world.say(0, world.header(A))
     world.roll_back(0)
     world.step(0, Rejoined(was_amnesiac=True))
-    with pytest.raises(Violation, match="contradicts itself"):
+    with pytest.raises(Violation, match="contradicted itself"):
         world.say(0, world.header(B))
 
 
 def test_the_accusation_of_a_correct_replica_is_a_violation(world):
-    with pytest.raises(Violation, match="accuses the correct replica 0"):
+    with pytest.raises(Violation, match="accused correct replica 0"):
         world.step(1, EvidenceFound(Evidence(world.header(A), world.header(B))))
 
 
@@ -322,13 +322,13 @@ def test_an_agreed_clock_that_runs_backwards_is_a_violation(world):
 
 
 def test_joining_a_view_change_that_only_faulty_replicas_want_is_a_violation(world):
-    with pytest.raises(Violation, match="no correct replica wants"):
+    with pytest.raises(Violation, match="no correct replica requested"):
         world.step(0, ViewChangeStarted(5, ViewChangeCause.JOINED))
 
 
 def test_a_restart_from_before_the_truncated_wal_is_a_violation(world):
     world.checker.on_truncated(world.hosts[0], 4)
-    with pytest.raises(Violation, match="recovered 0, its WAL and snapshot reach 4"):
+    with pytest.raises(Violation, match=r"recovered up to seq 0, .* reach seq 4"):
         world.checker.on_restart(world.hosts[0])
 
 
@@ -374,14 +374,14 @@ def crashed_after(world, seq):
 def test_a_replay_that_stops_short_of_the_durable_wal_is_a_violation(world):
     crashed_after(world, 2)
     world.hosts[0].core.last_executed = 1
-    with pytest.raises(Violation, match="recovered 1, its WAL and snapshot reach 2"):
+    with pytest.raises(Violation, match=r"recovered up to seq 1, .* reach seq 2"):
         world.checker.on_restart(world.hosts[0])
 
 
 def test_a_replay_that_gives_another_state_is_a_violation(world):
     crashed_after(world, 2)
     world.hosts[0].core.state_root = B
-    with pytest.raises(Violation, match="another state at 2"):
+    with pytest.raises(Violation, match="recovered a different state at seq 2"):
         world.checker.on_restart(world.hosts[0])
 
 
@@ -393,7 +393,7 @@ def test_a_replay_that_gives_the_same_state_is_none(world):
 def test_a_new_view_that_does_not_follow_from_its_view_changes_is_a_violation(world):
     changes = tuple(world.signers[r].sign(ViewChange(1, GENESIS, (), r)) for r in range(3))
     entered = world.signers[1].sign(NewView(1, changes, (world.header(A, view=1),), 1))
-    with pytest.raises(Violation, match="other headers than its view changes call for"):
+    with pytest.raises(Violation, match="headers that do not follow"):
         world.step(0, Persist(EnteredView(entered)))
 
 
@@ -402,7 +402,7 @@ def test_a_new_view_that_nulls_what_was_prepared_is_a_violation(world):
     changes = tuple(world.signers[r].sign(ViewChange(1, GENESIS, (certificate,), r)) for r in range(3))
     null = world.header(NULL_DIGEST, view=1)
     entered = world.signers[1].sign(NewView(1, changes, (null,), 1))
-    with pytest.raises(Violation, match="other headers than its view changes call for"):
+    with pytest.raises(Violation, match="headers that do not follow"):
         world.step(0, Persist(EnteredView(entered)))
 
 
@@ -411,7 +411,7 @@ def test_a_new_view_without_what_committed_before_is_a_violation(world):
     world.step(0, Persist(Committed(commits)))
     changes = tuple(world.signers[r].sign(ViewChange(1, GENESIS, (), r)) for r in range(3))
     entered = world.signers[1].sign(NewView(1, changes, (), 1))
-    with pytest.raises(Violation, match="begins without what committed at 1"):
+    with pytest.raises(Violation, match="without the batch committed at seq 1"):
         world.step(0, Persist(EnteredView(entered)))
 
 
@@ -437,7 +437,7 @@ def test_more_events_than_the_time_that_has_passed_accounts_for_are_a_violation(
     world.scheduler.run_until(1 * SECOND)
     for _ in range(911):  # 100, and 50 for each pair of replicas; looked at every 16th event
         world.step(0)
-    with pytest.raises(Violation, match="in circles"):
+    with pytest.raises(Violation, match="livelock"):
         world.step(0)
 
 
@@ -445,7 +445,7 @@ def test_a_signature_exists_only_for_the_owner_of_the_handle():
     registry = Registry(4)
     with pytest.raises(ValueError, match="cannot sign"):
         SymbolicSigner(registry, 1).sign(Commit(0, 1, A, 2))
-    with pytest.raises(ValueError, match="its own"):
+    with pytest.raises(ValueError, match="belongs to a different client"):
         ClientSigner(registry, A).sign(Request(B, 1, 1, 0, RequestKind.APPLICATION, (b"x",)))
 
 
@@ -460,5 +460,5 @@ def test_a_forged_statement_inside_a_signed_one_is_refused():
 def test_a_state_that_is_wrong_though_nothing_damaged_it_is_a_violation(world):
     world.hosts[0].state.damaged = True
     world.step(0, Diverged(4, A, B))
-    with pytest.raises(Violation, match="replica 1 diverged at 4"):
+    with pytest.raises(Violation, match="replica 1 diverged at seq 4"):
         world.step(1, Diverged(4, A, B))

@@ -138,7 +138,7 @@ def test_a_lost_vote_for_a_checkpoint_that_the_disk_has_saved_is_no_amnesia():
 class TestEachOracleCanFail:
     def test_a_clock_that_a_liar_sets_ahead_is_noticed(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "_ahead_ns", lambda *_: 0)
-        assert "early with batch" in first_failure(liars=(0,), wrong_readings=0.9).violation.what
+        assert "early in batch" in first_failure(liars=(0,), wrong_readings=0.9).violation.what
 
     def test_a_key_that_expires_early_is_noticed(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "_ahead_ns", lambda *_: 0)
@@ -147,7 +147,7 @@ class TestEachOracleCanFail:
 
     def test_a_lease_that_never_ends_is_noticed(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "due_in_ns", lambda *_: None)
-        assert "a lease does not end" in first_failure(leases=1.0).violation.what
+        assert "a lease has not expired" in first_failure(leases=1.0).violation.what
 
     def test_a_watch_that_is_never_woken_is_noticed(self, monkeypatch):
         monkeypatch.setattr(Watches, "_wake", lambda *_: None)
@@ -159,7 +159,7 @@ class TestEachOracleCanFail:
             return found if isinstance(found, int) else Events(found.events[1:], found.next)
 
         monkeypatch.setattr(watchers, "decode_events", without_the_first)
-        assert "shows the changes" in first_failure(watched=2).violation.what
+        assert "reported the changes" in first_failure(watched=2).violation.what
 
     def test_a_quorum_that_could_answer_a_stale_read_is_noticed_though_nobody_reads(self, monkeypatch):
         monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
@@ -167,12 +167,12 @@ class TestEachOracleCanFail:
 
     def test_a_wal_that_is_never_cut_is_noticed(self, monkeypatch):
         monkeypatch.setattr(Checkpoints, "truncatable", lambda _: None)
-        assert "does not cut its WAL" in first_failure().violation.what
+        assert "has not truncated its WAL" in first_failure().violation.what
 
     def test_a_backup_that_leaves_alone_for_slowness_is_noticed(self, monkeypatch):
         monkeypatch.setattr(AgreedClock, "on_proposal", lambda self, _: setattr(self, "is_held_back", True))
         monkeypatch.setattr(Complaints, "are_enough", Complaints.has_complained)
-        assert "alone for slowness" in first_failure().violation.what
+        assert "abandoned the slow primary" in first_failure().violation.what
 
     def test_a_halt_that_the_operator_cannot_end_is_noticed(self, monkeypatch):
         monkeypatch.setattr(Operator, "resume", lambda *_: False)

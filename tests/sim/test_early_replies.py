@@ -30,7 +30,7 @@ def test_a_cluster_that_tolerates_no_fault_changes_its_view_after_a_power_loss(n
 
 def test_power_losses_strike_right_after_late_votes(monkeypatch):
     monkeypatch.setattr(LateVotes, "end_replay", lambda _: None)
-    with pytest.raises(Violation, match="lost nothing, but detected amnesia"):
+    with pytest.raises(Violation, match="detected amnesia, but has not lost"):
         scenario(**OUTAGES)
 
 

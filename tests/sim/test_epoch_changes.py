@@ -32,7 +32,7 @@ def test_a_conviction_follows_its_replica_to_another_number(monkeypatch):
     settings = {"byzantine": ((0, "equivocate_split"),), "changes": 1, "requests": 4}
     assert scenario(1, **settings).convicted == (1,)
     monkeypatch.setattr(Convictions, "renumber", lambda *_: None)
-    with pytest.raises(Violation, match="were before"):
+    with pytest.raises(Violation, match="convictions carried over"):
         scenario(1, **settings)
 
 

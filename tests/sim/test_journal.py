@@ -36,7 +36,7 @@ def test_the_checker_notices_a_replica_that_does_not_fetch(monkeypatch):
 def test_the_checker_notices_a_replica_that_believes_a_liar(monkeypatch):
     take = RecordsCheck.take
     monkeypatch.setattr(RecordsCheck, "take", lambda check, data: take(check, data) or True)
-    with pytest.raises(Violation, match="has another journal"):  # noqa: PT012 (the liar is not always asked)
+    with pytest.raises(Violation, match=r"journal segment .* differs"):  # noqa: PT012 (the liar is not always asked)
         for seed in range(20):
             scenario(seed, byzantine=((3, "stale"),), partitions=3, requests=30)
 
@@ -49,13 +49,13 @@ def test_the_checker_notices_a_signature_before_the_checkpoint_is_stable(monkeyp
         return run_if_due(keeper, now_ns)
 
     monkeypatch.setattr(JournalKeeper, "run_if_due", hasty)
-    with pytest.raises(Violation, match="no stable checkpoint of its epoch"):
+    with pytest.raises(Violation, match="not a stable checkpoint"):
         scenario()
 
 
 def test_the_checker_notices_a_journal_without_the_results(monkeypatch):
     monkeypatch.setattr(tree, "encode_record", lambda seq, batch, o, e: encode_record(seq, batch, [None] * len(o), e))
-    with pytest.raises(Violation, match="lacks a result that was acknowledged"):
+    with pytest.raises(Violation, match="missing a result"):
         scenario()
 
 

@@ -54,7 +54,7 @@ def test_the_members_upgrade_together():
 
 
 def test_a_threshold_that_the_correct_members_cannot_reach_is_refused():
-    with pytest.raises(ValueError, match="cannot reach a threshold of 4"):
+    with pytest.raises(ValueError, match=r"threshold must be .* got 4"):
         consortium(threshold=4)
 
 
@@ -89,8 +89,8 @@ def _count_for_the_next_member(self, proposal, member, signature, **_):
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "noticed"),
     [
-        (Policy, "of", lambda *_: None, "outside its rights"),
-        (SymbolicMemberKeys, "admit", _admit_as_the_certificate_says, "passed as member-"),
+        (Policy, "of", lambda *_: None, "without permission"),
+        (SymbolicMemberKeys, "admit", _admit_as_the_certificate_says, "impersonate member-"),
         (Revocations, "is_revoked", _revoked_by_any_ca, "a correct client's"),
         (AdminCommands, "_count_approvals", _apply_at_once, "the threshold is 3"),
         (PendingCommands, "approve", _count_for_the_next_member, "member-1 never signed"),

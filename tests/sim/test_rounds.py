@@ -19,7 +19,7 @@ def test_a_round_that_only_its_last_record_makes_urgent_is_noticed(monkeypatch):
         self._is_urgent = not is_late
 
     monkeypatch.setattr(Outgoing, "persist", persist)
-    with pytest.raises(Violation, match="that its disk does not hold"):
+    with pytest.raises(Violation, match="not been written to its disk"):
         scenario(round_events_max=16, round_ns=5 * MS)
 
 
@@ -32,12 +32,12 @@ def test_a_checkpoint_that_is_reported_before_it_is_durable_is_noticed(monkeypat
         on_committed(self)
 
     monkeypatch.setattr(Saves, "on_committed", report_the_newest)
-    with pytest.raises(Violation, match="cuts its WAL"):
+    with pytest.raises(Violation, match="truncated its WAL at"):
         scenario(snapshot_ns=SECOND)
 
 
 def test_a_dialler_that_greets_whoever_answers_is_noticed(monkeypatch):
     on_certificate = Greeting.on_certificate
     monkeypatch.setattr(Greeting, "on_certificate", lambda self, *shown: on_certificate(self, *shown) or [self._own])
-    with pytest.raises(Violation, match="closes the connection that the correct replica"):
+    with pytest.raises(Violation, match="closed a connection that correct replica"):
         all(scenario(seed, byzantine=((3, "silent"),), restarts=4) for seed in range(10))

@@ -35,7 +35,7 @@ def test_a_session_table_that_is_loaded_in_another_order_is_noticed(monkeypatch)
             self._by_id.move_to_end(name)
 
     monkeypatch.setattr(Sessions, "load", load_by_name)
-    with pytest.raises(Violation, match=r"two roots|another state"):
+    with pytest.raises(Violation, match=r"two different state roots|a different state"):
         all(overflowing(seed) for seed in range(20))
 
 
@@ -48,7 +48,7 @@ def test_results_that_are_forgotten_in_memory_alone_are_noticed(monkeypatch):
         self._dirty = written
 
     monkeypatch.setattr(Sessions, "_forget_outcomes", forget_in_memory)
-    with pytest.raises(Violation, match=r"two roots|another state|holds .* result_bytes"):
+    with pytest.raises(Violation, match=r"two different state roots|a different state|holds .* result_bytes"):
         all(overflowing(seed) for seed in range(20))
 
 

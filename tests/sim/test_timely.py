@@ -76,12 +76,12 @@ def test_drawn_attacks_break_no_promise(seed):
 
 
 def test_a_request_that_waits_beyond_the_bound_is_noticed():
-    with pytest.raises(Violation, match="no result after 6 s"):
+    with pytest.raises(Violation, match="no result within 6 s"):
         timely(cut_off=((0, 0, 7 * SECOND), (1, 0, 7 * SECOND)))
 
 
 def test_a_correct_primary_that_is_deposed_is_noticed():
-    with pytest.raises(Violation, match="deposes the correct primary of view 0"):
+    with pytest.raises(Violation, match="deposed the correct primary of view 0"):
         timely(cut_off=((0, SECOND, 7 * SECOND),))
 
 

@@ -76,4 +76,4 @@ def test_drawn_twins_stop_nothing(number):
 
 def test_a_campaign_says_how_many_scenarios_there_are_and_how_many_it_ran(capsys):
     assert main(["--depth", "2", "--budget", "3"]) == 0
-    assert "2560 scenarios, 3 of them run" in capsys.readouterr().out
+    assert "running 3 of 2560 scenarios" in capsys.readouterr().out

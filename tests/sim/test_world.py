@@ -107,7 +107,7 @@ def test_a_cut_is_directed():
 
 
 def test_more_than_f_faulty_replicas_are_refused():
-    with pytest.raises(ValueError, match="no promise holds"):
+    with pytest.raises(ValueError, match="too many faulty replicas"):
         SimOptions(seed=0, n=4, byzantine=((0, "silent"),), crash_stop=(1,))
 
 

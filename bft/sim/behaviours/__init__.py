@@ -1,1 +1,1 @@
-"""Byzantine behaviours, grouped by the target of the attack; `bft.sim.byzantine` finds a behaviour by name."""
+"""Byzantine behaviours, grouped by what they attack.  Use `bft.sim.byzantine` to look one up by name."""

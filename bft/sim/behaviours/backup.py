@@ -1,4 +1,4 @@
-"""False votes: for nothing, for two things at once, or too early."""
+"""Behaviours that send false votes: for batches that do not exist, for conflicting digests, or too early."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from bft.sim.behaviours.view_change import wrong
 
 
 class WrongVotes(Behaviour):
-    """COMMITs for a digest that was never proposed; to all peers, or to half of the peers (then the votes conflict)."""
+    """Sends COMMITs for a digest that was never proposed.
+
+    With `split`, only half of the peers receive the false votes, so the replica's votes conflict with each other.
+    """
 
     def __init__(self, *, split: bool) -> None:
         self._split = split
@@ -25,7 +28,7 @@ class WrongVotes(Behaviour):
         if commit := own_statement(effect.message, context, Commit):
             lie = context.signer.sign(replace(commit, digest=wrong(commit.digest)))
         elif prepare := own_statement(effect.message, context, Prepare):
-            # the header is another's: only one that was really signed passes, so the vote answers an earlier proposal
+            # The header must carry the primary's valid signature, so the false vote refers to an earlier proposal.
             header = self._other_headers.get((prepare.view, prepare.seq - 1), prepare.header)
             self._other_headers = {(prepare.view, prepare.seq): prepare.header}
             lie = context.signer.sign(Prepare(header, context.id))
@@ -37,7 +40,7 @@ class WrongVotes(Behaviour):
 
 
 class EarlyCommits(Behaviour):
-    """Sends a COMMIT with each PREPARE, though nothing is prepared."""
+    """Sends a COMMIT along with each PREPARE, before the batch is prepared."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         prepare: Prepare | None = own_statement(effect.message, context, Prepare)
@@ -48,7 +51,10 @@ class EarlyCommits(Behaviour):
 
 
 class LyingCheckpoints(Behaviour):
-    """CHECKPOINTs with a wrong root; to all peers, or to half of the peers (then the CHECKPOINTs conflict)."""
+    """Sends CHECKPOINTs with a wrong state root.
+
+    With `split`, only half of the peers receive the false ones, so the replica's CHECKPOINTs conflict with each other.
+    """
 
     def __init__(self, *, split: bool) -> None:
         self._split = split

@@ -1,8 +1,8 @@
-"""A Byzantine behaviour changes the events, proposals and messages of a correct core.
+"""Base classes for Byzantine behaviours, which modify the events, proposals and messages of a correct core.
 
-A behaviour has no more than a faulty replica would have: the replica's own signer, the core's events and outgoing
-messages, and a clock.  A behaviour knows neither simulator nor node: `ByzantineReplica` calls the behaviour in both,
-and calls again with nothing to send at `wake_ns` at the latest.
+A behaviour has access only to what a faulty replica would have: the replica's own signer, the core's events and
+outgoing messages, and a clock.  It depends on neither the simulator nor the node.  In both, `ByzantineReplica` calls
+it for every step, and calls it again no later than `wake_ns` even if there is nothing to send.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ SECOND = 1_000 * MS
 
 
 class Behaviour:
-    """Changes nothing; subclasses do."""
+    """Base class for Byzantine behaviours.  By default, every method passes its input through unchanged."""
 
-    wake_ns: int | None = None  # on the context's clock: call `transform` again by then
-    hides_evidence: bool = True  # from the core, so that the core goes on as if nothing were wrong
+    wake_ns: int | None = None  # the time, on the context's clock, by which `transform` must be called again
+    hides_evidence: bool = True  # hide evidence against this replica from its core, which then continues normally
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
-        """The events that the core gets in place of `event`."""
+        """Return the events that the core receives instead of `event`."""
         return (event,)
 
     def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
-        """The batch that the core proposes, as primary, in place of `batch`."""
+        """Return the batch that the core proposes instead of `batch` when it is the primary."""
         return batch
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
-        """The effects that the host applies in place of `effects`."""
+        """Return the effects that the host applies instead of `effects`."""
         out: list[Effect] = []
         for effect in effects:
             if isinstance(effect, (Send, Broadcast)):
@@ -46,20 +46,20 @@ class Behaviour:
         return out
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
-        """The effects in place of one send to peers."""
+        """Return the effects that replace one outgoing message to peers."""
         return (effect,)
 
     def alter_reply(self, effect: SendReply, context: BehaviourContext) -> Iterable[Effect]:
-        """The effects in place of one reply."""
+        """Return the effects that replace one reply to a client."""
         return (effect,)
 
     def answer(self, operation: bytes, result: bytes) -> bytes:
-        """The answer to a client's query in place of `result`."""
+        """Return the answer that a client's query receives instead of `result`."""
         return result
 
 
 class Periodic(Behaviour):
-    """Every `every_ns`, broadcasts the messages that `strike` returns."""
+    """Broadcasts the messages returned by `strike` every `every_ns` nanoseconds."""
 
     def __init__(self, every_ns: int) -> None:
         self._every_ns = every_ns
@@ -75,7 +75,7 @@ class Periodic(Behaviour):
 
 
 def own_statement(message: PeerMessage, context: BehaviourContext, kind: type[SignedMessage]) -> Any:
-    """The statement if the message is the replica's own of this type; otherwise None."""
+    """Return the statement in `message` if it has type `kind` and was signed by this replica, otherwise None."""
     if not isinstance(message, Authenticated) or not isinstance(message.message, kind):
         return None
     statement: Any = message.message
@@ -83,7 +83,7 @@ def own_statement(message: PeerMessage, context: BehaviourContext, kind: type[Si
 
 
 def receivers(effect: Send | Broadcast, context: BehaviourContext) -> list[ReplicaId]:
-    """The receivers of the effect."""
+    """Return the replicas that the effect is addressed to."""
     return [effect.to] if isinstance(effect, Send) else context.others
 
 

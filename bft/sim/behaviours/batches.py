@@ -1,7 +1,7 @@
-"""False batches of a faulty primary.
+"""Behaviours in which a faulty primary tampers with the contents of its batches.
 
-The primary's core proposes the altered batch and takes part as for any other batch.  So a harmless batch is ordered as
-usual, and the backups have to reject a harmful batch.
+The primary's core proposes the altered batch and processes it like any other.  A harmless batch is therefore ordered
+as usual, and it is up to the backups to reject a harmful one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Requests = tuple[Authenticated[Request], ...]
 
 
 class Stuffed(Behaviour):
-    """Each batch holds something other than the requests that wait."""
+    """Replaces the pending requests in each batch with whatever `stuff` returns."""
 
     def __init__(self, stuff: Callable[[Requests, BehaviourContext], Requests]) -> None:
         self._stuff = stuff
@@ -30,7 +30,7 @@ class Stuffed(Behaviour):
 
 
 class ReplayedRequests(Behaviour):
-    """Each batch begins with requests that were executed long ago."""
+    """Starts each batch with requests that have already been executed."""
 
     def __init__(self, count: int) -> None:
         self._old: deque[Authenticated[Request]] = deque(maxlen=count)
@@ -49,7 +49,7 @@ class ReplayedRequests(Behaviour):
 
 
 class WrongClock(Behaviour):
-    """Proposals carry a time that the primary's clock never showed."""
+    """Shifts the timestamps of each proposal by `offset_ns` from the primary's actual clock."""
 
     def __init__(self, offset_ns: int) -> None:
         self._offset_ns = offset_ns
@@ -60,25 +60,25 @@ class WrongClock(Behaviour):
 
 
 def unsigned_requests() -> Behaviour:
-    """Requests without the client's signature."""
+    """Return a behaviour that proposes requests without a valid client signature."""
     return Stuffed(lambda requests, _: tuple(Authenticated(r.message, r.payload, bytes(64)) for r in requests))
 
 
 def malformed_requests() -> Behaviour:
-    """Bytes that are no request."""
+    """Return a behaviour that proposes bytes that cannot be decoded as requests."""
     return Stuffed(lambda requests, _: tuple(Authenticated(r.message, b"\xc1" * 40, r.signature) for r in requests))
 
 
 def duplicate_requests() -> Behaviour:
-    """Every request twice, as far as a batch may hold so many."""
+    """Return a behaviour that proposes every request twice, up to the batch size limit."""
     return Stuffed(lambda requests, context: (requests + requests)[: context.parameters.batch_requests_max])
 
 
 def oversized_batch() -> Behaviour:
-    """One request more than a batch may hold."""
+    """Return a behaviour that proposes one more request than a batch may contain."""
     return Stuffed(lambda requests, context: requests[:1] * (context.parameters.batch_requests_max + 1))
 
 
 def empty_batch() -> Behaviour:
-    """Sequence numbers for nothing."""
+    """Return a behaviour that wastes sequence numbers on empty batches."""
     return Stuffed(lambda *_: ())

@@ -12,7 +12,7 @@ from bft.sim.behaviours.base import MS, SECOND, Behaviour
 
 
 class MeasuredRole(StrEnum):
-    """The part of a replica in which a behaviour does most harm, and is measured."""
+    """The role in which a behaviour does the most harm, and in which its cost is measured."""
 
     PRIMARY = "primary"
     NEW_PRIMARY = "primary of the next view"
@@ -22,23 +22,23 @@ class MeasuredRole(StrEnum):
 
 
 class ExpectedEvidence(StrEnum):
-    """The evidence expected against the Byzantine replica; there is never evidence against another replica."""
+    """The evidence expected against the Byzantine replica.  There must never be evidence against any other replica."""
 
-    NONE = "no evidence"  # the replica signs no two conflicting statements
-    POSSIBLE = "no evidence against a peer"  # the replica does, but possibly no peer ever sees both
+    NONE = "no evidence"  # the replica never signs two conflicting statements
+    POSSIBLE = "no evidence against a peer"  # it signs conflicting statements, but no single peer may see both
     PROVEN = "convicted"
 
 
 @dataclass(frozen=True, slots=True)
 class CatalogueEntry:
-    """A behaviour, and the guarantees besides safety that must hold when one replica has the behaviour."""
+    """A behaviour, and the guarantees beyond safety that must hold when one replica runs it."""
 
     name: str
-    make: Callable[..., Behaviour]  # the keyword arguments are whole numbers with defaults
+    make: Callable[..., Behaviour]  # its keyword arguments are integers with default values
     role: MeasuredRole
     does: str
     view_max: int  # the highest view that correct replicas are in at the end
-    goodput_min: float  # of the clients, relative to a run without a liar
+    goodput_min: float  # the clients' goodput, relative to a run without a Byzantine replica
     guilt: ExpectedEvidence = ExpectedEvidence.NONE
 
     @property
@@ -48,13 +48,13 @@ class CatalogueEntry:
 
     @property
     def usage(self) -> str:
-        """The name and the parameters, in the syntax of `parse`."""
+        """The name and parameters, in the syntax accepted by `parse`."""
         settings = ", ".join(f"{name}={value}" for name, value in self.defaults.items())
         return f"{self.name}({settings})" if settings else self.name
 
     @property
     def must(self) -> str:
-        """The guarantees, in words."""
+        """A human-readable summary of the guarantees."""
         return f"view <= {self.view_max}, goodput >= {self.goodput_min:.0%}, {self.guilt}"
 
 

@@ -1,4 +1,4 @@
-"""Lies to clients."""
+"""Behaviours in which a replica lies to clients."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _ANSWERS_MAX = 10_000
 
 
 class LyingReplies(Behaviour):
-    """Answers all clients, or about half of the clients, with results that the execution did not produce."""
+    """Replies with fabricated results, either to all clients or (with `split`) to about half of them."""
 
     def __init__(self, *, split: bool) -> None:
         self._split = split
@@ -31,14 +31,14 @@ class LyingReplies(Behaviour):
         outcome = replace(honest, results=tuple(b"\x00lie" for _ in honest.results))
         if isinstance(reply, EarlyReply):
             return (SendReply(effect.client, EarlyReply(reply.view, outcome)),)
-        # signed anew, so that the lie is well-formed: a single leaf is the root
+        # Sign again so that the lie is well-formed.  The tree has a single leaf, which is also its root.
         root, paths = all_proofs([outcome.leaf])
         result = context.signer.sign(replace(reply.result.message, root=root))
         return (SendReply(effect.client, Reply(outcome, result, 0, 1, paths[0])),)
 
 
 class EarlyRepliesAlone(Behaviour):
-    """Answers the next batch early as soon as the batch is accepted, though nothing is prepared; sends no COMMIT."""
+    """Sends early replies for the next batch as soon as it is accepted, before it is prepared, and never commits."""
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
         out = super().transform(effects, context)
@@ -55,14 +55,14 @@ class EarlyRepliesAlone(Behaviour):
 
 
 class NoReplies(Behaviour):
-    """Takes part in everything, and never answers a client."""
+    """Participates in the protocol normally, but never replies to a client."""
 
     def alter_reply(self, effect: SendReply, context: BehaviourContext) -> Iterable[Effect]:
         return ()
 
 
 class StaleReads(Behaviour):
-    """Answers each query from the state in which the query was first asked."""
+    """Answers each query with the result it had when it was first received."""
 
     def __init__(self) -> None:
         self._first: OrderedDict[bytes, bytes] = OrderedDict()

@@ -1,6 +1,6 @@
-"""Attacks by several faulty replicas together.  Each colluder runs a behaviour, and all share a `Conspiracy`.
+"""Coordinated attacks by several faulty replicas.  Each colluder runs a behaviour, and all share a `Conspiracy`.
 
-Up to f colluders achieve nothing.  With f + 1 colluders, correct replicas really execute different histories.
+Up to f colluders achieve nothing.  With f + 1 colluders, correct replicas do execute different histories.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ Header = Authenticated[PrePrepare]
 
 
 def _conspiracy(context: BehaviourContext) -> Conspiracy:
-    """The run's conspiracy; a replica without colluders gets a private conspiracy."""
+    """Return the run's conspiracy, or a private one if the replica has no colluders."""
     conspiracy = context.conspiracy or Conspiracy()
     conspiracy.join(context.id, context.signer)
     return conspiracy
 
 
 def _victims(context: BehaviourContext) -> tuple[list[ReplicaId], list[ReplicaId]]:
-    """The replicas that do not collude, in two halves."""
+    """Return the replicas that do not collude, split into two halves."""
     colluders = _conspiracy(context).replicas
     victims = [replica for replica in range(context.n) if replica not in colluders]
     half = (len(victims) + 1) // 2
@@ -59,9 +59,9 @@ def _victims(context: BehaviourContext) -> tuple[list[ReplicaId], list[ReplicaId
 
 
 class ForkTogether(Behaviour):
-    """Two batches for each sequence number: every colluder votes for a different batch at each half of the peers.
+    """Forks the history by voting for one batch towards half of the peers and for another towards the rest.
 
-    The colluder that is primary makes up the second batch; no colluder sends anything else about that sequence number.
+    The colluding primary invents the second batch.  The colluders send nothing else about that sequence number.
     """
 
     hides_evidence = False
@@ -85,7 +85,7 @@ class ForkTogether(Behaviour):
         if isinstance(message, Proposal) and message.header.message.replica == context.id and message.batch.requests:
             return self._tell_both(message, context)
         vote = own_statement(message, context, Prepare) or own_statement(message, context, Commit)
-        # the core notices the attack, and must neither send evidence nor leave the view in which it just committed
+        # The core notices the attack, but must not send evidence or leave the view in which it just committed.
         incriminates = isinstance(message, Evidence) or own_statement(message, context, ViewChange) is not None
         silent = incriminates or (vote is not None and (vote.view, vote.seq) in conspiracy.stories)
         return () if silent else (effect,)
@@ -101,10 +101,11 @@ class ForkTogether(Behaviour):
 
 
 class ForgetTogether(Behaviour):
-    """The colluders commit with half of the peers, and deny the commit to the second half in a later view.
+    """Commits a batch with half of the peers, then denies the commit to the other half in a later view.
 
-    No message before that view reaches the second half.  The colluders' VIEW-CHANGEs show only the last prepared
-    certificate, so the NEW-VIEW puts null at every lower sequence number, and the colluders vote for the nulls.
+    No message about the batch reaches the second half before that view.  The colluders' VIEW-CHANGEs contain only the
+    last prepared certificate, so the NEW-VIEW assigns null to every lower sequence number, and the colluders vote for
+    those nulls.
     """
 
     hides_evidence = False
@@ -149,9 +150,10 @@ class ForgetTogether(Behaviour):
 
 
 class CertifyTogether(Behaviour):
-    """Certificates of the colluders' signatures alone, a different one for each half.
+    """Forges certificates signed only by the colluders, and sends a different one to each half of the peers.
 
-    Prepared certificates in VIEW-CHANGEs, stable checkpoints, committed batches; f signatures must never be enough.
+    This covers prepared certificates in VIEW-CHANGEs, stable checkpoints and committed batches.  A correct replica must
+    never accept a certificate with only f signatures.
     """
 
     _last_seq = 0
@@ -180,7 +182,7 @@ class CertifyTogether(Behaviour):
 
     @staticmethod
     def _prepared(view_change: ViewChange, context: BehaviourContext, *, spin: int) -> tuple[PreparedCertificate, ...]:
-        """False certificates for the same sequence numbers, from the highest earlier view with a colluding primary."""
+        """Forge certificates for the same sequence numbers, from the highest earlier view with a colluding primary."""
         signers = _conspiracy(context).signers
         view = next((v for v in range(view_change.view - 1, -1, -1) if v % context.n in signers), None)
         if view is None:
@@ -210,7 +212,7 @@ class CertifyTogether(Behaviour):
 
 
 class Launder(Behaviour):
-    """A primary puts forged requests of a colluding client into batches; a backup relays the forged requests."""
+    """Passes on the forged requests of a colluding client: in batches as the primary, or by relay as a backup."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         forged = _conspiracy(context).forged
@@ -236,7 +238,7 @@ def _votes(header: Header, context: BehaviourContext) -> list[Authenticated[Prep
 
 
 def _reveals_commit(message: object) -> bool:
-    """Whether the message would show the second half that the first half committed a batch."""
+    """Return whether the message would reveal to the second half that the first half committed a batch."""
     if isinstance(message, Authenticated):
         said = message.message
         return isinstance(said, Checkpoint | Prepare | Commit)

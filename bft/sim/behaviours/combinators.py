@@ -1,4 +1,4 @@
-"""Behaviours made of behaviours: at some times, towards some, now and then, and one after the other."""
+"""Combinators that chain behaviours, or restrict them to certain times, views, receivers or a random share of steps."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Targets = Callable[[BehaviourContext], list[ReplicaId]]
 
 
 class Together(Behaviour):
-    """Behaviours in sequence: each behaviour sees the output of the previous behaviour."""
+    """Chains several behaviours, so that each one receives the output of the previous one."""
 
     def __init__(self, *parts: Behaviour) -> None:
         self._parts = parts
@@ -51,16 +51,16 @@ class Together(Behaviour):
 
 
 class Conditional(Behaviour):
-    """Applies the inner behaviour while `is_open` holds; otherwise the replica is correct."""
+    """Applies the inner behaviour while `is_open` returns True.  At other times the replica behaves correctly."""
 
     def __init__(self, inner: Behaviour) -> None:
         self._inner = inner
         self.hides_evidence = inner.hides_evidence
         self._open = False
-        self._opens_ns: int | None = None  # known beforehand, of a gate that time opens
+        self._opens_ns: int | None = None  # when the behaviour becomes active, if that is known in advance
 
     def is_open(self, context: BehaviourContext) -> bool:
-        """Whether the behaviour is at work now; time only runs forward."""
+        """Return whether the inner behaviour is currently active.  Time never goes backwards between calls."""
         raise NotImplementedError
 
     @property
@@ -88,7 +88,7 @@ class Conditional(Behaviour):
 
 
 class After(Conditional):
-    """Correct for the first `delay_ns`, counted from the first step."""
+    """Activates the inner behaviour `delay_ns` nanoseconds after the first step."""
 
     def __init__(self, delay_ns: int, inner: Behaviour) -> None:
         super().__init__(inner)
@@ -101,7 +101,7 @@ class After(Conditional):
 
 
 class Until(Conditional):
-    """Correct from `delay_ns` on, counted from the first step."""
+    """Deactivates the inner behaviour `delay_ns` nanoseconds after the first step."""
 
     def __init__(self, delay_ns: int, inner: Behaviour) -> None:
         super().__init__(inner)
@@ -115,7 +115,7 @@ class Until(Conditional):
 
 
 class InView(Conditional):
-    """Faulty only while the replica's core is in one of the given views."""
+    """Applies the inner behaviour only while the replica's core is in one of the given views."""
 
     def __init__(self, views: tuple[range, ...], inner: Behaviour) -> None:
         super().__init__(inner)
@@ -126,7 +126,7 @@ class InView(Conditional):
 
 
 class WithProbability(Conditional):
-    """Faulty with this chance in each step; otherwise correct."""
+    """Applies the inner behaviour to each step with probability `chance`."""
 
     def __init__(self, chance: float, inner: Behaviour) -> None:
         super().__init__(inner)
@@ -137,11 +137,11 @@ class WithProbability(Conditional):
 
     @property
     def wake_ns(self) -> int | None:  # type: ignore[override]  # computed here, a plain field elsewhere
-        return self._inner.wake_ns  # the inner behaviour wakes, whatever this step drew
+        return self._inner.wake_ns  # the inner behaviour wakes up regardless of this step's random draw
 
 
 class OnSignal(Conditional):
-    """Correct until the host pulls the trigger, and correct again after a second pull; see `pull_trigger`."""
+    """Toggles the inner behaviour each time the host calls `pull_trigger`.  It is initially inactive."""
 
     _pulled = False
 
@@ -153,7 +153,7 @@ class OnSignal(Conditional):
 
 
 class OnlyTo(Behaviour):
-    """Faulty towards the target replicas, and optionally towards clients; otherwise correct."""
+    """Applies the inner behaviour only to messages for the target replicas, and optionally to replies to clients."""
 
     def __init__(self, targets: Targets, inner: Behaviour, *, clients: bool = False) -> None:
         self._targets = targets
@@ -198,6 +198,6 @@ def _apart(effect: Effect, context: BehaviourContext) -> list[Effect]:
 
 
 def pull_trigger(behaviour: Behaviour) -> None:
-    """Open, or shut again, every gate of the behaviour that waits for a signal."""
+    """Toggle every part of the behaviour that waits for a signal."""
     if isinstance(behaviour, Together | Conditional | OnlyTo):
         behaviour.pull()

@@ -1,4 +1,4 @@
-"""The state that colluding replicas and clients share."""
+"""State shared between colluding replicas and clients."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ _KEPT = 64
 
 
 class Conspiracy:
-    """The colluders' signers, the agreed conflicting proposals, and requests that no client signed."""
+    """The colluders' signers, the conflicting proposals they have agreed on, and their forged client requests."""
 
     def __init__(self) -> None:
         self.signers: dict[ReplicaId, Signer] = {}
         self.stories: OrderedDict[tuple[View, Seq], tuple[Proposal, Proposal]] = OrderedDict()
-        self.denials: list[Authenticated[PrePrepare]] = []  # of a later view, over batches committed before
+        self.denials: list[Authenticated[PrePrepare]] = []  # headers from a later view that override committed batches
         self.forged: list[Authenticated[Request]] = []
 
     def join(self, replica: ReplicaId, signer: Signer) -> None:
-        """From now on every colluder can sign as this replica."""
+        """Add a replica to the conspiracy, allowing every colluder to sign on its behalf."""
         self.signers[replica] = signer
 
     @property
@@ -29,7 +29,7 @@ class Conspiracy:
         return sorted(self.signers)
 
     def tell(self, first: Proposal, second: Proposal) -> None:
-        """Agree on two proposals for one sequence number; old pairs are forgotten."""
+        """Agree on two conflicting proposals for one sequence number.  Only the most recent pairs are kept."""
         header = first.header.message
         self.stories[header.view, header.seq] = (first, second)
         while len(self.stories) > _KEPT:
@@ -40,5 +40,5 @@ class Conspiracy:
         self.denials = [*self.denials, *headers][-_KEPT:]
 
     def share(self, forged: Sequence[Authenticated[Request]]) -> None:
-        """A colluding client's requests for a colluding primary."""
+        """Make a colluding client's forged requests available to a colluding primary."""
         self.forged = [*self.forged, *forged][-_KEPT:]

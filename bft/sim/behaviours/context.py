@@ -1,4 +1,4 @@
-"""The context that a Byzantine behaviour sees."""
+"""The context passed to a Byzantine behaviour."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from bft.sim.behaviours.conspiracy import Conspiracy
 
 
 class BehaviourContext(Struct, frozen=True):
-    """The knowledge and means of the faulty replica."""
+    """The information and capabilities available to a faulty replica."""
 
     id: ReplicaId
     n: int
@@ -25,8 +25,8 @@ class BehaviourContext(Struct, frozen=True):
     view: View = 0  # the core's view
     executed: Seq = 0  # the core's last executed sequence number
     stable: Seq = 0  # the core's low watermark
-    conspiracy: Conspiracy | None = None  # shared by the run's colluders; None: no colluders
-    dry_run: Callable[[Batch], tuple[Outcome, ...]] | None = None  # of the next batch; None: there is no state
+    conspiracy: Conspiracy | None = None  # shared by the run's colluders; None if there are none
+    dry_run: Callable[[Batch], tuple[Outcome, ...]] | None = None  # tries out the next batch; None without a state
 
     @property
     def f(self) -> int:
@@ -38,6 +38,6 @@ class BehaviourContext(Struct, frozen=True):
 
     @property
     def second_half(self) -> list[ReplicaId]:
-        """Half of the peers, rounded down: the primary and the first half are a quorum or nearly so."""
+        """Half of the peers, rounded down.  The primary and the other half form a quorum, or nearly one."""
         others = self.others
         return others[(len(others) + 1) // 2 :]

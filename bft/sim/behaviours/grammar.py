@@ -1,11 +1,11 @@
-"""The syntax of behaviours, the same in every command.
+"""The syntax for specifying behaviours, shared by all commands.
 
-equivocate_split                                  a name of the catalogue
-delay(ms=50), delay:ms=50                         with settings, whole numbers
-package.module:Class, module:Class(ms=50)         a custom behaviour: an importable, capitalized class
-equivocate_one + drop_to                          both, one after the other
-after(2s, silent)   until(500ms, silent)          from then on, or only until then
-then(silent, 3s, view_change_spam)                the first for 3 s, the second from then on
+equivocate_split                                  a behaviour from the catalogue
+delay(ms=50), delay:ms=50                         with integer settings
+package.module:Class, module:Class(ms=50)         a custom behaviour: an importable class with a capitalized name
+equivocate_one + drop_to                          both, applied in this order
+after(2s, silent)   until(500ms, silent)          starting at that time, or ending at that time
+then(silent, 3s, view_change_spam)                the first for 3 s, then the second
 in_view(0|2..5, silent)                           while the replica is in a listed view
 only_to(1|2, equivocate_votes)                    towards the listed replicas; also f, half, clients
 with_probability(0.2, garbage_signatures)         in about one step of five
@@ -44,7 +44,10 @@ _DEPTH_MAX = 20
 
 
 def parse(text: str) -> Behaviour:
-    """The behaviour that `text` describes.  Raises ValueError with one line that shows the valid form."""
+    """Parse `text` and return the behaviour it describes.
+
+    Raises ValueError if the text is invalid.  The message is a single line that shows the expected form.
+    """
     return _Parser(text).behaviour_alone()
 
 
@@ -61,13 +64,13 @@ class _Parser:
         while position < len(text.rstrip()):
             found = _TOKEN.match(text, position)
             if found is None:
-                self._fail(f"cannot be read from {text[position:].strip()[:20]!r} on")
+                self._fail(f"syntax error at {text[position:].strip()[:20]!r}")
             tokens.append(found[0].strip())
             position = found.end()
         return tokens
 
     def _fail(self, why: str) -> NoReturn:
-        raise ValueError(f"behaviour {self._text!r}: {why}")
+        raise ValueError(f"invalid behaviour {self._text!r}: {why}")
 
     @property
     def _next(self) -> str:
@@ -80,7 +83,8 @@ class _Parser:
 
     def _expect(self, token: str, form: str) -> None:
         if self._next != token:
-            self._fail(f"{token!r} is missing before {self._next or 'its end'!r}; write {form}")
+            found = repr(self._next) if self._next else "the end of the input"
+            self._fail(f"expected {token!r}, got {found}; use {form}")
         self._at += 1
 
     # --- behaviours
@@ -88,7 +92,7 @@ class _Parser:
     def behaviour_alone(self) -> Behaviour:
         behaviour = self._when(self._sum())
         if self._next:
-            self._fail(f"{self._next!r} is too much; join behaviours as A + B")
+            self._fail(f"unexpected {self._next!r}; to combine behaviours, use A + B")
         return behaviour
 
     def _sum(self) -> Behaviour:
@@ -103,36 +107,38 @@ class _Parser:
         if name in COMBINATORS:
             self._depth += 1
             if self._depth > _DEPTH_MAX:
-                self._fail(f"more than {_DEPTH_MAX} combinators in one another")
+                self._fail(f"combinators must be nested at most {_DEPTH_MAX} levels deep")
             self._expect("(", COMBINATORS[name])
             behaviour = self._combined(name)
             self._expect(")", COMBINATORS[name])
             self._depth -= 1
             return behaviour
         if ":" in name:
-            return self._own(name)
+            return self._custom(name)
         entry = BY_NAME.get(name)
         if entry is None:
             near = get_close_matches(name, (*BY_NAME, *COMBINATORS), n=1)
-            hint = f"did you mean {near[0]}? " if near else ""
-            what = f"{name!r} is no behaviour" if name else "one is missing"
-            self._fail(f"{what}: {hint}`bft sim --list-behaviours` lists them")
+            problem = f"unknown name {name!r}" if name else "expected the name of a behaviour"
+            if near:
+                problem += f" (did you mean {near[0]}?)"
+            self._fail(f"{problem}; run `bft sim --list-behaviours` to see the available behaviours")
         settings = self._settings()
         if not settings.keys() <= entry.defaults.keys():
-            self._fail(f"{', '.join(settings)} is no setting of {name}; write {entry.usage}")
+            unknown = ", ".join(key for key in settings if key not in entry.defaults)
+            self._fail(f"{name} has no setting named {unknown}; use {entry.usage}")
         return entry.make(**settings)
 
-    def _own(self, name: str) -> Behaviour:
-        """One that is not in the catalogue: "package.module:Class"."""
+    def _custom(self, name: str) -> Behaviour:
+        """Import and instantiate a behaviour from outside the catalogue, given as "package.module:Class"."""
         module, _, class_name = name.partition(":")
         try:
             behaviour = getattr(importlib.import_module(module), class_name)(**self._settings())
         except ModuleNotFoundError as error:
-            self._fail(f"{error}: put its directory on PYTHONPATH")
+            self._fail(f"{error}; add the module's directory to PYTHONPATH")
         except (ImportError, AttributeError, TypeError) as error:
-            self._fail(f"{name} cannot be made: {error}")
+            self._fail(f"could not create {name}: {error}")
         if not isinstance(behaviour, Behaviour):
-            self._fail(f"{name} is no bft.sim.byzantine.Behaviour")
+            self._fail(f"{name} is not a subclass of bft.sim.byzantine.Behaviour")
         return behaviour
 
     def _settings(self) -> dict[str, int]:
@@ -146,13 +152,13 @@ class _Parser:
             _ = self._take()
             value = self._take()
             if not value.isdecimal() or len(value) > 18:
-                self._fail(f"{key}={value} is not key=integer")
+                self._fail(f"invalid setting {key}={value}: expected key=integer")
             settings[key] = int(value)
             if self._next != "," or self._tokens[self._at + 2 : self._at + 3] != ["="]:
                 break
             self._at += 1
         if not settings:
-            self._fail(f"key=integer is missing after {opened!r}")
+            self._fail(f"expected key=integer after {opened!r}")
         if opened == "(":
             self._expect(")", "NAME(key=integer, ...)")
         return settings
@@ -190,7 +196,7 @@ class _Parser:
         unit = MS if text.endswith("ms") else SECOND
         number = text.removesuffix("ms").removesuffix("s")
         if number == text or not number[:1].isdecimal():
-            self._fail(f"{text!r} is no TIME such as 2s, 0.5s or 300ms; write {form}")
+            self._fail(f"expected a TIME such as 2s, 0.5s or 300ms, got {text!r}; use {form}")
         return int(float(number) * unit)
 
     def _chance(self, form: str) -> float:
@@ -200,13 +206,13 @@ class _Parser:
         except ValueError:
             chance = math.nan
         if not 0 < chance <= 1:
-            self._fail(f"{text!r} is no probability above 0 and up to 1; write {form}")
+            self._fail(f"the probability must be greater than 0 and at most 1, got {text!r}; use {form}")
         return chance
 
     def _number(self, form: str) -> int:
         text = self._take()
         if not text.isdecimal() or len(text) > 19:
-            self._fail(f"{text!r} is no number; write {form}")
+            self._fail(f"expected a number, got {text!r}; use {form}")
         return int(text)
 
     def _views(self, form: str) -> tuple[range, ...]:
@@ -242,7 +248,7 @@ class _Parser:
 
         return targets, "clients" in words
 
-    # --- the postfix that says when
+    # --- the @ suffix, which specifies when the behaviour is active
 
     def _when(self, behaviour: Behaviour) -> Behaviour:
         if self._next != "@":
@@ -258,12 +264,12 @@ class _Parser:
             try:
                 return c.After(int(float(self._take()) * SECOND), behaviour)
             except ValueError:
-                self._fail(f"no number of seconds after @after=; write {form}")
+                self._fail(f"expected a number of seconds after @after=; use {form}")
         begins_ns = self._time(form)
         if self._next == "..":
             self._at += 1
             ends_ns = self._time(form)
             if ends_ns <= begins_ns:
-                self._fail(f"it ends before it begins; write {form}")
+                self._fail(f"the end time must be later than the start time; use {form}")
             behaviour = c.Until(ends_ns - begins_ns, behaviour)
         return c.After(begins_ns, behaviour)

@@ -1,4 +1,4 @@
-"""True messages that come too late, too often, to too few, or not at all."""
+"""Behaviours that delay, repeat or drop messages that are otherwise correct."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from bft.sim.behaviours.context import BehaviourContext
 
 
 class Silent(Behaviour):
-    """Sends nothing, to peers or clients."""
+    """Sends no messages at all, either to peers or to clients."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         return ()
@@ -23,7 +23,7 @@ class Silent(Behaviour):
 
 
 class DropTo(Behaviour):
-    """Never sends to the given number of peers (the peers with the highest numbers)."""
+    """Drops all messages to a given number of peers, choosing those with the highest replica numbers."""
 
     def __init__(self, count: Callable[[BehaviourContext], int]) -> None:
         self._count = count
@@ -34,14 +34,14 @@ class DropTo(Behaviour):
 
 
 class Delay(Behaviour):
-    """Sends everything, but later."""
+    """Delays every outgoing message by `delay_ns` nanoseconds."""
 
     def __init__(self, delay_ns: int) -> None:
         self._delay_ns = delay_ns
         self._held: deque[tuple[int, Effect]] = deque()
 
     def delays(self, effect: Effect) -> bool:
-        """Whether `effect` is delayed."""
+        """Return whether `effect` should be delayed."""
         return isinstance(effect, Send | Broadcast | SendReply)
 
     def delay_ns(self, context: BehaviourContext) -> int:
@@ -61,7 +61,7 @@ class Delay(Behaviour):
 
 
 class ReplayMessages(Behaviour):
-    """Sends old messages again, to anybody."""
+    """Resends old messages to randomly chosen peers."""
 
     def __init__(self, chance: float = 0.3, kept: int = 200) -> None:
         self._chance = chance
@@ -75,7 +75,7 @@ class ReplayMessages(Behaviour):
 
 
 class Flood(Periodic):
-    """Every `every_ns`, repeats all recent messages `times` times to all peers."""
+    """Broadcasts `times` copies of each recent message every `every_ns` nanoseconds."""
 
     def __init__(self, every_ns: int, times: int) -> None:
         super().__init__(every_ns)
@@ -102,7 +102,7 @@ class GarbageSignatures(Behaviour):
 
 
 class Stale(Behaviour):
-    """Claims for ever to be at the first reported position, and leaves retransmission to the peers."""
+    """Keeps repeating its first STATUS, so that its peers keep retransmitting messages to it."""
 
     def __init__(self) -> None:
         self._first: Status | None = None
@@ -115,7 +115,7 @@ class Stale(Behaviour):
 
 
 class ShowAndHide(Behaviour):
-    """Sends votes, which complete certificates, to one lagging replica only; after a while sends nothing at all."""
+    """Sends its votes to only one lagging replica, completing certificates there, and later falls silent."""
 
     def __init__(self, shown_ns: int) -> None:
         self._shown_ns = shown_ns

@@ -1,4 +1,4 @@
-"""False proposals of a faulty primary: two for one sequence number, at wrong sequence numbers, or late."""
+"""Behaviours in which a faulty primary sends conflicting proposals, uses wrong sequence numbers, or proposes late."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from bft.sim.behaviours.network import Delay
 
 
 def own_proposal(effect: Send | Broadcast, context: BehaviourContext) -> Proposal | None:
-    """The proposal, if the effect sends a proposal of this replica that orders something."""
+    """Return the proposal in `effect` if it comes from this replica and contains requests, otherwise None."""
     proposal = effect.message
     if not isinstance(proposal, Proposal) or proposal.header.message.replica != context.id:
         return None
@@ -32,12 +32,12 @@ def own_proposal(effect: Send | Broadcast, context: BehaviourContext) -> Proposa
 
 
 def other_proposal(proposal: Proposal, batch: Batch, context: BehaviourContext) -> Proposal:
-    """Another batch under the same (view, seq), properly signed."""
+    """Return a validly signed proposal of `batch` with the same view and sequence number as `proposal`."""
     return Proposal(context.signer.sign(replace(proposal.header.message, digest=batch.digest)), batch)
 
 
 class Equivocate(Behaviour):
-    """Some backups get another batch under the same (view, seq), properly signed."""
+    """Sends some backups a different, validly signed batch with the same view and sequence number."""
 
     def __init__(self, story: Callable[[ReplicaId, BehaviourContext], int]) -> None:
         self._story = story  # selects the batch that a backup gets; 0 is the true batch
@@ -69,7 +69,7 @@ class BodySwap(Behaviour):
 
 
 class SlowPrimary(Delay):
-    """Delays each proposal by a share of the request timeout: just early enough to stay primary."""
+    """Delays each proposal by a percentage of the request timeout, staying just fast enough to remain primary."""
 
     def __init__(self, percent: int) -> None:
         super().__init__(0)
@@ -83,7 +83,7 @@ class SlowPrimary(Delay):
 
 
 class OtherSeqs(Behaviour):
-    """Proposes each batch at another sequence number than the next."""
+    """Proposes each batch at a sequence number other than the next one."""
 
     def __init__(self, seq: Callable[[Seq, BehaviourContext], Seq]) -> None:
         self._seq = seq
@@ -105,7 +105,7 @@ class _Clients(Behaviour):
         self._seen: list[ClientKey] = []
 
     def is_from_target(self, event: Event) -> bool | None:
-        """Whether the event is a request of the client with the chosen number; None: no request at all."""
+        """Return whether the event is a request from the chosen client, or None if it is not a request."""
         request = _request_of(event)
         if request is None:
             return None
@@ -116,7 +116,7 @@ class _Clients(Behaviour):
 
 
 class Censor(_Clients):
-    """Ignores all requests of one client; registrations pass, so that there is a victim."""
+    """Ignores all requests from one client, except for the registration that lets it open a session."""
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
         request = _request_of(event)
@@ -126,7 +126,7 @@ class Censor(_Clients):
 
 
 class Favour(_Clients):
-    """Proposes one client's requests at once, and all other requests only after a share of the request timeout."""
+    """Proposes one client's requests immediately, and delays all others by a percentage of the request timeout."""
 
     def __init__(self, client: int, percent: int) -> None:
         super().__init__(client)
@@ -155,20 +155,20 @@ def _request_of(event: Event) -> Request | None:
 
 
 def jump_to_high() -> Behaviour:
-    """Proposes each batch at the high watermark: all lower sequence numbers are a gap."""
+    """Return a behaviour that proposes each batch at the high watermark, leaving a gap below it."""
     return OtherSeqs(lambda _, context: context.stable + context.parameters.window)
 
 
 def beyond_watermarks(by: int = 1) -> Behaviour:
-    """Each proposal further up than anybody may listen."""
+    """Return a behaviour that proposes each batch above the high watermark."""
     return OtherSeqs(lambda seq, context: seq + context.parameters.window + by)
 
 
 def below_watermarks() -> Behaviour:
-    """Each proposal where everything is settled."""
+    """Return a behaviour that proposes each batch at the low watermark, which is already settled."""
     return OtherSeqs(lambda _, context: context.stable)
 
 
 def sequence_gap(gap: int = 1) -> Behaviour:
-    """Proposes each batch beyond the next sequence number."""
+    """Return a behaviour that adds `gap` to the sequence number of each proposal."""
     return OtherSeqs(lambda seq, _: seq + gap)

@@ -1,4 +1,4 @@
-"""The production core wrapped in a behaviour: the same in the simulator and in a replica process."""
+"""The production core wrapped in a behaviour, for use both in the simulator and in a real replica process."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from bft.sim.behaviours.context import BehaviourContext
 class ByzantineReplica(Replica):
     """A correct core whose input and output pass through a behaviour.
 
-    Evidence against the replica is hidden from the core, unless the behaviour opts out.  For the same reason the core
-    does not ask the peers for its earlier statements: the core would get the behaviour's lies, and conclude that the
-    disk was lost.
+    Evidence against the replica is hidden from the core, unless the behaviour opts out.  For the same reason, the core
+    does not ask its peers for its earlier statements: it would receive the behaviour's lies and conclude that its disk
+    had been lost.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class ByzantineReplica(Replica):
         self._behaviour = behaviour
         self._chance = chance
         self._conspiracy = conspiracy
-        # a twin runs correct code and does not know of the other instance
+        # A twin runs correct code and is unaware of the other instance.
         self._hides = behaviour.hides_evidence and type(behaviour) is not Behaviour
 
     @property
@@ -101,7 +101,7 @@ class ByzantineReplica(Replica):
         )
 
     def _incriminates(self, event: Event) -> bool:
-        """Whether the event is evidence against this replica, or a header of this replica unknown to the core."""
+        """Return whether the event is evidence against this replica, or has one of its headers unknown to the core."""
         match event:
             case Received(_, Evidence() as evidence):
                 return evidence.accused == self.id
@@ -126,7 +126,7 @@ class ByzantineReplica(Replica):
 
 
 class ByzantineState(ReplicatedState):
-    """The replicated state of a Byzantine replica: answers to clients' queries pass through the behaviour."""
+    """The replicated state of a Byzantine replica, whose answers to client queries pass through the behaviour."""
 
     def __init__(self, service: StateMachine, behaviour: Behaviour) -> None:
         super().__init__(service)

@@ -1,4 +1,4 @@
-"""False help for laggards: batches, bodies, state and certificates that are wrong, late or too many."""
+"""Behaviours that mislead lagging replicas with wrong, late or excessive batches, state and certificates."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _AHEAD = 1  # claimed in STATUS, so that lagging replicas ask this replica
 
 
 class _Source(Behaviour):
-    """Claims to be ahead, so that lagging replicas ask this replica; subclasses answer."""
+    """Claims to be ahead, so that lagging replicas fetch from this replica.  Subclasses decide how to respond."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         message = effect.message
@@ -48,7 +48,7 @@ class _Source(Behaviour):
 
 
 class WrongTransfer(_Source):
-    """Answers with other batches, bodies and tree nodes than requested."""
+    """Responds with batches, bodies and tree nodes that differ from the ones requested."""
 
     def reply_to_fetch(self, answer: Batches | Bodies | StateChunk, context: BehaviourContext) -> PeerMessage:
         match answer:
@@ -61,14 +61,14 @@ class WrongTransfer(_Source):
 
 
 class StalledTransfer(_Source):
-    """Never answers."""
+    """Claims to be ahead, but never responds to a fetch."""
 
     def reply_to_fetch(self, answer: Batches | Bodies | StateChunk, context: BehaviourContext) -> None:
         return None
 
 
 class DrippedTransfer(Delay):
-    """Answers with one item at a time, each just before the transfer would time out."""
+    """Responds to a fetch with one item at a time, each just before the transfer would time out."""
 
     def __init__(self, percent: int) -> None:
         super().__init__(0)
@@ -85,7 +85,7 @@ class DrippedTransfer(Delay):
 
 
 class OvercountedTransfer(_Source):
-    """Answers with all available items, requested or not, repeated many times in one message."""
+    """Responds to a fetch with a single message that repeats every item many times."""
 
     def __init__(self, times: int) -> None:
         self._times = times
@@ -101,7 +101,7 @@ class OvercountedTransfer(_Source):
 
 
 class HeightBack(_Source):
-    """Repeats the first answer, which the lagging replica already has; STATUS and checkpoints go back, too."""
+    """Keeps repeating its first response and its first stable checkpoint, which the lagging replica already has."""
 
     def __init__(self) -> None:
         self._first: dict[type, PeerMessage] = {}

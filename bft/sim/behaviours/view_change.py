@@ -1,4 +1,4 @@
-"""False view changes: NEW-VIEWs that do not follow from the VIEW-CHANGEs, and VIEW-CHANGEs that prove nothing."""
+"""Behaviours that attack view changes with inconsistent NEW-VIEWs, and with false or withheld VIEW-CHANGEs."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ VIEW_MAX: View = 2**64 - 1
 
 
 def wrong(digest: Digest) -> Digest:
-    """A digest of nothing, the same each time."""
+    """Derive a digest that matches no real data from `digest`.  The result is deterministic."""
     return tagged(b"bft-testing-wrong", digest)
 
 
 class AlterNewView(Behaviour):
-    """As primary of a new view: sends all backups a NEW-VIEW that does not follow from the VIEW-CHANGEs."""
+    """As the primary of a new view, sends all backups a NEW-VIEW that does not follow from the VIEW-CHANGEs."""
 
     def __init__(self, other: Callable[[NewView, BehaviourContext], NewView]) -> None:
         self._other = other
@@ -52,7 +52,10 @@ class AlterNewView(Behaviour):
 
 
 class SplitNewView(Behaviour):
-    """As primary of a new view: sends each half another valid NEW-VIEW; one denies the primary's prepared batches."""
+    """As the primary of a new view, sends a different valid NEW-VIEW to each half of the backups.
+
+    One of the two omits the primary's own prepared batches.
+    """
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         new_view: NewView | None = own_statement(effect.message, context, NewView)
@@ -65,14 +68,14 @@ class SplitNewView(Behaviour):
 
 
 class WithholdNewView(Behaviour):
-    """As primary of a new view, sends no NEW-VIEW."""
+    """As the primary of a new view, never sends the NEW-VIEW."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         return () if own_statement(effect.message, context, NewView) else (effect,)
 
 
 class LyingViewChange(Behaviour):
-    """VIEW-CHANGEs claim that batches prepared in the previous view, though only this replica voted for the batches."""
+    """Claims in its VIEW-CHANGEs that batches prepared in the previous view, with only its own vote as proof."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         view_change: ViewChange | None = own_statement(effect.message, context, ViewChange)
@@ -83,7 +86,7 @@ class LyingViewChange(Behaviour):
 
 
 class WithholdViewChange(Behaviour):
-    """Shows its VIEW-CHANGE only to the next primary, and to the `others` replicas that follow the primary."""
+    """Sends its VIEW-CHANGE only to the next primary and to the `others` replicas that follow that primary."""
 
     def __init__(self, others: int) -> None:
         self._others = others
@@ -110,7 +113,7 @@ class SplitViewChange(Behaviour):
 
 
 class ViewChangeSpam(Periodic):
-    """VIEW-CHANGEs for ever higher views, one each `every_ns`, that prove nothing."""
+    """Sends a VIEW-CHANGE without any certificates every `every_ns` nanoseconds, for ever higher views."""
 
     def __init__(self, every_ns: int, jump: int, first: View = 0) -> None:
         super().__init__(every_ns)
@@ -123,14 +126,14 @@ class ViewChangeSpam(Periodic):
 
 
 class RepeatedLeadershipTransfer(Behaviour):
-    """Transfers leadership whenever primary, like a correct replica that is about to stop, but never stops."""
+    """Transfers leadership whenever it is primary, like a correct replica about to shut down, but keeps running."""
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
         return event, TransferLeadership()
 
 
 class HugeCertificates(Periodic):
-    """Every `every_ns`, a VIEW-CHANGE whose certificates repeat the sender's own vote many times."""
+    """Periodically sends a VIEW-CHANGE whose certificate repeats the sender's own vote many times."""
 
     def __init__(self, every_ns: int, votes: int) -> None:
         super().__init__(every_ns)
@@ -142,13 +145,13 @@ class HugeCertificates(Periodic):
         return [context.signer.sign(ViewChange(context.view + 1, stable, (), context.id))]
 
 
-# --- NEW-VIEWs that do not follow
+# --- inconsistent NEW-VIEWs
 
 
 def _with_own(
     new_view: NewView, change: Callable[[ViewChange], ViewChange], context: BehaviourContext
 ) -> tuple[Authenticated[ViewChange], ...]:
-    """The NEW-VIEW's VIEW-CHANGEs, with another VIEW-CHANGE of this replica."""
+    """Return the NEW-VIEW's VIEW-CHANGEs, with `change` applied to this replica's own."""
     return tuple(
         context.signer.sign(change(vote.message)) if vote.message.replica == context.id else vote
         for vote in new_view.view_changes
@@ -156,7 +159,7 @@ def _with_own(
 
 
 def _following(view: View, changes: tuple[Authenticated[ViewChange], ...], context: BehaviourContext) -> NewView:
-    """The NEW-VIEW that does follow from `changes`."""
+    """Return the NEW-VIEW that correctly follows from `changes`."""
     chosen = reproposals([vote.message for vote in changes])
     return NewView(view, changes, _headers(view, chosen, context), context.id)
 
@@ -172,48 +175,48 @@ def _proposed(new_view: NewView) -> list[tuple[Seq, Digest]]:
 
 
 def denying(new_view: NewView, context: BehaviourContext) -> NewView:
-    """Denies the primary's own prepared certificates, and re-proposes null in place of everything."""
+    """Remove the primary's own prepared certificates, and re-propose null at every sequence number."""
     changes = _with_own(new_view, lambda own: replace(own, prepared=()), context)
     nulls = [(seq, NULL_DIGEST) for seq, _ in _proposed(new_view)]
     return replace(new_view, view_changes=changes, pre_prepares=_headers(new_view.view, nulls, context))
 
 
 def nulling(new_view: NewView, context: BehaviourContext) -> NewView:
-    """Null in place of the last prepared request, one null more when there is none."""
+    """Replace the last prepared batch with null, or add a null if nothing was prepared."""
     chosen = _proposed(new_view)
     chosen = [*chosen[:-1], (chosen[-1][0] if chosen else 1, NULL_DIGEST)]
     return replace(new_view, pre_prepares=_headers(new_view.view, chosen, context))
 
 
 def omitting(new_view: NewView, context: BehaviourContext) -> NewView:
-    """Without the last prepared request, or with a header too many when there is none."""
+    """Omit the last prepared batch, or add a spurious header if nothing was prepared."""
     chosen = _proposed(new_view)
     chosen = chosen[:-1] if chosen else [(1, wrong(NULL_DIGEST))]
     return replace(new_view, pre_prepares=_headers(new_view.view, chosen, context))
 
 
 def forging(new_view: NewView, context: BehaviourContext) -> NewView:
-    """The primary's own VIEW-CHANGE proves a batch that was never prepared, and the headers follow from that proof."""
+    """Forge the prepared certificates in the primary's own VIEW-CHANGE, and derive the headers from them."""
     changes = _with_own(new_view, lambda own: _forged_claims(own, context), context)
     return _following(new_view.view, changes, context)
 
 
 def repeating(new_view: NewView, context: BehaviourContext) -> NewView:
-    """Copies of the primary's own VIEW-CHANGE fill the quorum."""
+    """Fill the quorum with copies of the primary's own VIEW-CHANGE."""
     own = [vote for vote in new_view.view_changes if vote.message.replica == context.id][:1]
     changes = tuple((own or list(new_view.view_changes[:1])) * len(new_view.view_changes))
     return _following(new_view.view, changes, context)
 
 
 def starting_late(new_view: NewView, context: BehaviourContext) -> NewView:
-    """A wrong min-s: the first header is left out, and an extra header follows at the end."""
+    """Use a min-s that is too high, by dropping the first header and appending an extra one."""
     chosen = _proposed(new_view)
     last = chosen[-1][0] if chosen else 1
     return replace(new_view, pre_prepares=_headers(new_view.view, [*chosen[1:], (last + 1, NULL_DIGEST)], context))
 
 
 def starting_early(new_view: NewView, context: BehaviourContext) -> NewView:
-    """A stale checkpoint: nulls from the very beginning up to the prepared batches, as if no checkpoint were stable."""
+    """Start from a stale checkpoint, by proposing nulls before the prepared batches as if no checkpoint were stable."""
     chosen = _proposed(new_view)
     first = chosen[0][0] if chosen else context.stable + 1
     nulls = [(seq, NULL_DIGEST) for seq in range(max(1, first - context.parameters.window), first)]
@@ -227,7 +230,7 @@ def _forged_claims(own: ViewChange, context: BehaviourContext) -> ViewChange:
 
 
 def _forged_prepared(certificate: PreparedCertificate, view: View, context: BehaviourContext) -> PreparedCertificate:
-    """A forged header if this replica is the primary of `view`, otherwise the true header; always a single voter."""
+    """Forge a certificate with a single voter.  The header is forged too if this replica is the primary of `view`."""
     header = certificate.header
     if view % context.n == context.id:
         header = context.signer.sign(PrePrepare(view, certificate.seq, wrong(certificate.digest), context.id))

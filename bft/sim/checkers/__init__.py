@@ -1,1 +1,1 @@
-"""What has to hold in every run.  `invariants` looks at each event, and calls the other checkers."""
+"""Checkers for the properties that must hold in every run.  `invariants` sees each event and calls the others."""

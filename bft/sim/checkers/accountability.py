@@ -1,4 +1,4 @@
-"""The checker of a run with more than f faulty replicas, which demands only that no correct replica is accused."""
+"""The checker for runs with more than f faulty replicas.  It only requires that no correct replica is accused."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Checks the certificates that correct replicas persist: each is a quorum, and no two disagree.
+"""Check that every certificate persisted by a correct replica has a quorum, and that no two certificates conflict.
 
-Quorums are counted here on purpose, not by `bft.core.quorum`.
+This module deliberately counts quorums itself instead of relying on `bft.core.quorum`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from bft.sim.trace import describe
 
 
 class Certificates:
-    """All certificates of a run; calls `fail` with a description when one is wrong."""
+    """Tracks all certificates in a run, and calls `fail` with a description if one is invalid."""
 
     def __init__(self, n: int, fail: Callable[[str], NoReturn]) -> None:
         f = (n - 1) // 3
@@ -47,43 +47,46 @@ class Certificates:
         if not self._is_quorum([header.replica, *(vote.replica for vote in votes)]) or any(
             vote.header.message != header for vote in votes
         ):
-            self._fail(f"no quorum prepared view {header.view} seq {header.seq}")
+            self._fail(
+                f"the prepared certificate for view {header.view}, seq {header.seq} has no quorum of valid votes"
+            )
         if self._prepared.setdefault((header.view, header.seq), header.digest) != header.digest:
-            self._fail(f"two digests are prepared in view {header.view} at {header.seq}")
+            self._fail(f"two different digests were prepared in view {header.view} at seq {header.seq}")
 
     def check_committed(self, commits: tuple[Authenticated[Commit], ...], body: Digest | None = None) -> None:
         votes = [commit.message for commit in commits]
         claims = {(vote.view, vote.seq, vote.digest) for vote in votes}
         if not self._is_quorum(vote.replica for vote in votes) or len(claims) != 1:
-            self._fail(f"no quorum committed {describe(votes[0]) if votes else 'nothing'}")
+            subject = describe(votes[0]) if votes else "no votes"
+            self._fail(f"a commit certificate has no quorum of matching votes ({subject})")
         view, seq, digest = claims.pop()
         known_view, known = self._committed.setdefault(seq, (view, digest))
         if known != digest or body not in (None, digest):
-            self._fail(f"two digests are committed at {seq}: in view {known_view} and in view {view}")
+            self._fail(f"two different digests were committed at seq {seq}, in views {known_view} and {view}")
         self._committed[seq] = (min(view, known_view), digest)
         self._committed_max = max(self._committed_max, seq)
 
     def check_stable(self, certificate: CheckpointCertificate) -> None:
         votes = [checkpoint.message for checkpoint in certificate.checkpoints]
         if not self._is_quorum(vote.replica for vote in votes) or len({(vote.seq, vote.root) for vote in votes}) != 1:
-            self._fail(f"no quorum made checkpoint {certificate.seq} stable")
+            self._fail(f"checkpoint {certificate.seq} became stable with no quorum of matching votes")
         self.same_root(certificate.seq, certificate.root)
         self.stable.add(certificate.seq)
 
     def same_root(self, seq: Seq, root: Digest) -> None:
         if self.roots.setdefault(seq, root) != root:
-            self._fail(f"two roots for checkpoint {seq}")
+            self._fail(f"two different state roots were reported for checkpoint {seq}")
 
     def forget_root(self, seq: Seq) -> None:
-        """No replica remembers the state after `seq`; a stable checkpoint stays."""
+        """Forget the state root at `seq`, which no replica remembers any more, unless that checkpoint is stable."""
         if seq not in self.stable:
             self.roots.pop(seq, None)
 
     def check_new_view(self, new_view: NewView) -> None:
-        """A new view must begin with the headers that the VIEW-CHANGEs call for, and keep all committed batches."""
+        """Check that a NEW-VIEW's headers follow from its VIEW-CHANGEs and preserve all committed batches."""
         changes = [change.message for change in new_view.view_changes]
         if not self._is_quorum(change.replica for change in changes):
-            self._fail(f"view {new_view.view} begins without a quorum")
+            self._fail(f"view {new_view.view} started without a quorum of VIEW-CHANGEs")
         low = max(change.stable.seq for change in changes)
         proposed = {header.message.seq: header.message.digest for header in new_view.pre_prepares}
         if (
@@ -92,15 +95,15 @@ class Certificates:
             or any(header.message.view != new_view.view for header in new_view.pre_prepares)
             or any(change.view != new_view.view for change in changes)
         ):
-            self._fail(f"view {new_view.view} begins with other headers than its view changes call for")
+            self._fail(f"view {new_view.view} started with headers that do not follow from its VIEW-CHANGEs")
         for seq in range(low + 1, self._committed_max + 1):
             view, digest = self._committed.get(seq, (new_view.view, b""))
             if view < new_view.view and proposed.get(seq) != digest:
-                self._fail(f"view {new_view.view} begins without what committed at {seq} in view {view}")
+                self._fail(f"view {new_view.view} started without the batch committed at seq {seq} in view {view}")
 
 
 def _re_proposed(changes: list[ViewChange], low: Seq) -> dict[Seq, Digest]:
-    """OSDI'99 §4.4: above the highest stable checkpoint, the digest prepared in the highest view, otherwise null."""
+    """Return the digest prepared in the highest view, or null, for each sequence number above `low`.  OSDI'99 §4.4"""
     best: dict[Seq, tuple[View, Digest]] = {}
     for change in changes:
         for certificate in change.prepared:

@@ -1,6 +1,7 @@
-"""The promises of a timely run: a bound on delay, no correct primary deposed, little spent on keys without a session.
+"""Check the guarantees of a timely run.
 
-docs/consensus.md states the promises and their assumptions.
+Request delay is bounded, no correct primary is deposed, and keys without a session consume few resources.  These
+guarantees and their assumptions are described in docs/consensus.md.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from bft.sim.trace import describe
 
 _SESSIONLESS_BYTES_MAX = 16 << 10
 _RELAYED_BYTES_MAX = 8 << 20  # for one faulty replica in one request timeout, a burst included
-# A view may end so although its primary is correct.  The primary chooses the first three.  A replica that joins f + 1
-# replicas, or follows the primary, follows a correct replica, whose own cause is checked.
+# These causes may end a view even though its primary is correct.  The primary itself chooses the first three.
+# A replica that joins f + 1 others, or follows the primary, follows a correct replica whose own cause is checked.
 _NO_DEPOSITION = (
     ViewChangeCause.ALONE,
     ViewChangeCause.LOST_DISK,
@@ -31,7 +32,7 @@ _NO_DEPOSITION = (
 
 
 class DelayChecker:
-    """Calls `fail` when a promise is broken."""
+    """Monitors a timely run, and calls `fail` when a guarantee is violated."""
 
     def __init__(self, options: SimOptions, scheduler: Scheduler, fail: Callable[[str], NoReturn]) -> None:
         self._n = options.n
@@ -44,7 +45,7 @@ class DelayChecker:
         self._made_up: dict[View, deque[tuple[int, int]]] = {}  # proposed within the last timeout: when, and the bytes
 
     def on_sent(self, request: Request) -> None:
-        """A correct client sends a request, for the first time or again.  All such requests are small."""
+        """Record that a correct client sent or resent a request.  All such requests are small."""
         if request.id not in self._waiting:
             self._waiting.add(request.id)
             self._scheduler.after(self._bound_ns, self._check_answered, request)
@@ -54,25 +55,30 @@ class DelayChecker:
 
     def _check_answered(self, request: Request) -> None:
         if request.id in self._waiting:
-            self._fail(f"a correct client has no result after {self._bound_ns / SECOND:.0f} s: {describe(request)}")
+            self._fail(
+                f"a correct client received no result within {self._bound_ns / SECOND:.0f} s: {describe(request)}"
+            )
 
     def on_step(self, replica: ReplicaId, effects: list[Effect], *, view: View) -> None:
-        """A step of a correct replica that began in `view`."""
+        """Check one step of a correct replica that was in `view` when the step began."""
         for effect in effects:
             match effect:
                 case ViewChangeStarted(view=following, cause=cause):
                     if cause not in _NO_DEPOSITION and view % self._n not in self._faulty:
-                        self._fail(f"replica {replica} deposes the correct primary of view {view}: {cause}")
+                        self._fail(f"replica {replica} deposed the correct primary of view {view}: {cause}")
                     view = following
                 case Broadcast(message=Proposal(batch=batch)):  # a NEW-VIEW's batches are not the primary's choice
                     for request in batch.requests:
                         self._check_proposed(view, request)
 
     def _check_proposed(self, view: View, request: Authenticated[Request]) -> None:
-        """Keys cost nothing to make up: a request without a session is small, and each relayer has a budget."""
+        """Check that requests without a session are small and that relays stay within budget, since keys are free."""
         size = len(request.payload)
         if request.message.session == NO_SESSION and size > _SESSIONLESS_BYTES_MAX:
-            self._fail(f"the correct primary of view {view} proposes {size} bytes without a session")
+            self._fail(
+                f"the correct primary of view {view} proposed {size} bytes without a session, "
+                f"exceeding the limit of {_SESSIONLESS_BYTES_MAX}"
+            )
         if request.message.client.startswith(MADE_UP):
             now_ns = self._scheduler.now_ns
             ordered = self._made_up.setdefault(view, deque())
@@ -81,4 +87,7 @@ class DelayChecker:
                 ordered.popleft()
             total = sum([size for _, size in ordered])
             if total > len(self._faulty) * _RELAYED_BYTES_MAX:
-                self._fail(f"the correct primary of view {view} proposes {total} bytes of made-up keys in a timeout")
+                self._fail(
+                    f"the correct primary of view {view} proposed {total} bytes from made-up keys "
+                    "within one request timeout, exceeding the relay budget"
+                )

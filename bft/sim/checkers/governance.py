@@ -1,6 +1,7 @@
-"""Checks that nothing changes without the threshold, and that no member acts for another or beyond its rights.
+"""Check that every change has enough approvals, and that no member impersonates another or exceeds its permissions.
 
-The checker compares the replicas with the signatures that `Members` has made, and trusts no record of a replica.
+The checker compares the replicas' state with the signatures created by `Members`.  It does not trust anything that a
+replica has recorded.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from bft.sim.signatures.symbolic import symbolic_change
 
 
 class GovernanceChecker:
-    """Of one epoch; calls `fail` with a description."""
+    """Checks governance during one epoch, and calls `fail` with a description of any violation."""
 
     def __init__(self, members: Members, first_versions: Versions, fail: Callable[[str], NoReturn]) -> None:
         self._members = members
@@ -31,24 +32,24 @@ class GovernanceChecker:
         self._trespasses: set[Digest] = set()
 
     def on_attack(self, request: Authenticated[Request]) -> None:
-        """An attacker sends the request."""
+        """Record a request sent by an attacker."""
         if any(TRESPASS in operation for operation in request.message.operations[:1]):
             self._trespasses.add(request.digest)
 
     def on_executed(self, outcome: Outcome) -> None:
-        """A correct replica says that the request was executed."""
+        """Check an outcome that a correct replica reports as executed."""
         members = self._members
         if outcome.name != members.name_of(outcome.client):
-            self._fail(f"{members.name_of(outcome.client)} passed as {outcome.name}")
+            self._fail(f"{members.name_of(outcome.client)} was able to impersonate {outcome.name}")
         if outcome.seq > members.begun and members.member_of(outcome.client) not in members.present:
-            self._fail(f"a request of {members.name_of(outcome.client)} was executed after its member had left")
+            self._fail(f"a request from {members.name_of(outcome.client)} was executed after its member had left")
         if outcome.request_digest in self._trespasses and any(
             isinstance(decode_result(r), Ok) for r in outcome.results
         ):
-            self._fail(f"{outcome.name} read or wrote outside its rights")
+            self._fail(f"{outcome.name} read or wrote keys without permission")
 
     def on_step(self, executor: BatchExecutor) -> None:
-        """Only the replica that is ahead is checked, because the other replicas have to reach the same state anyway."""
+        """Check the state of the most advanced replica.  The others must reach the same state, so they are skipped."""
         if executor.last_executed <= self._checked_until:
             return
         self._checked_until = executor.last_executed
@@ -72,22 +73,24 @@ class GovernanceChecker:
         signers = self._members.signers_of(goal)
         threshold = self._members.threshold
         if signers < threshold:
-            self._fail(f"{signers} members signed {what}; the threshold is {threshold}")
+            self._fail(f"{what} took effect with approvals from {signers} members, but the threshold is {threshold}")
 
     def _check_proposals(self, proposals: PendingCommands) -> None:
         held: Counter[str] = Counter()
         for proposal in proposals:
             held[proposal.proposer] += 1
             if held[proposal.proposer] > PROPOSALS_PER_MEMBER_MAX:
-                self._fail(f"the state holds more than {PROPOSALS_PER_MEMBER_MAX} proposals of {proposal.proposer}")
+                self._fail(
+                    f"the state contains more than {PROPOSALS_PER_MEMBER_MAX} proposals from {proposal.proposer}"
+                )
             for member in proposal.approvals:
                 if not self._members.has_signed(member, proposal.digest):
-                    self._fail(f"an approval counts that {member} never signed")
+                    self._fail(f"a proposal contains an approval that {member} never signed")
             call = proposal.roll_call
             if call and not self._members.ready[proposal.digest].issuperset(call.ready):
-                self._fail("a replica counts as ready that never said so")
+                self._fail("a replica is recorded as ready although it never reported being ready")
             is_applied = proposal.outcome and isinstance(decode_result(proposal.outcome), Ok)
             if call and is_applied and len(set(call.ready)) < call.quorum:
-                self._fail("the members changed before a quorum of replicas was ready")
+                self._fail("the membership changed before a quorum of replicas was ready")
             if proposal.proposer != HOSTILE and (b"withdrawn" in proposal.outcome or b"rejected" in proposal.outcome):
-                self._fail(f"another member withdrew a proposal of {proposal.proposer}")
+                self._fail(f"a proposal from {proposal.proposer} was withdrawn or rejected by another member")

@@ -1,6 +1,7 @@
-"""The invariants that hold after every event.  The checker sees the replicas' effects, and rarely their state.
+"""The invariants that must hold after every event.
 
-It trusts nothing of `bft.core` but the message types, and counts quorums itself.
+The checker mostly observes the replicas' effects and only rarely inspects their state.  It relies on `bft.core` only
+for the message types, and counts quorums itself.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ _ONLY_USEFUL = [USEFUL]
 
 
 class Checker(HostObserver):
-    """Safety: raises `Violation` at the first event after which something does not hold."""
+    """The safety checker.  Raises `Violation` at the first event that breaks an invariant."""
 
     def __init__(
         self, options: SimOptions, registry: Registry, scheduler: Scheduler, trace: Trace, members: Members
@@ -102,40 +103,40 @@ class Checker(HostObserver):
         self._byzantine = options.faulty
         self.events = 0
         self.view_changes = 0
-        self.causes: Counter[ViewChangeCause] = Counter()  # of the view changes
-        self.transfers = 0  # of state, to a replica that was behind
+        self.causes: Counter[ViewChangeCause] = Counter()  # view changes by cause
+        self.transfers = 0  # state transfers to lagging replicas
         self.rejections: Counter[str] = Counter()
         self.coverage = Coverage()
-        self.active_faults = ActiveFaults()  # of the run, if anybody makes some
+        self.active_faults = ActiveFaults()  # replaced by the simulation if it injects faults
         self.on_occasion: Callable[[Occasion, Host], None] = lambda *_: None
         self.governance = GovernanceChecker(members, options.versions, self._fail)
         self.early = EarlyOutcomes(self._fail)
         self.journal = JournalChecker(options.parameters.checkpoint_interval, self._fail)
         self.time = TimeChecker(options, scheduler, self._fail)
         self._members = members
-        self._became_stable = [0] * n  # the latest checkpoint that became stable in each replica's present life
+        self._became_stable = [0] * n  # each replica's latest stable checkpoint since it last started
         self._truncated = [0] * n
         self._new_views: dict[bytes, Authenticated[NewView]] = {}  # by signature
         self._complained = [-1] * n  # the highest view of each replica's COMPLAINTs
         self.accused: set[ReplicaId] = set()  # by evidence in an executed batch
-        self._executed: dict[Seq, Digest] = {}  # the one history
+        self._executed: dict[Seq, Digest] = {}  # the single agreed history
         self._answered: Seq = 0  # a correct replica sent a result of this batch: the history is final up to here
         self._executors: dict[Seq, set[ReplicaId]] = {}  # replicas that executed the batch and have not lost it
-        self._durable = [0] * n  # up to where each replica's WAL proves execution without a gap
-        self._recoverable = [0] * n  # up to where each replica's WAL and durable snapshot lead
+        self._durable = [0] * n  # how far each replica's WAL proves execution without a gap
+        self._recoverable = [0] * n  # how far each replica can recover from its WAL and durable snapshot
         self._before_crash = [(0, b"")] * n  # last executed, and the state's root then
         self._durable_beyond: list[set[Seq]] = [set() for _ in range(n)]  # proven by the WAL beyond `_durable`
         self._applied: dict[Seq, tuple[bytes, ...]] = {}  # operations that reached the service, in order
         self._operations: dict[bytes, Seq] = {}  # where each was executed
         self._outcomes: dict[tuple[RequestId, Seq], tuple[Seq, bytes]] = {}  # where, and the leaf
-        self._queries: set[bytes] = set()  # the digests of the ordered ones
+        self._queries: set[bytes] = set()  # the digests of ordered queries
         self._proven = proven = Certificates(n, self._fail)
         self._clock = [(0, 0)]  # seq and agreed time of the operations executed anywhere, ascending
         self._position = [0] * n  # last executed of each replica
         self._view = [0] * n
         self._said = Contradictions(n)
         self.amnesia = AmnesiaTracker(self._said, n)
-        self._doubtful: list[str] = []  # right only if the replica turns out to be excused
+        self._doubtful: list[str] = []  # violations, unless the replica turns out to be excused
         self._parameters = parameters = options.parameters
         self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None
         self._bounds = sizes_max(parameters)
@@ -170,7 +171,7 @@ class Checker(HostObserver):
         registry.on_signed = self._on_signed
 
     def begin_epoch(self, before: Checker, begins: Beginning) -> None:
-        """The epoch goes on where the one before ended: nothing that was executed there may be executed again."""
+        """Continue from the previous epoch's checker, so that nothing executed there can be executed again."""
         self._operations = before._operations
         self._outcomes = before._outcomes
         self._queries = before._queries
@@ -205,16 +206,19 @@ class Checker(HostObserver):
         if self._doubtful:
             self._check_doubtful(host)
         if host.state.operations.applied:
-            self._fail(f"replica {host.id} executed operations outside any batch")
+            self._fail(f"replica {host.id} executed operations outside of a batch")
         self.governance.on_step(host.executor)
         self.time.check_leases(host)
         replica = host.id
         view = core.view
         last_executed = core.last_executed
         if last_executed != self._position[replica] and not self._is_at(host, last_executed):
-            self._fail(f"replica {replica} is at {last_executed}, its effects lead to {self._position[replica]}")
+            self._fail(
+                f"replica {replica} reports seq {last_executed} as last executed, "
+                f"but its effects imply seq {self._position[replica]}"
+            )
         if view < self._view[replica]:
-            self._fail(f"replica {replica} went back from view {self._view[replica]} to {view}")
+            self._fail(f"replica {replica} went back from view {self._view[replica]} to view {view}")
         self._view[replica] = view
 
     def _check_effects(self, host: Host, effects: list[Effect]) -> None:
@@ -226,13 +230,13 @@ class Checker(HostObserver):
                 check(host, effect)
 
     def _check_pace(self) -> None:
-        """End a run that is in a livelock; a run that is merely slow ends at the liveness timeout."""
+        """Abort a run that is in a livelock.  A run that is merely slow ends at the liveness timeout instead."""
         lasting = self._events_per_second * self._scheduler.now_ns // SECOND
         if self.events > self._options.events_max + lasting:
-            self._fail("more events than any run needs: something goes round in circles")
+            self._fail("the run exceeded its event limit, which indicates a livelock")
 
     def on_durable(self, host: Host, records: list[Record]) -> None:
-        """Check records once durable: a crashed replica forgets all other records, and so may the checker."""
+        """Check WAL records once they are durable.  Other records are ignored, since a crash would discard them."""
         if not host.correct:
             return
         for record in records:
@@ -245,9 +249,9 @@ class Checker(HostObserver):
                 check(host, record)
 
     def on_crash(self, host: Host) -> None:
-        """The replica is about to lose its memory.
+        """Record that the replica is about to lose its volatile state.
 
-        A batch did not happen if no WAL proves the batch, no replica remembers the batch, and no client got a result.
+        A batch is treated as never executed if it is in no WAL, no replica remembers it, and no client has its result.
         """
         core = host.core
         if core is None or not host.correct:
@@ -280,23 +284,31 @@ class Checker(HostObserver):
         statement = message.header if isinstance(message, Proposal) else message
         if type(message) is ShortNewView and message.replica == host.id:
             statement = self._new_views[message.signature]
-        if (
+        is_own = (
             isinstance(statement, Authenticated)
             and not isinstance(statement.message, Request)
             and statement.message.replica == host.id
-            and (wrong := self._said.on_sent(host.id, statement))
-        ):
-            self._fail(wrong)
+        )
+        if is_own:
+            problem = self._said.on_sent(host.id, statement)
+            if problem:
+                self._fail(problem)
 
     def on_truncated(self, host: Host, seq: Seq) -> None:
-        """The WAL below `seq` is gone (not when the core asks, but when the records before the request are durable)."""
+        """Check a truncation of the WAL below `seq`.
+
+        This is called once all earlier records are durable, not when the core requests the truncation.
+        """
         if host.correct and seq > host.disk.saved_seq:
-            self._fail(f"replica {host.id} cuts its WAL at {seq}, but its saved state is of {host.disk.saved_seq}")
+            self._fail(
+                f"replica {host.id} truncated its WAL at seq {seq}, "
+                f"but its saved state is only at seq {host.disk.saved_seq}"
+            )
         self._recoverable[host.id] = max(seq, self._recoverable[host.id])
         self._truncated[host.id] = seq
 
     def has_freed_disk(self, host: Host, seq: Seq) -> bool:
-        """Whether the replica has saved a state from `seq` on, and cut its WAL unless it has restarted since."""
+        """Return whether the replica saved a state at or after `seq`, and truncated its WAL or restarted since then."""
         return host.disk.saved_seq >= seq and (self._became_stable[host.id] < seq or self._truncated[host.id] >= seq)
 
     def on_sealed(self, host: Host, first: Seq) -> None:
@@ -323,35 +335,38 @@ class Checker(HostObserver):
         self.on_occasion(Occasion.RESTART, host)
         if self.amnesia.starts_over(host.id):
             self._recoverable[host.id] = self._durable[host.id] = 0
-        if host.state.damaged and not core.last_executed:  # the snapshot lacks a block, so the WAL reaches nowhere
+        if host.state.damaged and not core.last_executed:  # the snapshot is missing a block, so nothing is replayed
             self._recoverable[host.id] = 0
         # Batches that committed after the last batch of an epoch are in the WAL, too, and are never executed.
         if core.last_executed < self._recoverable[host.id] and not core.is_over and not host.is_unapproved:
             wanted = self._recoverable[host.id]
-            self._fail(f"replica {host.id} recovered {core.last_executed}, its WAL and snapshot reach {wanted}")
+            self._fail(
+                f"replica {host.id} recovered up to seq {core.last_executed}, "
+                f"but its WAL and snapshot reach seq {wanted}"
+            )
         seq, root = self._before_crash[host.id]
-        # An earlier epoch's state counts as batch 0: it only spares a transfer some blocks.
+        # The state of an earlier epoch is treated as batch 0.  It only lets a state transfer skip some blocks.
         is_same = core.last_executed == seq >= self._parameters.begins.seq and not host.state.stray_value
         if is_same and core.state_root != root:
-            self._fail(f"replica {host.id} recovered another state at {seq} than it had before the crash")
+            self._fail(f"replica {host.id} recovered a different state at seq {seq} than it had before the crash")
         self._recoverable[host.id] = core.last_executed
         self._position[host.id] = core.last_executed
         self._resume_log(host, core.last_executed)
         if core.view < self._said.highest_view[host.id] and host.id not in self.amnesia.ever:
-            self._fail(f"replica {host.id} restarted in view {core.view}, below a view in which it signed")
+            self._fail(f"replica {host.id} restarted in view {core.view}, but had already signed in a higher view")
         self._view[host.id] = core.view
 
     def on_closed(self, host: Host, transport: SimulatedTransport, reason: str) -> None:
-        """Check that nobody makes a correct replica close a connection that a correct peer still uses."""
+        """Check that a correct replica never closes a connection that a correct peer is still using."""
         peer = transport.remote.replica
         if reason.partition(":")[0] in MessageType.__members__:  # by the gate
             self.rejections["not authentic"] += 1
         is_in_use = transport.other is not None and transport.other.is_open
         if host.correct and peer not in self._byzantine and is_in_use:
-            self._fail(f"replica {host.id} closes the connection that the correct replica {peer} uses: {reason}")
+            self._fail(f"replica {host.id} closed a connection that correct replica {peer} is still using: {reason}")
 
     def on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
-        """A correct client believes this outcome."""
+        """Check an outcome that a correct client has accepted."""
         outcome = accepted.outcome
         if self.delays is not None:
             self.delays.on_accepted(request)
@@ -360,17 +375,17 @@ class Checker(HostObserver):
         if outcome.status is ReplyStatus.RESULT_DISCARDED and (self._options.limits or is_query) and not is_revoked:
             return
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
-            self._fail(f"a correct client's {describe(request)} ended in {outcome.status.name}")
+            self._fail(f"a correct client's {describe(request)} ended with unexpected status {outcome.status.name}")
         if not is_query:
             self.journal.on_accepted(outcome, is_write=request.kind not in (RequestKind.REGISTER, RequestKind.OFFSET))
         executed = self._outcomes.get(self._place_of(outcome))
         if not accepted.replies:
             self.coverage.note("accepted early")
             self.early.on_accepted(outcome)
-            if executed is None:  # not yet, or only by a recovering replica, which answers nobody
+            if executed is None:  # not executed yet, or only by a recovering replica, which sends no replies
                 return
         if not is_revoked and (executed is None or executed[1] != outcome.leaf):
-            self._fail(f"a client accepted an outcome of {describe(request)} that no correct replica produced")
+            self._fail(f"a client accepted an outcome that no correct replica produced for {describe(request)}")
 
     # --- effects
 
@@ -386,7 +401,7 @@ class Checker(HostObserver):
 
     def _on_not_deterministic(self, host: Host, effect: DryRunDiffered) -> None:
         if not host.state.damaged:
-            self._fail(f"replica {host.id} executed {effect.seq} otherwise than in the dry run")
+            self._fail(f"replica {host.id} computed a different result for batch {effect.seq} than in the dry run")
 
     def _on_committed(self, host: Host, commits: tuple[Authenticated[Commit], ...], body: Digest | None) -> None:
         self._proven.check_committed(commits, body)
@@ -402,7 +417,7 @@ class Checker(HostObserver):
         seq = effect.seq
         digest = effect.batch.digest
         if not self._is_at(host, seq - 1):
-            self._fail(f"replica {host.id} executed {seq} after {self._position[host.id]}")
+            self._fail(f"replica {host.id} executed batch {seq} directly after batch {self._position[host.id]}")
         self._position[host.id] = seq
         self.early.on_executed(seq, effect.batch)
         self.time.on_executed(seq, effect.batch)
@@ -410,20 +425,23 @@ class Checker(HostObserver):
         known = self._executed.setdefault(seq, digest)
         self._executors.setdefault(seq, set()).add(host.id)
         if known != digest:
-            self._fail(f"replica {host.id} executed {digest[:4].hex()} at {seq}, another {known[:4].hex()}")
+            self._fail(
+                f"replica {host.id} executed digest {digest[:4].hex()} at seq {seq}, "
+                f"but another replica executed {known[:4].hex()}"
+            )
         if host.is_unapproved:
             self._fail(f"replica {host.id} executed batch {seq} with a release that is not approved")
         if not all(self._registry.is_genuine(request) for request in effect.batch.requests):
-            self._fail(f"replica {host.id} executed a request at {seq} that its client never signed")
+            self._fail(f"replica {host.id} executed a request at seq {seq} that its client never signed")
         for evidence in effect.batch.evidence:
             self._check_evidence(host, evidence)
             self.accused.add(evidence.accused)
         self._check_applied(host, seq)
 
     def _is_at(self, host: Host, seq: Seq) -> bool:
-        """Whether the replica reached `seq` by execution, or by a state transfer forward to a certified checkpoint."""
+        """Return whether the replica reached `seq`, by execution or by state transfer to a certified checkpoint."""
         if self._position[host.id] < seq in self._proven.stable:
-            root = host.state.checkpoints.root_at(seq)  # None: the same step went on and released the checkpoint
+            root = host.state.checkpoints.root_at(seq)  # None if the same step has already released the checkpoint
             self._proven.same_root(seq, self._proven.roots[seq] if root is None else root)
             self._position[host.id] = seq
             self._resume_log(host, seq)
@@ -431,12 +449,12 @@ class Checker(HostObserver):
         return self._position[host.id] == seq
 
     def _resume_log(self, host: Host, seq: Seq) -> None:
-        """From now on the replica's WAL continues from a state that did not come from execution."""
+        """Record that the replica's WAL now continues from a state that it did not reach by execution."""
         self._durable[host.id] = max(seq, self._durable[host.id])
         self._durable_beyond[host.id].clear()
 
     def _check_applied(self, host: Host, seq: Seq) -> None:
-        """Check the operations that reached the service for `seq`: equal everywhere, and none a second time."""
+        """Check that all replicas pass the same operations to the service at `seq`, and that none is repeated."""
         mine = tuple(client + operation for at, _, client, operation in host.state.operations.applied if at == seq)
         times = {time_ns for at, time_ns, _, _ in host.state.operations.applied if at == seq}
         host.state.operations.applied = [entry for entry in host.state.operations.applied if entry[0] != seq]
@@ -444,28 +462,30 @@ class Checker(HostObserver):
             self._applied[seq] = mine
             for operation in mine:
                 if self._operations.setdefault(operation, seq) != seq:
-                    self._fail(f"an operation executed at {self._operations[operation]} was executed again at {seq}")
+                    self._fail(
+                        f"an operation executed at seq {self._operations[operation]} was executed again at seq {seq}"
+                    )
             self._check_time(seq, times)
             if len(set(mine)) != len(mine):
-                self._fail(f"an operation was executed twice at {seq}")
+                self._fail(f"an operation was executed twice in batch {seq}")
         elif self._applied[seq] != mine:
-            self._fail(f"replica {host.id} executed other operations at {seq} than another")
+            self._fail(f"replica {host.id} executed different operations at seq {seq} than another replica")
 
     def _check_time(self, seq: Seq, times: set[int]) -> None:
-        """Check that the agreed clock runs forward, and that a batch has one time."""
+        """Check that the agreed clock advances, and that all operations in a batch see the same time."""
         last_seq, last_ns = self._clock[-1]
         if times and seq > last_seq:
             if len(times) != 1 or min(times) <= last_ns:
-                self._fail(f"the agreed clock does not run forward at {seq}")
+                self._fail(f"the agreed clock did not advance to a single later time in batch {seq}")
             self._clock.append((seq, max(times)))
 
     def _on_diverged(self, host: Host, effect: Diverged) -> None:
         if not (host.state.damaged or host.had_wrong_code):
-            self._fail(f"replica {host.id} diverged at {effect.seq}")
+            self._fail(f"replica {host.id} diverged at seq {effect.seq}, although its state and code are intact")
 
     def _on_cannot_repair(self, host: Host, effect: CannotRepair) -> None:
         if not host.had_wrong_code:
-            self._fail(f"replica {host.id} cannot repair its state at {effect.seq}")
+            self._fail(f"replica {host.id} could not replace its wrong state at seq {effect.seq}")
 
     def _on_stable(self, host: Host, effect: BecameStable) -> None:
         self._proven.same_root(effect.seq, effect.root)
@@ -477,7 +497,7 @@ class Checker(HostObserver):
             self._proven.same_root(record.checkpoint.message.seq, record.checkpoint.message.root)
 
     def _on_repaired(self, host: Host, effect: Repaired) -> None:
-        """A repaired replica begins anew, and `_is_at` takes the replica to the certified state."""
+        """Reset the replica's position after its state was replaced.  `_is_at` then moves it to the certified state."""
         self.coverage.note("state repaired")
         self._position[host.id] = 0
 
@@ -485,7 +505,10 @@ class Checker(HostObserver):
         if not host.state.stray_value:
             self._proven.same_root(effect.seq, effect.root)
         if effect.seq > self._position[host.id] and not self._is_at(host, effect.seq):
-            self._fail(f"replica {host.id} is at {self._position[host.id]} and saves a state at {effect.seq}")
+            self._fail(
+                f"replica {host.id} saved a state for seq {effect.seq}, "
+                f"but has only reached seq {self._position[host.id]}"
+            )
 
     def _on_reply(self, host: Host, effect: SendReply) -> None:
         reply = effect.reply
@@ -496,10 +519,15 @@ class Checker(HostObserver):
         self.early.on_reply(outcome)
         request = self._place_of(outcome)
         if self._outcomes.setdefault(request, (outcome.seq, outcome.leaf))[1] != outcome.leaf:
-            self._fail(f"replica {host.id} answers request {outcome.number} otherwise than before, or than another")
+            self._fail(
+                f"replica {host.id} sent a reply to request {outcome.number} that conflicts with an earlier reply"
+            )
 
     def _place_of(self, outcome: Outcome) -> tuple[RequestId, Seq]:
-        """The key of an outcome.  A query, or a registration whose session was closed long ago, may have several."""
+        """Return the lookup key for an outcome.
+
+        A query may have several outcomes, and so may a registration whose session was closed long ago.
+        """
         may_recur = not outcome.session or outcome.request_digest in self._queries
         return (outcome.client, outcome.session, outcome.number), outcome.seq if may_recur else 0
 
@@ -510,10 +538,10 @@ class Checker(HostObserver):
     def _check_evidence(self, host: Host, evidence: Evidence) -> None:
         genuine = self._registry.is_genuine(evidence.first) and self._registry.is_genuine(evidence.second)
         if not genuine or not contradict(evidence.first.message, evidence.second.message):
-            self._fail(f"replica {host.id} believes evidence that proves nothing: {describe(evidence)}")
+            self._fail(f"replica {host.id} accepted evidence that proves nothing: {describe(evidence)}")
         excused = any(self._said.may_contradict(said) for said in (evidence.first, evidence.second))
         if evidence.accused not in self._byzantine and not excused:
-            self._fail(f"replica {host.id} accuses the correct replica {evidence.accused}: {describe(evidence)}")
+            self._fail(f"replica {host.id} accused correct replica {evidence.accused}: {describe(evidence)}")
 
     def _on_rejected(self, host: Host, effect: Rejected) -> None:
         self.coverage.on_effect(effect)
@@ -531,21 +559,23 @@ class Checker(HostObserver):
         # proven equivocators' views are skipped: at most n in a row
         joined = effect.cause is ViewChangeCause.JOINED
         if joined and not any(self._view[host.id] < view and effect.view <= view + self._options.n for view in left):
-            self._fail(f"replica {host.id} joined the change to view {effect.view} that no correct replica wants")
+            self._fail(f"replica {host.id} joined a change to view {effect.view} that no correct replica requested")
 
     def _check_not_alone(self, host: Host) -> None:
-        """A replica leaves a slow primary only if so many correct replicas want that too that all will follow."""
+        """Check that a replica abandons a slow primary only if enough correct replicas agree for all to follow."""
         view = self._view[host.id]
         n = self._options.n
         others = [replica for replica in range(n) if replica not in self._byzantine and replica != host.id]
         agreeing = [other for other in others if self._complained[other] >= view or self._said.left_view[other] > view]
         if len(agreeing) < (n - 1) // 3:
-            self._fail(f"replica {host.id} leaves view {view} alone for slowness")
+            self._fail(
+                f"replica {host.id} abandoned the slow primary of view {view} without enough support from its peers"
+            )
 
     def _on_amnesia_detected(self, host: Host, effect: AmnesiaDetected) -> None:
-        """Check that no lie makes a replica detect amnesia while the disk holds all the replica's statements."""
+        """Check that lies cannot make a replica detect amnesia while its disk contains all of its statements."""
         if host.id not in self.amnesia.ever:
-            self._fail(f"replica {host.id} lost nothing, but detected amnesia")
+            self._fail(f"replica {host.id} detected amnesia, but has not lost any data")
 
     # --- signatures, rejoining and sizes
 
@@ -556,42 +586,47 @@ class Checker(HostObserver):
         if replica in self._byzantine or not isinstance(message, (PrePrepare, Prepare, Commit)):
             return
         if message.view < self._said.left_view[replica]:
-            what = f"replica {replica} signs in a view that it has left: {describe(message)}"
+            what = f"replica {replica} signed a message in a view that it had already left: {describe(message)}"
             if message.view < self._said.bound_view[replica]:
                 self._fail(what)
             self._doubtful.append(what)
 
     def _check_doubtful(self, host: Host) -> None:
-        """The replica left that view before the disk was rolled back: allowed if no peer could tell the replica."""
+        """Check a vote in a view that the replica left before a rollback.  It is allowed if no peer could warn it."""
         if not self._said.excused[host.id]:
             self._fail(self._doubtful[0])
         self._doubtful.clear()
 
     def _on_rejoined(self, host: Host, effect: Rejoined) -> None:
         if not self.amnesia.on_may_sign(host, was_amnesiac=effect.was_amnesiac):
-            self._fail(f"replica {host.id} was shown a lost statement, but signs again at once")
+            self._fail(f"replica {host.id} was shown a lost statement, but immediately resumed signing")
 
     def _check_sizes(self, host: Host, sizes: dict[str, int]) -> None:
         for name, bound in self._bounds.items():
             if sizes[name] > bound:
-                self._fail(f"replica {host.id} holds {sizes[name]} {name}, more than {bound}")
+                self._fail(f"replica {host.id} holds {sizes[name]} {name}, exceeding the limit of {bound}")
         # The stable checkpoint and those above it, one for each reader, a milestone, and one that is being replaced.
         limits = self._parameters
         states_max = 1 + limits.window // limits.checkpoint_interval + limits.n + 2
         if host.state.checkpoint_count > states_max:
-            self._fail(f"replica {host.id} holds {host.state.checkpoint_count} states, more than {states_max}")
+            self._fail(
+                f"replica {host.id} holds {host.state.checkpoint_count} states, exceeding the limit of {states_max}"
+            )
 
     def _check_watermark(self, host: Host, seq: Seq) -> None:
-        """The WAL and the states above the stable checkpoint are bounded only by the high watermark."""
-        if host.core is not None and seq > (high := host.core.stable.seq + self._parameters.window):
-            self._fail(f"replica {host.id} executes {seq}, above its high watermark {high}")
+        """Check the high watermark, which is the only bound on the WAL and the states above the stable checkpoint."""
+        if host.core is None:
+            return
+        high = host.core.stable.seq + self._parameters.window
+        if seq > high:
+            self._fail(f"replica {host.id} executed batch {seq}, which is above its high watermark {high}")
 
     def _fail(self, what: str) -> NoReturn:
         raise Violation(what, event=self.events, now_ns=self._scheduler.now_ns)
 
 
 def _own_statements(record: Record, replica: ReplicaId) -> list[Authenticated[Any]]:
-    """The replica's own statements that may be sent once the record is durable."""
+    """Return the replica's own statements that it may send once the record is durable."""
     match record:
         case Accepted() | AcceptedAgain():
             said: list[Authenticated[Any]] = [record.header]

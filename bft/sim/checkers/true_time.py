@@ -1,4 +1,4 @@
-"""Compares the agreed clock and the leases with true time (docs/coding/key-value.md, "Keys that expire")."""
+"""Check the agreed clock and leases against true time.  See "Keys that expire" in docs/coding/key-value.md."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ _ROUNDING_NS = MS  # each batch adds a nanosecond
 @dataclass(frozen=True, slots=True)
 class _Lease:
     client: ClientKey
-    seq: Seq  # of the batch that wrote the key, or renewed its lease
+    seq: Seq  # the batch that wrote the key or renewed its lease
     until_ns: int  # in counted time
 
 
 class TimeChecker:
-    """Shared by all epochs of a run; calls `fail` with a description.
+    """Checks the agreed clock across all epochs of a run, and calls `fail` with a description of any violation.
 
-    *Counted time* is true time as the fastest correct clock measures it, without outages.  Here an outage is a time in
-    which no correct replica runs, less the silence that the replicas need to notice it.
+    *Counted time* is true time as measured by the fastest correct clock, excluding outages.  An outage is a period in
+    which no correct replica runs, minus the time that the replicas need to notice the silence.
     """
 
     def __init__(self, options: SimOptions, scheduler: Scheduler, fail: Callable[[str], NoReturn]) -> None:
@@ -42,7 +42,7 @@ class TimeChecker:
         self._sent_ns: dict[Digest, int] = {}  # in counted time: when each request was first sent
         self._executed: Seq = 0
         self._agreed_ns = 0
-        self._least: tuple[int, Seq] | None = None  # the least (agreed time - a request's sending), and its batch
+        self._least: tuple[int, Seq] | None = None  # the minimum of (agreed time - send time), and its batch
         self._leases: dict[bytes, _Lease] = {}  # by key, until the key is gone
         self._checked: Seq = 0
 
@@ -52,18 +52,21 @@ class TimeChecker:
         return now_ns + now_ns * self._drift_ppm // _PPM
 
     def on_step(self, now_ns: int) -> None:
-        """A correct replica runs."""
+        """Record that a correct replica is running at `now_ns`."""
         if now_ns > self._last_step_ns + self._silence_ns:
             self._outages_ns += now_ns - self._last_step_ns - self._silence_ns
         self._last_step_ns = max(self._last_step_ns, now_ns)
 
     def on_request(self, digest: Digest) -> None:
-        """A client sends a request, for the first time or again."""
+        """Record when a client first sent a request.  Retransmissions are ignored."""
         if digest not in self._sent_ns:
             self._sent_ns[digest] = self._counted_ns
 
     def on_executed(self, seq: Seq, batch: Batch) -> None:
-        """Any request may be a lease: since its batch, the agreed clock may have gained no more than its error."""
+        """Check that the agreed clock has not gained more than its permitted error since any earlier request.
+
+        Every request is treated as if it could have started a lease.
+        """
         if seq <= self._executed:
             return
         self._executed = seq
@@ -73,7 +76,7 @@ class TimeChecker:
             gained_ns = self._agreed_ns - self._counted_ns - least_ns
             if gained_ns > CLOCK_ERROR_NS + _ROUNDING_NS:
                 early_s = (gained_ns - CLOCK_ERROR_NS) / SECOND
-                self.fail(f"a lease that began with batch {earlier} could end {early_s:.3f} s early with batch {seq}")
+                self.fail(f"a lease started in batch {earlier} could expire {early_s:.3f} s early in batch {seq}")
         for request in batch.requests:
             sent_ns = self._sent_ns.get(request.digest)
             if sent_ns is not None:
@@ -83,16 +86,19 @@ class TimeChecker:
     # --- real leases
 
     def on_lease(self, key: bytes, ttl_ns: int, *, client: ClientKey, request: Digest, seq: Seq) -> None:
-        """A client knows that batch `seq` gave its key a ttl, or renewed the key's lease."""
+        """Record that, according to a client's result, batch `seq` set a TTL on `key` or renewed its lease."""
         self._leases[key] = _Lease(client, seq, self._sent_ns[request] + ttl_ns)
 
     @property
     def has_leases(self) -> bool:
-        """Whether a key has not expired yet."""
+        """Whether any leased key has yet to expire."""
         return bool(self._leases)
 
     def check_leases(self, host: Host, *, is_news: bool = True) -> None:
-        """Look for the keys in the state of a correct replica; if `is_news`, only if the replica is the furthest."""
+        """Check that no leased key has expired early in the state of a correct replica.
+
+        If `is_news` is true, the check runs only if this replica has executed further than any checked before.
+        """
         executed = host.executor.last_executed
         if not self._leases or executed < self._checked + is_news or host.state.damaged:
             return
@@ -106,4 +112,4 @@ class TimeChecker:
             del self._leases[key]
             if isinstance(answer, Ok) and self._counted_ns + _ROUNDING_NS < lease.until_ns:
                 early_s = (lease.until_ns - self._counted_ns) / SECOND
-                self.fail(f"a key with a lease expired {early_s:.3f} s early, by batch {executed}")
+                self.fail(f"a key with a lease expired {early_s:.3f} s early, at or before batch {executed}")

@@ -1,1 +1,1 @@
-"""Whether the results that clients saw are linearizable: `history` records them, and `checks` judges them."""
+"""Linearizability checking: `history` records the results that clients observed, and `checks` verifies them."""

@@ -1,15 +1,16 @@
-"""Is a key-value history linearizable?  Two answers: by search, and by the order that the replies claim.
+"""Check whether a key-value history is linearizable, either by search or using the order claimed by the replies.
 
-`check` searches for an order, key by key: a history is linearizable iff each key's part is (Herlihy & Wing).  It treats
-a range as separate reads of its keys, and so does not see that a range mixed two moments.
+`check` searches for a valid order one key at a time, since a history is linearizable if and only if its restriction to
+each key is (Herlihy & Wing).  It treats a range as separate reads of its keys, so it cannot detect a range that mixes
+two points in time.
 
-`check_by_witness` takes the order from the sequence number in each reply and checks it in O(n log n): the order agrees
-with real time across all keys, and each operation, a range included, saw the state that the order implies.  That is the
-stronger claim, and the only check of ranges across keys; for a range without index the check shows only that each key
-held the listed value at some moment of the batch.
+`check_by_witness` takes the order from the sequence number in each reply and verifies it in O(n log n).  The order
+must agree with real time across all keys, and each operation, including ranges, must have seen the state that the order
+implies.  This is the stronger claim, and the only check of ranges across keys.  For a range without an index, it shows
+only that each key had the listed value at some point during the batch.
 
-Both functions check values, not revisions: a history says most if each write has a unique value.  Operations with
-unknown outcome may take effect at any time after invocation, or never.
+Both functions check values rather than revisions, so a history is most informative if every write has a unique value.
+An operation with an unknown outcome may take effect at any time after its invocation, or never.
 """
 
 from __future__ import annotations
@@ -44,14 +45,14 @@ from bft.sim.linearizability.register_search import (
     shrink,
 )
 
-BUDGET: Final = 500_000  # configurations a key: some seconds and, at worst, a few hundred MB
+BUDGET: Final = 500_000  # configurations per key; takes a few seconds and at worst a few hundred MB
 _SHRINK_BUDGET: Final = 100_000
 
 _NO_ORDER: Final = "no order of these operations explains their results"
 _NOT_BY_WITNESS: Final = "the order of their sequence numbers does not explain the results of these operations"
 _SAME_PLACE: Final = "two operations claim the same place in the order"
-_AGAINST_TIME: Final = "the first returned before the second was invoked, but its sequence number is not the lower one"
-_BAD_LISTING: Final = "the result has keys out of order or out of the range"
+_AGAINST_TIME: Final = "the first operation returned before the second was invoked, but is not ordered before it"
+_BAD_LISTING: Final = "the result contains keys that are out of order or outside the range"
 
 _Span = tuple[int, int | None]  # when an operation may have taken effect, in any unit
 _Place = tuple[int, int]  # first and last possible rank in the order of the witnesses
@@ -61,20 +62,20 @@ _Meaning = tuple[int, int]  # `requires` and `writes` of a Step
 
 @unique
 class Judgement(Enum):
-    """The conclusion of a check."""
+    """The verdict of a linearizability check."""
 
     LINEARIZABLE = "linearizable"
     NOT_LINEARIZABLE = "not linearizable"
-    NO_VERDICT = "no verdict"  # the budget ended the search; counts as a failure
+    NO_VERDICT = "no verdict"  # the search exhausted its budget; treated as a failure
 
 
 @dataclass(frozen=True, slots=True)
 class Counterexample:
-    """A few operations that cannot be ordered."""
+    """A small set of operations that have no valid order."""
 
     reason: str
-    operations: tuple[RecordedCall, ...]  # by invocation
-    key: bytes | None = None  # None: the reason is no single key's
+    operations: tuple[RecordedCall, ...]  # in order of invocation
+    key: bytes | None = None  # None if the problem is not specific to one key
 
     def __str__(self) -> str:
         origin = min(operation.invoked_ns for operation in self.operations)
@@ -84,11 +85,11 @@ class Counterexample:
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """True in a condition iff the history is known to be linearizable."""
+    """The result of a check.  It is truthy only if the history is known to be linearizable."""
 
     judgement: Judgement
     explored: int = 0  # configurations, over all keys
-    counterexample: Counterexample | None = None  # iff not linearizable
+    counterexample: Counterexample | None = None  # set only if the history is not linearizable
 
     def __bool__(self) -> bool:
         return self.judgement is Judgement.LINEARIZABLE
@@ -102,10 +103,10 @@ class CheckResult:
 def check(
     history: Iterable[RecordedCall], *, initial: Mapping[bytes, bytes] | None = None, budget: int = BUDGET
 ) -> CheckResult:
-    """Whether some order explains the history, which began with `initial`.  Ignores witnesses.
+    """Search for an order that explains the history, starting from the contents in `initial`.  Witnesses are ignored.
 
-    Explores at most `budget` configurations a key; NO_VERDICT if that was not enough for some key and no other key
-    is at fault.
+    At most `budget` configurations are explored per key.  The result is NO_VERDICT if that is not enough for some key
+    and no other key has a violation.
     """
     operations = sorted(history, key=lambda operation: operation.invoked_ns)
     spans: list[_Span] = [(operation.invoked_ns, operation.returned_ns) for operation in operations]
@@ -115,11 +116,12 @@ def check(
 def check_by_witness(
     history: Iterable[RecordedCall], *, initial: Mapping[bytes, bytes] | None = None, budget: int = BUDGET
 ) -> CheckResult:
-    """Whether the order of the witnesses explains the history, which began with `initial`.
+    """Check that the order given by the witnesses explains the history, starting from the contents in `initial`.
 
-    Within a batch, operations without index may be in any order.  An operation that returned before another was invoked
-    must be in an earlier batch or have the lower index: no reply precedes the execution of its batch.  Raises
-    ValueError if an operation with known outcome has no witness.
+    Within a batch, operations without an index may be in any order.  An operation that returned before another was
+    invoked must be in an earlier batch or have a lower index, because a batch is executed before any reply is sent.
+
+    Raises ValueError if an operation with a known outcome has no witness.
     """
     operations = sorted(history, key=lambda operation: operation.invoked_ns)
     ranks = _ranks(operations)
@@ -135,7 +137,7 @@ def check_by_witness(
 
 
 def _ranks(operations: Sequence[RecordedCall]) -> list[_Place | None] | Counterexample:
-    """First and last possible place, from 1, of each operation in the order; None where the outcome is unknown."""
+    """Return each operation's first and last possible rank, counting from 1, or None if its outcome is unknown."""
     places: dict[int, dict[int, RecordedCall]] = {}
     for operation in operations:
         if operation.returned_ns is None:
@@ -224,7 +226,7 @@ def _check_results(
 def _registers(
     operations: Sequence[RecordedCall], spans: Sequence[_Span], initial: Mapping[bytes, bytes]
 ) -> dict[bytes, tuple[int, list[RegisterStep]]]:
-    """The initial value and the steps of each key."""
+    """Return the initial value and the steps of each key."""
     numbers: dict[bytes | None, int] = {None: ABSENT}
 
     def number(value: bytes | None) -> int:
@@ -257,12 +259,12 @@ def _keys(operation: RecordedCall) -> Iterable[bytes]:
 
 
 def _seen(action: RangeAction, operation: RecordedCall, keys: Iterable[bytes]) -> Iterable[tuple[bytes, bytes | None]]:
-    """The result of a range for each covered key."""
+    """Yield the value that a range observed for each key it covers."""
     if operation.returned_ns is None:
         return
     listing = operation.result
     if not isinstance(listing, Listing):
-        raise TypeError(f"{listing!r} is no result of {action}")
+        raise TypeError(f"invalid result for {action}: expected a Listing, got {listing!r}")
     held = dict(listing.items)
     last = listing.items[-1][0] if listing.items else action.start
     for key in keys:
@@ -273,7 +275,7 @@ def _seen(action: RangeAction, operation: RecordedCall, keys: Iterable[bytes]) -
 def _meaning(
     action: PutAction | GetAction | DeleteAction | CasAction, result: Observed, number: Callable[[bytes | None], int]
 ) -> _Meaning:
-    """The value that an operation with `result` required, and the value written."""
+    """Return the value that the operation must have found to produce `result`, and the value that it wrote."""
     match action, result:
         case PutAction(value=value), None:
             return ANYTHING, number(value)
@@ -285,13 +287,13 @@ def _meaning(
             if swapped != (previous == expected):
                 return IMPOSSIBLE, KEEP
             return number(previous), number(new) if swapped and new != expected else KEEP
-    raise TypeError(f"{result!r} is no result of {action}")
+    raise TypeError(f"{result!r} is not a valid result for {action}")
 
 
 def _possible_meaning(
     action: PutAction | GetAction | DeleteAction | CasAction, number: Callable[[bytes | None], int]
 ) -> _Meaning | None:
-    """The effect that an operation with unknown outcome may have; None if the operation changes nothing."""
+    """Return the possible effect of an operation with an unknown outcome, or None if it cannot change anything."""
     match action:
         case PutAction(value=value):
             return ANYTHING, number(value)
@@ -307,7 +309,7 @@ def _is_well_formed(action: RangeAction, result: Observed) -> bool:
     return all(map(action.covers, keys)) and all(first < second for first, second in pairwise(keys))
 
 
-# --- for people -------------------------------------------------------------------------------------------------------
+# --- formatting -------------------------------------------------------------------------------------------------------
 
 
 def _line(operation: RecordedCall, origin_ns: int) -> str:
@@ -329,8 +331,11 @@ def _told(operation: RecordedCall) -> str:
         case DeleteAction(), bool(deleted):
             return "deleted" if deleted else "nothing to delete"
         case CasAction(), Swap(swapped, previous):
-            return f"{'swapped' if swapped else 'refused'}, found {previous!r}"
+            verb = "swapped" if swapped else "refused"
+            return f"{verb}, found {previous!r}"
         case RangeAction(), Listing(items, more):
             listed = ", ".join(f"{key!r}: {value!r}" for key, value in items)
-            return f"{{{listed}{', ...' if more else ''}}}"
+            if more:
+                listed += ", ..."
+            return "{" + listed + "}"
     return repr(result)

@@ -1,6 +1,6 @@
-"""Key-value histories: the clients' operations, with times and results.
+"""Key-value histories, which record the clients' operations with their times and results.
 
-An operation that the service refused (`ApplicationError`) changed nothing and has no place in a history.
+An operation that the service refused with `ApplicationError` changed nothing, and is not part of a history.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from bft import kv
 
 @dataclass(frozen=True, slots=True)
 class PutAction:
-    """Result: None."""
+    """An operation that writes a value to a key.  Its result is None."""
 
     key: bytes
     value: bytes
@@ -24,7 +24,7 @@ class PutAction:
 
 @dataclass(frozen=True, slots=True)
 class GetAction:
-    """Result: the value, None if there is none."""
+    """An operation that reads a key.  Its result is the value, or None if the key does not exist."""
 
     key: bytes
 
@@ -34,7 +34,7 @@ class GetAction:
 
 @dataclass(frozen=True, slots=True)
 class DeleteAction:
-    """Result: whether there was something to delete."""
+    """An operation that deletes a key.  Its result is whether the key existed."""
 
     key: bytes
 
@@ -44,7 +44,10 @@ class DeleteAction:
 
 @dataclass(frozen=True, slots=True)
 class CasAction:
-    """Result: `Swap`.  None is absence, so a compare-and-swap also creates and deletes."""
+    """A compare-and-swap operation.  Its result is a `Swap`.
+
+    None stands for an absent key, so a compare-and-swap can also create or delete a key.
+    """
 
     key: bytes
     expected: bytes | None
@@ -56,7 +59,10 @@ class CasAction:
 
 @dataclass(frozen=True, slots=True)
 class RangeAction:
-    """start <= key < end (None: to the last key).  Result: `Listing`."""
+    """An operation that reads all keys with start <= key < end.  Its result is a `Listing`.
+
+    If `end` is None, the range extends to the last key.
+    """
 
     start: bytes
     end: bytes | None = None
@@ -69,14 +75,14 @@ class RangeAction:
 
 
 class Swap(NamedTuple):
-    """Whether a compare-and-swap wrote, and the previous value."""
+    """The result of a compare-and-swap: whether it succeeded, and the previous value."""
 
     swapped: bool
     previous: bytes | None
 
 
 class Listing(NamedTuple):
-    """Keys and values in key order; `more` if a limit ended the range early."""
+    """The result of a range: keys and values in key order.  `more` is true if a limit cut the range short."""
 
     items: tuple[tuple[bytes, bytes], ...]
     more: bool = False
@@ -84,7 +90,7 @@ class Listing(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Witness:
-    """Where in the agreed order an operation was executed, according to the reply."""
+    """The position in the agreed order at which an operation was executed, according to its reply."""
 
     seq: int
     index: int | None = None  # any number that grows within the batch, such as a write's revision; None: not known
@@ -99,7 +105,7 @@ Observed = bytes | Swap | Listing | bool | None
 
 @dataclass(frozen=True, slots=True)
 class RecordedCall:
-    """A call of a client.  All times are of the same clock; nothing is concluded from equal times."""
+    """One call made by a client.  All times come from the same clock, and equal times imply no order."""
 
     client: str
     action: Action
@@ -114,7 +120,7 @@ class RecordedCall:
 
 
 def encoded(action: Action) -> bytes:
-    """The operation of the key-value service."""
+    """Encode the action as an operation of the key-value service."""
     match action:
         case PutAction(key, value):
             return kv.encode_put(key, value)
@@ -129,7 +135,7 @@ def encoded(action: Action) -> bytes:
 
 
 def decoded(action: Action, value: bytes) -> tuple[Observed, int]:
-    """The result, and the revision of the write; 0 if nothing was written."""
+    """Decode the action's result.  Return it with the revision of the write, which is 0 if nothing was written."""
     match action:
         case PutAction():
             return None, kv.decode_put(value)

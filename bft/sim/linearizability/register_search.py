@@ -1,8 +1,9 @@
-"""Is there an order in which one register explains all results?  Wing & Gong's search, in Lowe's form.
+"""Search for an order of operations on one register that explains all results (Wing & Gong, as refined by Lowe).
 
-Lowe's just-in-time linearization: walk through the returns in order of time, and let operations take effect only when
-the next operation to return has not yet done so.  A configuration is (position among the returns, bit set of the
-pending operations that took effect, bit set of the operations without outcome that did, value); none is explored twice.
+Lowe's just-in-time linearization walks through the returns in time order, and lets operations take effect only when
+the next operation to return has not yet done so.  A configuration consists of the position among the returns, a bit
+set of the pending operations that took effect, a bit set of the operations with unknown outcome that took effect, and
+the register's value.  No configuration is explored twice.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-# Values are numbers from 0; negative numbers are requirements and effects that are no value.
+# Values are non-negative numbers.  Negative numbers stand for special requirements and effects.
 ABSENT: Final = 0
 ANYTHING: Final = -1
 PRESENT: Final = -2
@@ -23,9 +24,9 @@ KEEP: Final = -1
 
 @dataclass(frozen=True, slots=True)
 class RegisterStep:
-    """An operation's requirement of a register and effect on it: every result of the key-value service gives both.
+    """What an operation requires of a register, and its effect on it.  Every key-value result determines both.
 
-    `end` None is an unknown outcome.  A step with KEEP requires one value (or IMPOSSIBLE) and has an end.
+    If `end` is None, the outcome is unknown.  A step with KEEP requires a single value (or IMPOSSIBLE) and has an end.
     """
 
     start: int
@@ -37,7 +38,7 @@ class RegisterStep:
 
 @dataclass(frozen=True, slots=True)
 class Search:
-    """`possible` is None when the budget ended the search."""
+    """The result of a search.  `possible` is None if the search exhausted its budget."""
 
     possible: bool | None
     explored: int  # configurations
@@ -48,7 +49,7 @@ _Configuration = tuple[int, int, int, int, bool]
 
 
 def search(steps: Iterable[RegisterStep], initial: int, *, budget: int) -> Search:
-    """Whether the steps have an order that respects real time, in which each step finds the required value.
+    """Search for an order of the steps that respects real time and in which each step finds the value it requires.
 
     Explores at most `budget` configurations.
     """
@@ -91,7 +92,7 @@ class _Timeline:
             and written not in self._open_requires
             for required, written in zip(self._requires, self._writes, strict=True)
         ]
-        # Bits of ended steps are given out again, so that a bit set is as long as the history is concurrent.
+        # The bits of finished steps are reused, so the length of a bit set depends only on the history's concurrency.
         self._bits = [0] * self.length
         self._pending: list[tuple[int, ...]] = []
         by_start = sorted(range(self.length), key=lambda at: closed[at][1].start)
@@ -109,10 +110,10 @@ class _Timeline:
             free.append(self._bits[position])
 
     def settled(self, configuration: _Configuration) -> _Configuration:
-        """Pass the ends of the steps that took effect; let reads of the present value take effect at once.
+        """Advance past the ends of steps that took effect, and apply all reads of the current value immediately.
 
-        Safe without alternatives: a read changes nothing, so a valid order with the read later is also valid with the
-        read here.
+        No alternatives need to be explored.  A read changes nothing, so any valid order that has the read later is also
+        valid with the read here.
         """
         position, done, used, value, needs_reader = configuration
         bits = self._bits
@@ -133,12 +134,12 @@ class _Timeline:
         return position, done, used, value, needs_reader
 
     def successors(self, configuration: _Configuration) -> list[_Configuration]:
-        """The configurations after one more step: steps in order of ending, then open steps.
+        """Return the configurations after one more step: first the steps in order of ending, then the open steps.
 
-        Leaves out steps that lead nowhere, or nowhere new.  Pending writes that no step reads take effect unseen just
-        before any other write.  A value that is not written again is not overwritten while a step has yet to read the
-        value.  An open step is of use only if the next step depends on the written value; until then the configuration
-        has `needs_reader` set.
+        Steps that lead to a dead end, or to nothing new, are skipped.  Pending writes that no step reads take effect
+        unseen just before any other write.  A value that is written only once is not overwritten while a step has yet
+        to read it.  An open step is useful only if the next step depends on the value it writes; until then, the
+        configuration has `needs_reader` set.
         """
         position, done, used, value, needs_reader = configuration
         found: list[_Configuration] = []
@@ -160,7 +161,7 @@ class _Timeline:
         if final:
             return found
         wanted = {self._requires[at] for at in waiting}
-        tried: set[tuple[int, int]] = set()  # equal open steps are as good as each other: none has a deadline
+        tried: set[tuple[int, int]] = set()  # equal open steps are interchangeable, since none has a deadline
         for index, step in enumerate(self._open[: self._open_count[position]]):
             required = step.requires
             written = step.writes
@@ -175,7 +176,7 @@ class _Timeline:
         return found
 
     def _readers_left(self, value: int, position: int, waiting: Sequence[int]) -> set[int]:
-        """The reads that must find `value` if no step writes the value again: all waiting reads, or a later read."""
+        """Return the reads that still need `value` if it is never written again: all waiting ones, or a later one."""
         left: set[int] = set()
         if value in self._written_once:
             for at in reversed(self._readers.get(value, ())):
@@ -193,11 +194,11 @@ def _accepts(required: int, value: int) -> bool:
 
 
 def shrink(steps: Sequence[RegisterStep], initial: int, *, budget: int) -> list[RegisterStep]:
-    """A subset of `steps` that still has no valid order, given that `steps` has none.
+    """Reduce `steps`, which must have no valid order, to a subset that still has none.
 
-    Removes only steps whose removal keeps a valid order valid: reads, and writes of values that no other step depends
-    on.  The subset is therefore wrong for the same reason as the whole.  Returns the subset found so far when `budget`
-    configurations were explored.
+    Only steps whose removal cannot invalidate an order are removed: reads, and writes of values that no other step
+    depends on.  The subset is therefore invalid for the same reason as the whole.  After exploring `budget`
+    configurations, the function returns the smallest subset found so far.
     """
     kept = list(steps)
     size = max(1, len(kept) // 2)
@@ -220,7 +221,7 @@ def shrink(steps: Sequence[RegisterStep], initial: int, *, budget: int) -> list[
 
 
 def _without(steps: Sequence[RegisterStep], chunk: range) -> list[RegisterStep]:
-    """The steps without as many of the chunk as may be removed together."""
+    """Return `steps` without the largest part of `chunk` that can safely be removed together."""
     leaving = set(chunk)
     while True:
         observed = {

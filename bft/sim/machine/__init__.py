@@ -1,1 +1,1 @@
-"""What the simulator puts in the place of a replica's machine: clocks, disk, connections and network."""
+"""Simulated replacements for a replica's machine: its clocks, disk, connections and network."""

@@ -1,10 +1,11 @@
-"""Ballast: records that no client sees, and that give a simulated state the shape of a large one.
+"""Ballast: entries that are invisible to clients and give a simulated state the shape of a large one.
 
-The clients' short keys fill only a few leaves.  The ballast's keys are so long that a node holds eight, so a hundred
-keys make a tree of three levels.  Each batch writes or deletes some neighbouring keys, so nodes split and disappear.
+The clients' short keys fill only a few leaves.  Ballast keys are so long that a node holds only eight, so a hundred
+keys produce a tree with three levels.  Each batch writes or deletes some neighbouring keys, which makes nodes split and
+disappear.
 
-With ballast the clients also write long values under one key, and the history is so short that its records are removed
-during a run, for their age and for their size.
+With ballast, the clients also write long values to one key, and the history is so short that its entries are removed
+during a run, both by age and by size.
 """
 
 import random
@@ -12,7 +13,7 @@ from typing import Final
 
 from bft.state.keyspace import KeySpace
 
-PREFIX: Final = b"~"  # of no key of the service
+PREFIX: Final = b"~"  # no key of the service starts with this
 SHORT_HISTORY: Final = {"history_seconds": 1, "history_bytes": 5_000}  # options of the service
 KEY_OF_LONG_VALUES: Final = b"key-0"
 LONG_VALUE_BYTES: Final = 600
@@ -24,7 +25,7 @@ _VALUES: Final = (b"", b"short", b"long" * 150, b"longer" * 150)  # few, so that
 
 
 def change(store: KeySpace, seq: int) -> None:
-    """Make the writes of batch `seq`, which are the same at every replica.  The first batch writes all keys."""
+    """Apply the ballast writes of batch `seq`, which are the same at every replica.  Batch 1 writes all keys."""
     chance = random.Random(seq)
     first = chance.randrange(_KEYS)
     numbers = range(_KEYS) if seq == 1 else range(first, first + chance.randint(1, _NEIGHBOURS_MAX))

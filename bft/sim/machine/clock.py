@@ -11,7 +11,7 @@ _PPM = 1_000_000
 
 
 class SimulatedClock:
-    """A replica's two clocks, as functions of virtual time: offset and drift, in integers."""
+    """A replica's monotonic and wall clocks, computed from virtual time with an integer offset and drift."""
 
     def __init__(self, chance: random.Random, *, wall_offset_ns: int, drift_ppm: int) -> None:
         self._offset_ns = chance.randrange(SECOND)  # the monotonic clock starts anywhere
@@ -26,7 +26,7 @@ class SimulatedClock:
         return now_ns + now_ns * self._drift_ppm // _PPM + self._offset_ns
 
     def when(self, monotonic_ns: int) -> int:
-        """The first virtual instant at which the monotonic clock shows at least `monotonic_ns`."""
+        """Return the first virtual instant at which the monotonic clock reads at least `monotonic_ns`."""
         at_ns = (monotonic_ns - self._offset_ns) * _PPM // (_PPM + self._drift_ppm)
         while self.monotonic_ns(at_ns) < monotonic_ns:
             at_ns += 1

@@ -1,6 +1,7 @@
-"""The simulated replicas dial each other, and greet as processes do.  A faulty replica may forward a call.
+"""Connection setup between simulated replicas, which dial and greet each other like real processes.
 
-Messages are lost, repeated and reordered *within* connections too (`network`), which is more than TCP would do.
+A faulty replica may forward an incoming connection to another replica.  Messages are also lost, duplicated and
+reordered *within* a connection (see `network`), which is harsher than TCP.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.signatures.symbolic import symbolic_replica
 
-_FORWARDED = 0.3  # of the calls to a faulty replica
+_FORWARDED = 0.3  # the fraction of connections to a faulty replica that it forwards
 
 
 class Dialling:
-    """Every replica keeps dialling each peer to which it has no connection."""
+    """Makes every replica keep dialling each peer to which it has no connection."""
 
     def __init__(
         self,
@@ -33,7 +34,10 @@ class Dialling:
         hosts: Sequence[Host],
         follow: Callable[[Host, int], None],
     ) -> None:
-        """`hosts` are of one epoch.  `follow` is called when a host is shown the proofs that lead to a later epoch."""
+        """Set up dialling among the `hosts` of one epoch.
+
+        `follow` is called when a host receives the proofs that lead to a later epoch.
+        """
         self._follow = follow
         self._again_ns = options.parameters.status_interval_ns
         self._options = options
@@ -41,22 +45,24 @@ class Dialling:
         self._network = network
         self._hosts = hosts
         self._random = random.Random(f"dialling {options.seed}")
-        self._attempts: dict[tuple[Host, ReplicaId], int] = {}  # the number of the one attempt that counts
+        self._attempts: dict[tuple[Host, ReplicaId], int] = {}  # the latest attempt, which supersedes earlier ones
 
     def on_started(self, host: Host) -> None:
-        """The replica dials its peers, and they hurry to dial back."""
+        """Have the replica dial its peers, and have them dial back promptly."""
         for other in self._hosts:
             if other.id != host.id:
                 self._dial_after(self._options.delay_ns, host, other.id)
                 self._dial_after(self._options.delay_ns, other, host.id)
 
     def on_crashed(self, host: Host) -> None:
-        """The peers' own connections break.  They notice nothing on the connections that the replica had dialled."""
-        for other in self._hosts if host.id not in self._options.twins else ():
+        """Break the connections that the peers dialled.  They do not notice the loss of those the replica dialled."""
+        if host.id in self._options.twins:
+            return
+        for other in self._hosts:
             other.hang_up(host.id)
 
     def on_left(self, host: Host) -> None:
-        """The peers that are still in the epoch dial the replica again."""
+        """Have the peers that are still in the epoch dial the replica again."""
         for other in self._hosts:
             self._dial_after(self._options.delay_ns, other, host.id)
 
@@ -95,7 +101,7 @@ class Dialling:
             self._follow(dialler, later)
 
     def _connect(self, dialler: Host, dialled: ReplicaId, listener: Host) -> None:
-        """A connection on which `listener` answers, whichever replica was dialled."""
+        """Open a connection on which `listener` answers, regardless of which replica was dialled."""
         if not listener.is_serving:
             return
         calling = symbolic_replica(dialler.id)

@@ -1,6 +1,6 @@
-"""A replica's disk: an append-only WAL with a durable prefix, and the saved state.
+"""A simulated replica's disk, containing an append-only WAL with a durable prefix, and the saved state.
 
-The rules of `bft.storage.records` decide which entries a truncation keeps and which a start replays.
+The rules in `bft.storage.records` decide which entries survive a truncation and which are replayed at startup.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from bft.storage import records as wal
 
 @dataclass(frozen=True, slots=True)
 class SavedState:
-    """A snapshot's name, and all blocks that the replica had when the commit began."""
+    """The name of a snapshot, and all blocks that the replica had when the commit began."""
 
     name: bytes
     blocks: MemoryBlockStore
@@ -34,7 +34,7 @@ Saved = tuple[CheckpointCertificate, SavedState]
 
 
 class Entry(Struct, frozen=True):
-    """An entry of the WAL that holds its record instead of the record's bytes."""
+    """A WAL entry that holds the record itself instead of its encoding."""
 
     type: int
     seq: int
@@ -43,7 +43,7 @@ class Entry(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class DiskCopy:
-    """The contents of a disk at some time."""
+    """The contents of a disk at one point in time."""
 
     entries: tuple[Entry, ...]
     saved: Saved | None
@@ -52,10 +52,10 @@ class DiskCopy:
 
 
 class SimulatedDisk:
-    """Entries [0, synced) survive a crash, and so does a random prefix of the later entries (a torn tail).
+    """An in-memory disk that also serves as the core's `WrittenBatches`.
 
-    A state is durable when `save` is called; the caller delays that call.  The disk is also the core's
-    `WrittenBatches`.
+    Entries [0, synced) survive a crash, and so does a random prefix of the later entries (a torn tail).  A state is
+    durable as soon as `save` is called, so the caller is responsible for delaying that call.
     """
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ class SimulatedDisk:
         self._tail.append(entry)
 
     def sync(self, upto: int) -> list[Record]:
-        """Make the entries before number `upto` durable; returns the newly durable records."""
+        """Make the entries before index `upto` durable, and return the records that became durable."""
         count = max(0, upto - self.synced)
         entries = self._tail[:count]
         del self._tail[:count]
@@ -87,7 +87,7 @@ class SimulatedDisk:
         return _records_in(entries)
 
     def records(self) -> list[Record]:
-        """The records that a running process can read, durable or not."""
+        """Return the records that a running process can read, whether or not they are durable."""
         return _records_in(self._durable + self._tail)
 
     def holds(self, seq: Seq, digest: Digest) -> bool:
@@ -98,18 +98,18 @@ class SimulatedDisk:
 
     @property
     def saved_seq(self) -> Seq:
-        """The checkpoint of the saved state; 0: there is none."""
+        """The sequence number of the saved state's checkpoint, or 0 if no state has been saved."""
         return 0 if self.saved is None else self.saved[0].seq
 
     def crash(self, chance: random.Random) -> list[Record]:
-        """Lose the entries that are not durable, except for a random prefix; returns the prefix's records."""
+        """Discard the entries that are not durable, except for a random prefix, and return that prefix's records."""
         survivors = self.sync(self.synced + chance.randint(0, len(self._tail)))
         self._tail = []
         self.appended = self.synced
         return survivors
 
     def truncate(self, seq: Seq) -> None:
-        """Drop the entries that the saved state of checkpoint `seq` makes needless."""
+        """Drop the entries that are no longer needed once the state at checkpoint `seq` has been saved."""
         self._durable = wal.still_needed(self._durable, seq)
 
     def recover(
@@ -117,8 +117,8 @@ class SimulatedDisk:
     ) -> tuple[list[Record], CheckpointCertificate, SavedState | None]:
         """Open the disk in the epoch that began after checkpoint `begins`, as `DataDirectory.open` does.
 
-        Returns the records to replay, and the saved state (None: the empty state).  With `limits` the records are
-        encoded and decoded, which requires real signatures.
+        Returns the records to replay, the checkpoint certificate and the saved state (None for the empty state).  If
+        `limits` is given, the records are also encoded and decoded, which requires real signatures.
         """
         entries = wal.of_epoch(self._durable, begins)
         if entries is None:
@@ -130,7 +130,7 @@ class SimulatedDisk:
         certificate, state = self.saved or (GENESIS, None)
         if state is not None:
             entries = wal.still_needed(entries, certificate.seq)
-        if 0 < certificate.seq <= begins:  # its votes are of an earlier epoch, and count for nothing in this one
+        if 0 < certificate.seq <= begins:  # its votes belong to an earlier epoch and are not valid in this one
             certificate = CheckpointCertificate((), Beginning(certificate.seq, certificate.root))
         records = _records_in(list(entries))
         if limits is not None:
@@ -141,14 +141,14 @@ class SimulatedDisk:
     # --- faults of the disk itself
 
     def lose(self) -> None:
-        """Everything is gone; to be called while the process is down."""
+        """Erase the entire disk.  Call this only while the process is down."""
         self._durable = []
         self.saved = None
         self.is_marked_lost = True
         self.journal.replace({})
 
     def lose_block(self) -> None:
-        """A block of the saved state is damaged, and the next start salvages the others."""
+        """Damage one block of the saved state, so that the next start has to salvage the others."""
         if self.saved is not None:
             certificate, state = self.saved
             blocks = state.blocks.copy()
@@ -157,11 +157,11 @@ class SimulatedDisk:
             self.saved = certificate, SavedState(state.name, blocks, is_salvaged=True)
 
     def copy(self) -> DiskCopy:
-        """A copy of the durable contents, like a backup or a virtual machine's snapshot."""
+        """Return a copy of the durable contents, like a backup or a virtual machine snapshot."""
         return DiskCopy(tuple(self._durable), self.saved, self.is_marked_lost, dict(self.journal.sealed))
 
     def roll_back(self, copy: DiskCopy) -> list[Record]:
-        """Put an older copy in place, while the process is down; returns the records that were lost by that."""
+        """Restore an older copy, and return the records lost as a result.  Call this only while the process is down."""
         kept = {id(entry) for entry in copy.entries}
         lost = [entry for entry in self._durable if id(entry) not in kept]
         self._durable = list(copy.entries)

@@ -1,4 +1,4 @@
-"""A replica's machine in the simulated world: it runs the production rounds on virtual time, connections and disks."""
+"""A simulated machine, which runs a replica's production rounds on virtual time, connections and disks."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ from bft.sim.signatures.symbolic import Registry, Sealed, SymbolicSigner, symbol
 from bft.state.snapshot import Snapshot
 
 AMPLE_DISK = DiskUse(1 << 40, 0, 0, 0)
-_OPERATION_NS = 10_000  # to execute an operation, where work takes time
-_FRAME_NS = 20_000  # to read a frame, and a nanosecond for each byte
-_SCRUB_CHANCE = 0.03  # of a slice of the scrub, after a round
-_SCRUB_BYTES_MAX = 512 << 10  # of a slice
+_OPERATION_NS = 10_000  # to execute an operation, in runs where work takes time
+_FRAME_NS = 20_000  # to read a frame, plus one nanosecond per byte
+_SCRUB_CHANCE = 0.03  # the probability of running a slice of the scrub after a round
+_SCRUB_BYTES_MAX = 512 << 10  # per slice
 
 
 class HostObserver(ABC):
-    """Is told everything that a replica does."""
+    """Interface for observers that are notified of everything a replica does."""
 
     @abstractmethod
     def on_step(self, host: Host, event: Event | None, effects: list[Effect]) -> None: ...
@@ -79,7 +79,7 @@ class HostObserver(ABC):
 
 
 class Carrier(ABC):
-    """Connects a replica, and carries its frames."""
+    """Interface for the component that connects a replica and delivers its frames."""
 
     @abstractmethod
     def on_started(self, host: Host) -> None: ...
@@ -98,13 +98,14 @@ class Carrier(ABC):
 
 
 class _CannotRepair(Exception):
-    """The process ends; at a correct replica only with wrong code, or with more than f faulty replicas."""
+    """Terminates the process.  At a correct replica, this requires wrong code or more than f faulty replicas."""
 
 
 class Host:
-    """A machine in one epoch: the rounds' `Process`, `Clock` and `Disk`.
+    """A machine in one epoch.  It implements the `Process`, `Clock` and `Disk` ports for the rounds.
 
-    Where work takes time, nothing leaves before the work is done.  The host of a later epoch waits until `arrive`.
+    In runs where work takes time, no message is sent until the preceding work is done.  A host in a later epoch does
+    not start until `arrive` is called.
     """
 
     def __init__(
@@ -129,18 +130,18 @@ class Host:
         self.behaviour = behaviour
         self.correct = behaviour is None
         self.disk = SimulatedDisk()
-        self.disk_use = AMPLE_DISK  # as the faults say, whatever is written
+        self.disk_use = AMPLE_DISK  # set by the faults, regardless of what is written
         self.incarnation = 0
         self.parameters = options.parameters
         self.successor: Host | None = None  # the same machine in the next epoch
         self.has_arrived = not self.parameters.begins.epoch
-        self.has_left = False  # the epoch; without a successor the machine only shows the proofs of the next epoch
-        self.has_wrong_code = False  # which is not deterministic
-        self.had_wrong_code = False  # at any time, so that its WAL may have votes for wrong states
-        self.stopped = False  # for good
-        self.is_unapproved = False  # its release; changes with the next start
-        self.old_code = replica in options.old_code  # knows version 1 alone; changes with the next start
-        self.after_late_vote: list[Callable[[], None]] = []  # each is called once, when such a vote has left
+        self.has_left = False  # left the epoch; without a successor, it only serves the proofs of the next epoch
+        self.has_wrong_code = False  # runs nondeterministic code
+        self.had_wrong_code = False  # ran such code at any time, so its WAL may contain votes for wrong states
+        self.stopped = False  # permanently
+        self.is_unapproved = False  # runs a release that is not approved; takes effect at the next start
+        self.old_code = replica in options.old_code  # supports only version 1; takes effect at the next start
+        self.after_late_vote: list[Callable[[], None]] = []  # each is called once, after a late vote is sent
         self._options = options
         self._member_keys = member_keys
         self._work_ns = options.execution_ns_per_byte if self.correct else 0
@@ -170,12 +171,12 @@ class Host:
 
     @property
     def current(self) -> Host:
-        """The host that stands for this machine now."""
+        """The host that currently represents this machine."""
         return self.successor.current if self.has_left and self.successor is not None else self
 
     @property
     def shown_epoch(self) -> int | None:
-        """The later epoch whose proofs this machine shows to a caller from this epoch; None: it shows none now."""
+        """The later epoch whose proofs this machine currently serves to callers from this epoch, or None."""
         current = self.current
         if not self.has_left or current.stopped or current.paused:
             return None
@@ -232,7 +233,7 @@ class Host:
         self.rounds = Rounds(core, self.executor, self.parameters, ports)
 
     def leave(self, succession: Succession) -> None:
-        """The process closes its connections and files in this epoch."""
+        """Leave this epoch, closing the process's connections and files."""
         self.shut_down()
         self.has_left = True
         self.disk.is_marked_lost = succession.is_amnesiac
@@ -241,17 +242,17 @@ class Host:
             self.successor.disk_use = self.disk_use
 
     def arrive(self, *, is_first: bool) -> None:
-        """The process begins this epoch.  `is_first`: it has certainly signed nothing here."""
+        """Start the process in this epoch.  Pass `is_first=True` if it is certain to have signed nothing here."""
         self.has_arrived = True
         self.restart(is_first=is_first)
 
     def start(self) -> None:
-        """The first of all starts."""
+        """Start the replica for the very first time."""
         if self.core is not None and not self.is_serving:
             self._serve(Start(nonce=self.incarnation + 1))
 
     def restart(self, *, is_first: bool = False) -> None:
-        """A new process recovers from the disk."""
+        """Start a new process, which recovers from the disk."""
         if self.core is not None or self.stopped or self.has_left or not self.has_arrived:
             return
         self._boot()
@@ -273,7 +274,7 @@ class Host:
             self._carrier.on_started(self)
 
     def crash(self) -> None:
-        """The process, its connections and the unsynced records are gone."""
+        """Kill the process, losing its connections and any unsynced WAL records."""
         if self.core is None:
             return
         self.incarnation += 1
@@ -287,25 +288,26 @@ class Host:
         self._carrier.on_crashed(self)
 
     def transfer_leadership(self) -> None:
-        """The process will stop soon, as planned."""
+        """Ask the replica to transfer leadership ahead of a planned stop."""
         self.rounds.post(TransferLeadership())
 
     def shut_down(self) -> None:
-        """Stop in order: write all records, and the last."""
+        """Shut down cleanly, syncing all WAL records including the final one."""
         if self.is_serving:
             self.rounds.stop()
             self._synced(self.disk.appended, self._unsynced)
         self.crash()
 
     def stop(self) -> None:
-        """Crash, and never come back."""
+        """Crash the replica permanently."""
         self.crash()
         self.stopped = True
 
     def _guarded(self, call: Callable[..., None], *arguments: object) -> None:
-        """A Byzantine core may fail on its own lies; a correct core must never fail while at most f are faulty.
+        """Run `call`, and handle the failures that are expected.
 
-        An outdated replica stops in the middle of something, until newer code is there.
+        A Byzantine core may fail because of its own lies, but a correct core must never fail while at most f replicas
+        are faulty.  An outdated replica stops abruptly, and stays down until newer code is installed.
         """
         try:
             call(*arguments)
@@ -321,7 +323,7 @@ class Host:
                 self.stop()
 
     def install_wrong_code(self) -> None:
-        """From now on each batch leads to another state here than at any other replica."""
+        """Install nondeterministic code, so that every later batch leads to a state that no other replica has."""
         self.has_wrong_code = self.had_wrong_code = True
         self.state.stray_value = b"%d" % self.address
 
@@ -341,19 +343,22 @@ class Host:
 
     @property
     def lacks_sound_state(self) -> bool:
-        """Whether damage or wrong code may keep the replica from restoring a state that it has voted for."""
+        """Whether damage or wrong code could prevent the replica from restoring a state that it has voted for."""
         is_salvaged = self.disk.saved is not None and self.disk.saved[1].is_salvaged
         return is_salvaged or self.has_wrong_code or (self.core is not None and self.core.repairing)
 
     @property
     def can_repair(self) -> bool:
-        """Whether damage can be repaired: the first in this life, and after a stable checkpoint."""
+        """Whether the replica could recover from damage: it has a stable checkpoint and no damage since it started."""
         if self.core is None or self.paused or self.state.damaged or self.had_wrong_code:
             return False
         return 0 < self.core.stable.seq <= self.core.last_executed
 
     def damage(self, chance: random.Random) -> None:
-        """Lose a block on disk or change a value, in turn; the replica notices before executing anything more."""
+        """Damage the state by losing a block on disk or by changing a value, alternating between the two.
+
+        The replica notices the damage before it executes anything else.
+        """
         self.disk.journal.damage(self._journal_random)
         if self.executor.last_executed % 2 and self.disk.saved_seq:
             self.crash()
@@ -364,7 +369,7 @@ class Host:
             self._guarded(self.rounds.step, StateDamaged())
 
     def read(self, operation: bytes, client: ClientKey) -> tuple[Seq, bytes]:
-        """For a liar: the last executed sequence number, and the result of the query there."""
+        """Return the last executed sequence number and the query's result in that state, for use by a liar."""
         result = self.state.reads.query(operation, client=client, client_name=self._members.name_of(client))
         return self.executor.last_executed, result
 
@@ -372,11 +377,12 @@ class Host:
 
     @property
     def _now_ns(self) -> int:
-        """Virtual time, once the work so far is done."""
+        """The virtual time at which all work so far is finished."""
         return max(self._scheduler.now_ns, self._busy_until_ns) if self._busy_until_ns else self._scheduler.now_ns
 
     def monotonic_ns(self) -> int:
-        if (now_ns := self._now_ns) != self._read_at_ns:  # a round reads the clock many times
+        now_ns = self._now_ns
+        if now_ns != self._read_at_ns:  # a round reads the clock many times
             self._read_at_ns = now_ns
             self._monotonic_ns = self.clock.monotonic_ns(now_ns)
         return self._monotonic_ns
@@ -388,10 +394,11 @@ class Host:
         return self._cpu_ns
 
     def _work(self, took_ns: int) -> None:
-        self._busy_until_ns, self._cpu_ns = self._now_ns + took_ns, self._cpu_ns + took_ns
+        self._busy_until_ns = self._now_ns + took_ns
+        self._cpu_ns += took_ns
 
     def _later(self, delay_ns: int, call: Callable[..., None], *arguments: object) -> None:
-        """Call so long after the work so far, if the process still runs then."""
+        """Schedule `call` for `delay_ns` after all work so far, provided that the process is still running then."""
         self._scheduler.at(self._now_ns + delay_ns, self._call_if_alive, self.incarnation, call, arguments)
 
     def _call_if_alive(self, incarnation: int, call: Callable[..., None], arguments: tuple[object, ...]) -> None:
@@ -399,15 +406,16 @@ class Host:
             self._guarded(call, *arguments)
 
     def wake(self) -> None:
-        """A round waits a little for more frames, unless enough have come."""
+        """Schedule a round.  Unless enough frames have already arrived, the round waits briefly for more."""
         if self._round_ns is not None and self._round_ns <= self._scheduler.now_ns + 1:
             return
-        self._run_at(
-            self._now_ns + (self._options.round_ns if self._arrived < self._options.round_events_max > 1 else 0)
-        )
+        delay_ns = 0
+        if self._options.round_events_max > 1 and self._arrived < self._options.round_events_max:
+            delay_ns = self._options.round_ns
+        self._run_at(self._now_ns + delay_ns)
 
     def _run_at(self, at_ns: int) -> None:
-        """With beats, a replica runs just after the frames of a beat have arrived, and reads them in one round."""
+        """Schedule a round at `at_ns`.  In a dense run, delay it until just after the frames of a beat have arrived."""
         if beat_ns := self._options.beat_ns:
             at_ns += (1 - at_ns) % beat_ns
         if self._round_ns is None or at_ns < self._round_ns:
@@ -447,15 +455,15 @@ class Host:
         pass
 
     def status(self) -> None:
-        """The status, the first start and the defragmentation belong to the node."""
+        """Do nothing.  Status, the first start and defragmentation are handled by the node, which is not simulated."""
 
     defragment = status
 
     def begin(self, order: Begin) -> None:
-        """As `status`."""
+        """Do nothing.  The first start is handled by the node, which is not simulated."""
 
     def examine(self, question: Examine, name: str, member: str) -> None:
-        """The traces of recent results belong to the node."""
+        """Do nothing.  The traces of recent results are kept by the node, which is not simulated."""
 
     def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
         key = symbolic_replica(self.id).key
@@ -472,16 +480,16 @@ class Host:
         return self._registry.mint(ready_statement(self.key, subject, self.time_ns()))
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
-        """A simulated newcomer exists only from its epoch on."""
+        """Do nothing.  A simulated newcomer does not exist until its epoch begins."""
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
-        invariant(state.root == stable.root, "a stale read is answered from a state that is not certified")
+        invariant(state.root == stable.root, "a stale read was answered from a state that is not certified")
         return b""
 
     # --- connections ----------------------------------------------------------------------------------------------
 
     def connect(self, remote: Remote, dialled: ReplicaId | None) -> SimulatedTransport:
-        """A connection whose greeting has succeeded."""
+        """Open a connection whose greeting has already succeeded."""
         transport = self._transports[remote.key, dialled] = SimulatedTransport(
             remote, dialled, on_read=self._on_read, on_flush=self._on_flush, on_close=self._on_close
         )
@@ -489,12 +497,15 @@ class Host:
         return transport
 
     def hang_up(self, peer: ReplicaId) -> None:
-        """The connection that this replica dialled breaks."""
-        if self.is_serving and (connection := self.rounds.connections.outbound.get(peer)):
+        """Break the connection that this replica dialled to `peer`."""
+        if not self.is_serving:
+            return
+        connection = self.rounds.connections.outbound.get(peer)
+        if connection:
             self.rounds.connections.close(connection)
 
     def connect_client(self, client: ClientKey) -> SimulatedTransport | None:
-        """The client's connection, which it dials again at once when it has none; None if it is refused."""
+        """Return the client's connection, reconnecting immediately if necessary, or None if it is refused."""
         if not self.is_serving:
             return None
         transport = self._transports.get((client, None)) or self.connect(self._members.remote_of(client), None)
@@ -505,7 +516,7 @@ class Host:
             self._arrive(transport, frame)
 
     def receive(self, sender: Host, frame: Sealed) -> None:
-        """A frame of a replica.  Between faulty and other replicas a closed connection is open again at once."""
+        """Receive a frame from a replica.  If either side is faulty, a closed connection is reopened immediately."""
         if not self.is_serving:
             return
         remote = symbolic_replica(sender.id)
@@ -544,7 +555,8 @@ class Host:
                 self._scheduler.after(0, self.after_late_vote.pop())
 
     def _on_close(self, transport: SimulatedTransport, reason: str) -> None:
-        if self._transports.get(place := (transport.remote.key, transport.dialled)) is transport:
+        place = (transport.remote.key, transport.dialled)
+        if self._transports.get(place) is transport:
             del self._transports[place]
         self._observer.on_closed(self, transport, reason)
 

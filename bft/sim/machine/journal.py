@@ -1,4 +1,4 @@
-"""A replica's journal on a simulated disk, and the checker that all correct replicas have one journal."""
+"""A replica's journal on a simulated disk, and a checker that verifies that all correct replicas' journals agree."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from bft_crypto.keys import SIGNATURE_SIZE
 
 
 class MemoryHashes:
-    """A `HashFile`."""
+    """An in-memory implementation of `HashFile`."""
 
     def __init__(self) -> None:
         self.content = bytearray()
@@ -34,7 +34,7 @@ class MemoryHashes:
 
 
 class MemoryJournal:
-    """`JournalFiles`.  A power loss tears the segments that no commit has synced."""
+    """An in-memory implementation of `JournalFiles`.  A power loss tears any segment that no commit has synced."""
 
     def __init__(self) -> None:
         self.sealed: dict[Seq, bytes] = {}
@@ -42,8 +42,8 @@ class MemoryJournal:
         self.note = b""
         self.hashes = MemoryHashes()
         self._reports = b""
-        self.has_lost = False  # a segment, by a fault that a replica is not meant to survive alone
-        self.lies: random.Random | None = None  # of a faulty replica, whose reads are wrong now and then
+        self.has_lost = False  # lost a segment to a fault that a replica is not expected to survive alone
+        self.lies: random.Random | None = None  # set for a faulty replica, whose reads are occasionally wrong
         self.on_sealed: Callable[[Seq], None] = lambda _: None
         self._open: dict[Seq, list[bytes]] = {}
         self.opened = self._open.keys()
@@ -114,7 +114,7 @@ class MemoryJournal:
         self.unsynced.clear()
 
     def damage(self, chance: random.Random) -> None:
-        """Change a byte of some segment, and one of the hashes."""
+        """Corrupt one byte of a random segment, and one byte of the hashes."""
         self.hashes.content = bytearray(_flipped(bytes(self.hashes.content), random.Random(len(self.hashes.content))))
         if self.sealed:
             first = chance.choice(self.firsts)
@@ -122,7 +122,7 @@ class MemoryJournal:
             self.has_lost = True
 
     def replace(self, sealed: Mapping[Seq, bytes]) -> None:
-        """The disk is lost, or an old copy is put back."""
+        """Replace all segments, simulating the loss of the disk or the restoration of an old copy."""
         self.sealed = dict(sealed)
         self._unproven = {}
         self.has_lost = True
@@ -137,7 +137,7 @@ def _flipped(data: bytes, chance: random.Random) -> bytes:
 def journal_ports(
     files: MemoryJournal, replica: int, n: int, on_signed: Callable[[bytes], None] = lambda _: None
 ) -> JournalPorts:
-    """With symbolic signatures, of which a faulty replica spoils some."""
+    """Create journal ports that use symbolic signatures.  A faulty replica corrupts some of its signatures."""
     keys = [symbolic_replica(each).key for each in range(n)]
 
     def sign(text: bytes) -> bytes:
@@ -160,7 +160,10 @@ def _signature(key: bytes, text: bytes) -> bytes:
 
 
 class JournalChecker:
-    """The one journal, across all epochs: the first segment and root of a correct replica bind all others."""
+    """Checks that there is a single journal across all epochs.
+
+    The first version of a segment or root produced by a correct replica is the one that all others must match.
+    """
 
     def __init__(self, interval: int, fail: Callable[[str], NoReturn]) -> None:
         self.fail = fail
@@ -173,10 +176,10 @@ class JournalChecker:
         self.may_have_gaps = False  # a correct replica has lost a segment, and may have been the last to have it
 
     def on_sealed(self, replica: int, first: Seq, content: bytes, executed: Mapping[Seq, Digest]) -> None:
-        """`executed`: the digests of the batches, as far as they are known."""
+        """Check a newly sealed segment.  `executed` contains the digests of all batches known to have executed."""
         if first in self._journal.sealed:
             if content != self._journal.sealed[first]:
-                self.fail(f"replica {replica} has another journal from {first} on than another replica")
+                self.fail(f"the journal segment starting at batch {first} differs between replica {replica} and a peer")
             return
         self._journal.sealed[first] = content
         head = self._segments.head(first)
@@ -184,37 +187,40 @@ class JournalChecker:
         self._same_root(replica, head.after.size, head.after.root)
         for seq, entry in enumerate(head.entries, first):
             if entry.seq != seq or entry.batch != executed.get(seq, entry.batch):
-                self.fail(f"the journal of replica {replica} has another batch at {seq} than was executed")
+                self.fail(f"the journal of replica {replica} contains a batch at seq {seq} that was not executed there")
 
     def on_signed(self, replica: int, text: bytes, *, stable: Seq, begins: Seq) -> None:
         claim, _ = read_note(text + "\n— nobody AAAA\n".encode())
         if not begins <= claim.size <= stable or claim.size % self._interval:
-            self.fail(f"replica {replica} signs the journal at {claim.size}, no stable checkpoint of its epoch")
+            self.fail(
+                f"replica {replica} signed the journal at size {claim.size}, "
+                "which is not a stable checkpoint of its epoch"
+            )
         self._same_root(replica, claim.size, claim.root)
 
     def _same_root(self, replica: int, size: int, root: Digest) -> None:
         if self._roots.setdefault(size, root) != root:
-            self.fail(f"replica {replica} has a second history of the first {size} batches")
+            self.fail(f"replica {replica} has a conflicting journal root for the first {size} batches")
 
     def on_accepted(self, outcome: Outcome, *, is_write: bool = True) -> None:
-        """An idle cluster fills the journal up to a checkpoint only after a write."""
+        """Record an acknowledged outcome.  Only a write makes an idle cluster fill the journal up to a checkpoint."""
         self._acknowledged.append(outcome)
         if is_write:
             self.acknowledged_until = max(self.acknowledged_until, outcome.seq)
 
     def lacking(self, journals: Sequence[MemoryJournal], size: int) -> str:
-        """What the correct replicas still have to fetch of the first `size` batches; empty if nothing."""
+        """Describe what the correct replicas still have to fetch of the first `size` batches, or return ""."""
         for first in range(size - self._interval + 1, 0, -self._interval):
             right = self._journal.sealed.get(first)
             holders = sum([right is not None and each.sealed.get(first) == right for each in journals])
             if not holders and self.may_have_gaps:
-                return ""  # nothing proves the earlier segments to a replica that lacks them
+                return ""  # a replica that is missing the earlier segments has no way to verify them
             if holders < len(journals):
-                return f"{holders} of {len(journals)} correct replicas have the journal from {first} on"
+                return f"only {holders} of {len(journals)} correct replicas have the journal from batch {first} onwards"
         return self._lacking_hashes(journals, size)
 
     def _lacking_hashes(self, journals: Sequence[MemoryJournal], size: int) -> str:
-        """For replicas that have all segments."""
+        """Describe the hashes that are missing, assuming that every replica has all segments."""
         trees = [HashTree(each.hashes, self._interval) for each in journals]
         for first in range(1, size + 1, self._interval):
             right = Run.of(self._segments.head(first))
@@ -222,14 +228,14 @@ class JournalChecker:
                 with suppress(NotKept):
                     if tree.run_before(right.after.size, since=first - 1) == right:
                         continue
-                return f"a correct replica lacks the hashes of the batches from {first} on"
+                return f"a correct replica is missing the journal hashes from batch {first} onwards"
         return ""
 
     def check_results(self) -> None:
-        """Every acknowledged result is in the journal, as far as that is sealed."""
+        """Check that the sealed part of the journal contains every acknowledged result."""
         for outcome in self._acknowledged:
             if outcome.seq and self._segments.first_of(outcome.seq) in self._journal.sealed:
                 record = decode_record(self._segments.record(outcome.seq)[1])
                 found = zip(map(sha256, record.requests), record.outcomes, strict=True)
                 if (outcome.request_digest, NewOutcome(outcome.status, outcome.name, outcome.results)) not in found:
-                    self.fail(f"the journal lacks a result that was acknowledged at {outcome.seq}")
+                    self.fail(f"the journal is missing a result that was acknowledged at seq {outcome.seq}")

@@ -1,4 +1,4 @@
-"""The links between replicas and clients: bandwidth, seeded delay, loss, duplication, reordering, cuts and holds."""
+"""The simulated network, with limited bandwidth and seeded delay, loss, duplication, reordering, cuts and holds."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from bft.codec import MessageType
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 
-Address = int  # of a machine, in all epochs; the first replicas are 0..n-1
+Address = int  # identifies a machine across all epochs; the initial replicas are 0..n-1
 Link = tuple[Address, Address]  # directed: source, target
 Call = Callable[..., None]
 
@@ -21,17 +21,20 @@ FIRST_CLIENT: Final[Address] = 100
 
 @dataclass(slots=True, eq=False)
 class Hold:
-    """Keeps back the frames of some kinds on some links.  When the hold ends, they all arrive at the same moment."""
+    """Holds back certain kinds of frames on certain links.  When the hold ends, they all arrive at the same moment."""
 
     links: frozenset[Link]
-    kinds: frozenset[int]  # of `MessageType`
+    kinds: frozenset[int]  # `MessageType` values
     drops: bool  # the frames never arrive
-    delay_ns: int = 0  # above 0, the frames are not kept: each arrives this much later than usual
+    delay_ns: int = 0  # if positive, each frame is delayed by this much instead of being held
     frames: list[tuple[Link, Call, tuple[Any, ...]]] = field(default_factory=list)
 
 
 class SimulatedNetwork:
-    """Delivers by calling.  Each link keeps messages in order, as TCP does, unless they are reordered or held."""
+    """A network that delivers messages through callbacks.
+
+    Like TCP, each link preserves the order of its messages, unless a fault reorders or holds them.
+    """
 
     def __init__(self, scheduler: Scheduler, options: SimOptions) -> None:
         self._scheduler = scheduler
@@ -43,23 +46,23 @@ class SimulatedNetwork:
         self._holds: list[Hold] = []
         self._last_arrival: dict[Link, int] = {}  # on each directed link
         self._options = options
-        self._busy_until_ns: dict[Link | Address, int] = {}  # of each queue, which sends one message after the other
+        self._busy_until_ns: dict[Link | Address, int] = {}  # per queue; a queue sends one message at a time
         self.sent = 0
         if not options.prologue:
             self.begin_faults()
 
     def begin_faults(self) -> None:
-        """From now on messages are lost, repeated and reordered."""
+        """Start losing, duplicating and reordering messages."""
         self._loss = self._options.loss
         self._duplicate = self._options.duplicate
         self._reorder = self._options.reorder
 
     def connects(self, a: Address, b: Address) -> bool:
-        """Whether messages pass in both directions."""
+        """Return whether messages can pass between `a` and `b` in both directions."""
         return (a, b) not in self._cut and (b, a) not in self._cut
 
     def sent_ns(self, source: Address, target: Address, size: int) -> int:
-        """When the link would have sent a further message of this size."""
+        """Return the time at which the link would finish sending one more message of `size` bytes."""
         free_ns = max(self._scheduler.now_ns, self._busy_until_ns.get(self._queue(source, target), 0))
         return free_ns + self._options.sending_ns(size)
 
@@ -69,7 +72,10 @@ class SimulatedNetwork:
     def transmit(
         self, source: Address, target: Address, deliver: Call, *args: Any, size: int = 0, kind: int = 0
     ) -> None:
-        """Call `deliver(*args)` when the message arrives: once, later, twice or never.  `kind`: the frame's type."""
+        """Send a message, calling `deliver(*args)` when it arrives.
+
+        Faults may delay, duplicate or drop the message.  `kind` is the type of the frame.
+        """
         self.sent += 1
         link = source, target
         chance = self._chance
@@ -94,7 +100,11 @@ class SimulatedNetwork:
         self._scheduler.at(self._arrival_ns(link, sent_ns), deliver, *args)
 
     def _arrival_ns(self, link: Link, sent_ns: int) -> int:
-        """With the next beat; without beats, after a third of the mean delay or, seldom, up to three times the mean."""
+        """Draw a message's arrival time.
+
+        In a dense run this is the next beat.  Otherwise the delay ranges from a third of the mean to, rarely, three
+        times the mean.
+        """
         if beat_ns := self._options.beat_ns:
             arrival_ns = sent_ns - sent_ns % beat_ns + beat_ns
         else:
@@ -124,9 +134,9 @@ class SimulatedNetwork:
             self._scheduler.at(self._arrival_ns(link, self._scheduler.now_ns), deliver, *args)
 
     def heal(self, outsiders: Collection[Address] = ()) -> None:
-        """From now on every message arrives, in order and within a bound that no replica knows.
+        """Deliver every message from now on, in order and within a bound that the replicas do not know.
 
-        The cuts and holds on the links of the `outsiders` stay for ever.
+        Cuts and holds on links to or from the `outsiders` remain in place permanently.
         """
 
         def stays(link: Link) -> bool:

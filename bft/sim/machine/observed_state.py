@@ -1,4 +1,4 @@
-"""The replicated state, which the simulator watches and damages."""
+"""A replicated state that the simulator can observe and damage."""
 
 from __future__ import annotations
 
@@ -36,20 +36,20 @@ _DONE = encode_ok(b"")
 
 
 class _NextKeyValue(KeyValue):
-    """A version 2 of the service that exists only in the simulator.  The version in force is part of every root."""
+    """Version 2 of the service, which exists only in the simulator.  The active version is part of every state root."""
 
     version = UPGRADED.service
 
 
 class _CheckedFetch(StateFetch):
-    """Checks after each state transfer which blocks are left."""
+    """A state fetch that checks which blocks remain after each state transfer."""
 
     def __init__(
         self, store: Store, adopt: Callable[[int, Snapshot], None], copy_blocks: Callable[[], MemoryBlockStore]
     ) -> None:
         super().__init__(store, adopt)
         self._copy_blocks = copy_blocks
-        self._fetched: set[bytes] = set()  # in this life of the replica
+        self._fetched: set[bytes] = set()  # since the replica last started
 
     def accept_node(self, name: bytes, block: bytes) -> bool:
         is_accepted = super().accept_node(name, block)
@@ -58,7 +58,7 @@ class _CheckedFetch(StateFetch):
         return is_accepted
 
     def finish_sync(self) -> None:
-        """Check on a copy that the sweep alone leaves the kept snapshots whole, and no other fetched block."""
+        """Check, on a copy, that the sweep leaves the kept snapshots intact and removes all other fetched blocks."""
         super().finish_sync()
         kept = self._store.kept()
         blocks = Blocks(self._copy_blocks())
@@ -69,17 +69,17 @@ class _CheckedFetch(StateFetch):
             pass
         held = {name for snapshot in kept for name, _ in named_blocks(snapshot.export())}
         stored = set(blocks.store.names(b"", sys.maxsize))
-        invariant(held <= stored, "the sweep deletes a block of a kept snapshot")
-        invariant(stored & self._fetched <= held, "a fetched block stays on disk, though no snapshot has the block")
+        invariant(held <= stored, "the sweep deleted a block that belongs to a kept snapshot")
+        invariant(stored & self._fetched <= held, "a fetched block remains on disk although no snapshot refers to it")
 
 
 class ObservedOperations(Operations):
-    """Keeps the executed operations until the checker has read them.  A dry run has lists of its own."""
+    """Records executed operations until the checker has read them.  A dry run uses separate lists."""
 
     def __init__(self, workspace: Workspace, *, is_dry_run: bool = False) -> None:
         super().__init__(workspace, is_dry_run=is_dry_run)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
-        self.work = 0  # of the executed operations, until the host has taken the time for the work
+        self.work = 0  # the cost of executed operations that the host has not yet charged as time
 
     def apply_all(
         self,
@@ -119,13 +119,14 @@ class ObservedOperations(Operations):
 
 
 class ObservedState(ReplicatedState):
-    """The replicated state, with a disk in memory."""
+    """The replicated state, backed by an in-memory disk."""
 
     operations: ObservedOperations
 
     def __init__(self, policy: Policy, versions: Versions, *, old_code: bool, has_ballast: bool) -> None:
         options = ballast.SHORT_HISTORY if has_ballast else {}
-        service = (KeyValue if old_code else _NextKeyValue)(**options)
+        service_class = KeyValue if old_code else _NextKeyValue
+        service = service_class(**options)
         service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
         super().__init__(service)
         self.calls.interrupts = (KeyboardInterrupt,)
@@ -140,11 +141,11 @@ class ObservedState(ReplicatedState):
         if old_code:
             self.in_force.known_versions = FIRST
         self.set_initial_versions(versions)
-        self.damaged = False  # in this life of the replica
-        self.stray_value = b""  # code that is not deterministic writes this with each batch; empty: the code is right
+        self.damaged = False  # since the replica last started
+        self.stray_value = b""  # written with each batch by nondeterministic code; empty if the code is correct
 
     def bind_release(self, *, is_approved: bool) -> None:
-        """Begin as a cluster whose founding has named a release, and run that release or another one."""
+        """Simulate a cluster founded with an approved release, and run either that release or an unapproved one."""
         self.set_initial_versions(self.in_force.versions, _APPROVED)
         self.in_force.use_release(OwnRelease(_APPROVED if is_approved else _NOT_APPROVED))
 
@@ -160,7 +161,7 @@ class ObservedState(ReplicatedState):
 
     @property
     def checkpoint_count(self) -> int:
-        """How many checkpoints are held."""
+        """The number of checkpoints currently held."""
         return len(self._store.pinned)
 
     def scrub_slice(self, bytes_max: int) -> None:
@@ -174,17 +175,17 @@ class ObservedState(ReplicatedState):
         return self._blocks.copy()
 
     def on_disk(self, name: bytes, *, is_salvaged: bool = False) -> SavedState:
-        """The disk's content after a commit, with this snapshot as the saved state."""
+        """Return the disk's contents after a commit, with the snapshot `name` as the saved state."""
         return SavedState(name, self._copy_blocks(), is_salvaged)
 
     def open_saved(self, seq: Seq, saved: SavedState) -> bool:
-        """Begin with the disk's content; False if the state is lost."""
+        """Load the saved state from disk.  Return False if the state is lost."""
         self._blocks = saved.blocks.copy()
         self.checkpoints.keep_blocks_in(self._blocks)
         self.damaged = saved.is_salvaged
-        return (self.checkpoints.open_salvaged if saved.is_salvaged else self.checkpoints.open)(
-            seq, saved.name
-        ) is not None
+        if saved.is_salvaged:
+            return self.checkpoints.open_salvaged(seq, saved.name) is not None
+        return self.checkpoints.open(seq, saved.name) is not None
 
     def corrupt(self, chance: random.Random) -> None:
         """Corrupt a value of the service, or add a key if the service has none, in every checkpoint held."""

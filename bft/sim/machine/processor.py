@@ -1,7 +1,7 @@
-"""What messages cost a simulated replica that has a core of its own: CPU time as measured on real replicas.
+"""The CPU cost of messages for a simulated replica with a dedicated CPU core, as measured on real replicas.
 
-docs/internals/performance.md has the measurements.  Signatures are charged by the rules of the real cache, so a run
-also shows whether any signature is verified twice.
+See docs/internals/performance.md for the measurements.  Signatures are charged according to the rules of the real
+cache, so a run also reveals whether any signature is verified twice.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ S = TypeVar("S", bound=SignedMessage)
 SENDING_NS: Final = 15_000  # to encrypt a frame and pass it to the system
 _VERIFYING_NS: Final = 85_000
 _SIGNING_NS: Final = 25_000
-_DECODING_NS: Final = 10_000  # of a statement: to decode it, check its meaning, and compare it with earlier ones
-_REBUILDING_NS: Final = 2_500  # of a statement inside an omitted VIEW-CHANGE: to check and hash it once more
+_DECODING_NS: Final = 10_000  # per statement: to decode it, validate it, and compare it with earlier ones
+_REBUILDING_NS: Final = 2_500  # per statement inside an omitted VIEW-CHANGE: to check and hash it again
 
 
 class Processor:
-    """An `Opener` and a `Signer` that charge for their work.  `work` is called with nanoseconds."""
+    """An `Opener` and `Signer` that reports the cost of each call by passing it to `work`, in nanoseconds."""
 
     def __init__(self, opener: Opener, signer: Signer, parameters: Parameters, work: Callable[[int], None]) -> None:
         self._opener = opener
@@ -93,7 +93,7 @@ class Processor:
                 self._work(_VERIFYING_NS)
 
     def _remember(self, statement: Authenticated[Any]) -> bool:
-        """Put the statement into the cache of verified signatures; False if it was there already."""
+        """Add the statement to the cache of verified signatures.  Return False if it was already there."""
         kind = message_type(statement.message)
         table = self._verified.table(kind)
         key = VerifiedStatements.key(kind, statement)
@@ -104,7 +104,7 @@ class Processor:
 
 
 def _with_nested(outermost: Iterable[Authenticated[Any]]) -> list[Authenticated[Any]]:
-    """The statements and all statements inside them, each once, as the codec decodes them."""
+    """Return the statements and all statements nested in them, each only once, as the codec decodes them."""
     found: dict[int, Authenticated[Any]] = {}
     ahead = list(outermost)
     while ahead:

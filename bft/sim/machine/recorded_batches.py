@@ -1,4 +1,4 @@
-"""The core's `WrittenBatches` for a WAL that is a list of records."""
+"""An implementation of the core's `WrittenBatches` for a WAL that is a list of records."""
 
 from collections.abc import Callable, Iterable
 
@@ -8,7 +8,7 @@ from bft.protocol.messages import Batch, Digest, Seq
 
 
 class RecordedBatches:
-    """Has a batch only as long as the records do, so a core that relies on a lost or truncated record fails."""
+    """Looks up batches directly in the WAL records, so a core that relies on a lost or truncated record fails."""
 
     def __init__(self, records: Callable[[], Iterable[Record]]) -> None:
         self._records = records
@@ -19,7 +19,7 @@ class RecordedBatches:
     def read(self, seq: Seq, digest: Digest) -> Batch:
         batch = self._find(seq, digest)
         if batch is None:
-            raise InvariantViolated(f"the WAL does not have batch {seq}")
+            raise InvariantViolated(f"the WAL does not contain batch {seq}")
         return batch
 
     def _find(self, seq: Seq, digest: Digest) -> Batch | None:

@@ -11,11 +11,14 @@ from bft.rounds.in_transit import LARGE_BYTES, InTransit
 from bft.rounds.ports import Remote
 from bft.sim.signatures.symbolic import Sealed
 
-_UNREAD_MAX = 20_000  # more is dropped, as full socket buffers would
+_UNREAD_MAX = 20_000  # further frames are dropped, as if the socket buffers were full
 
 
 class SimulatedTransport:
-    """A `Transport` whose system takes any amount.  A large frame takes two reads, so that it has to be reserved."""
+    """A `Transport` with an unlimited send buffer.
+
+    A large frame requires two reads, which forces the replica to reserve memory for it.
+    """
 
     unsent_bytes = 0
 
@@ -31,7 +34,7 @@ class SimulatedTransport:
         self.remote = remote
         self.dialled = dialled
         self.wire_version = max(WIRE_VERSIONS)
-        self.other: SimulatedTransport | None = None  # of an accepted connection: the dialler's end
+        self.other: SimulatedTransport | None = None  # for an accepted connection, the dialler's end
         self.in_transit = InTransit()
         self.is_open = True
         self.is_readable = False
@@ -43,7 +46,7 @@ class SimulatedTransport:
         self._on_close = on_close
 
     def arrive(self, frame: Sealed) -> bool:
-        """A frame comes from the network; True if the transport has become readable."""
+        """Queue a frame from the network.  Return True if the transport has just become readable."""
         was_readable = self.is_readable
         self.is_readable = True
         if len(self._unread) < _UNREAD_MAX:
@@ -57,7 +60,8 @@ class SimulatedTransport:
         frames = [self._unread.popleft()]
         while self._unread and len(frames) < 64 and len(self._unread[0]) < LARGE_BYTES:
             frames.append(self._unread.popleft())
-        self.unfinished_bytes, self.is_readable = 0, bool(self._unread)
+        self.unfinished_bytes = 0
+        self.is_readable = bool(self._unread)
         for frame in frames:
             self._on_read(frame)
         return [(frame.kind, frame) for frame in frames]

@@ -1,1 +1,1 @@
-"""The two ways in which a run signs: `symbolic` is fast, and `keyed` uses Ed25519 and the real codec."""
+"""Two implementations of signatures for the simulator: `symbolic` is fast, `keyed` uses Ed25519 and the real codec."""

@@ -1,4 +1,4 @@
-"""Real Ed25519 and the real codec in the simulator: messages travel as bytes and enter through `bft.codec.auth`."""
+"""Real Ed25519 signatures and the real codec for the simulator.  Messages are bytes, opened by `bft.codec.auth`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _SIGNATURE_SIZE = 64
 
 
 class KeyedRegistry(Registry):
-    """Signs with real keys; each receiver decodes and verifies every message anew, as a node does."""
+    """A registry that signs with real keys.  Each receiver decodes and verifies every message, as a node does."""
 
     def __init__(self, parameters: Parameters) -> None:
         super().__init__(parameters.n)
@@ -43,7 +43,7 @@ class KeyedRegistry(Registry):
         public = [key.public.raw for key in keys]
         self._authenticators = [Authenticator(_DOMAIN, public, limits) for _ in range(parameters.n)]
         self._client_authenticator = Authenticator(_DOMAIN, public, limits)
-        self._made: set[tuple[bytes, bytes]] = set()  # payload and signature of all that was signed here
+        self._made: set[tuple[bytes, bytes]] = set()  # the payload and signature of everything signed here
 
     def client_key(self, index: int) -> ClientKey:
         key = PrivateKey(_seed(b"client", index))
@@ -64,13 +64,13 @@ class KeyedRegistry(Registry):
         return Authenticated(request, encode_payload(request), bytes(_SIGNATURE_SIZE))
 
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
-        """Compares bytes, because a decoded statement is another object than the signed statement."""
+        """Return whether the statement was signed here.  This compares bytes, since decoding creates a new object."""
         return (statement.payload, statement.signature) in self._made and all(
             self.is_genuine(inner) for inner in nested(statement.message)
         )
 
     def seal(self, message: FrameMessage) -> Sealed:
-        """The frame's content is the body, which is all that the receiver opens."""
+        """Encode the message as a frame that contains only the body, which is all that the receiver opens."""
         _, body = encode_body(message)
         return Sealed(message, len(body), body)
 

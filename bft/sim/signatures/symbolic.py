@@ -1,4 +1,4 @@
-"""Signatures without cryptography: a statement is signed iff its owner's signer put it in the registry."""
+"""Signatures without cryptography.  A statement is considered signed only if its owner's signer registered it."""
 
 from __future__ import annotations
 
@@ -57,9 +57,9 @@ _PREPARE_BYTES = 70  # besides the header inside
 
 
 class Padded(bytes):
-    """Bytes that count as `padding` bytes longer, and whose execution as an operation counts as `work`.
+    """Bytes that report a length `padding` bytes greater than their content, and that cost `work` to execute.
 
-    So a large or expensive request takes virtual time, but neither memory nor CPU time.
+    This lets a large or expensive request consume virtual time without consuming real memory or CPU time.
     """
 
     padding: int
@@ -76,7 +76,7 @@ class Padded(bytes):
 
 
 class Sealed(bytes):
-    """A frame, and the message in it.  Without real signatures the frame has no content, only a length."""
+    """A frame together with the message it carries.  Without real signatures, the frame has a length but no content."""
 
     message: Any
     kind: int
@@ -85,7 +85,9 @@ class Sealed(bytes):
 
     def __new__(cls, message: FrameMessage, size: int, content: bytes = b"") -> Self:
         sealed = super().__new__(cls, content)
-        sealed.message, sealed.kind, sealed.size = message, frame_type(message), size
+        sealed.message = message
+        sealed.kind = frame_type(message)
+        sealed.size = size
         return sealed
 
     def __len__(self) -> int:
@@ -96,10 +98,10 @@ class Sealed(bytes):
 
 
 class Registry:
-    """All signed statements of one simulation, in place of `bft.codec.auth`.
+    """A record of all signed statements in one simulation, which replaces `bft.codec.auth`.
 
-    A statement is genuine iff the very object came out of a signer, so verification is a set look-up.  The registry
-    keeps every statement alive, so that an identity is never used twice.
+    A statement is genuine only if that exact object was returned by a signer, so verification is a set lookup.  The
+    registry keeps every statement alive, so object identities are never reused.
     """
 
     def __init__(self, n: int, *, counts_bytes: bool = False) -> None:
@@ -111,14 +113,17 @@ class Registry:
         self._verified: set[int] = set()  # genuine statements whose nested statements are genuine too
 
     def for_epoch(self, n: int) -> Self:
-        """The registry of a later epoch with `n` replicas, in which the clients' requests stay genuine."""
+        """Return the registry for a later epoch with `n` replicas.  Existing client requests remain genuine."""
         later = copy(self)
         later.n = n
         later._verified = set()  # noqa: SLF001 (of this class)
         return later
 
     def mint(self, message: S) -> Authenticated[S]:
-        """Sign, for the handles below only.  The same message again gives the same statement, as Ed25519 would."""
+        """Sign a message.  As with Ed25519, signing the same message again produces the same statement.
+
+        This is meant to be called through `SymbolicSigner` and `ClientSigner`.
+        """
         known = self._minted.get(message)
         if known is None:
             number = len(self._minted) + 1
@@ -129,7 +134,7 @@ class Registry:
         return cast("Authenticated[S]", known)
 
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
-        """Whether the statement, and each nested statement, is well-formed and signed by the named signer."""
+        """Return whether the statement and all nested statements are well-formed and signed by their stated signers."""
         identity = id(statement)
         if identity in self._verified:
             return True
@@ -144,25 +149,25 @@ class Registry:
         return genuine
 
     def accepts(self, message: PeerMessage) -> bool:
-        """Whether `bft.codec.auth` would let the message in."""
+        """Return whether `bft.codec.auth` would accept the message."""
         return all(self.is_genuine(statement) for statement in statements_of(message))
 
     # --- the wire format: here simply the message object
 
     def client_key(self, index: int) -> ClientKey:
-        """The public key of client number `index`."""
+        """Return the public key of client number `index`."""
         return tagged(b"bft-testing-client", index.to_bytes(8, "big"))
 
     def forge(self, request: Request) -> Authenticated[Request]:
-        """The request under a wrong signature."""
+        """Return the request with an invalid signature."""
         return Authenticated(request, _request_payload(request), b"forged")
 
     def seal(self, message: FrameMessage) -> Sealed:
-        """The message in the form that the network carries."""
+        """Wrap the message in a frame that the simulated network can carry."""
         return Sealed(message, _STATEMENT_BYTES + (wire_bytes(message) if self._counts_bytes else 0))
 
     def opener(self, receiver: ReplicaId) -> Opener:
-        """What stands for the replica's `Authenticator`."""
+        """Return the object that stands in for the replica's `Authenticator`."""
         return self
 
     def open_peer(self, sender: ReplicaId, frame_type: int, body: Any) -> PeerMessage:
@@ -189,14 +194,14 @@ class Registry:
         return signed
 
     def open_request(self, client_key: ClientKey, body: Any) -> Authenticated[Request]:
-        """Also takes a request of another client, which a process would refuse."""
+        """Open a client's request.  Unlike a real process, this also accepts a request signed by another client."""
         return cast("Authenticated[Request]", self.open_peer(0, body.kind, body))
 
     def open_question(self, frame_type: int, body: Any) -> Any:
         return body.message
 
     def open_replies(self, sender: ReplicaId, frame: Sealed) -> Sequence[Reply | EarlyReply | Refusal]:
-        """The answers in a replica's frame, as far as a client accepts them."""
+        """Return the replies in a replica's frame that a client would accept."""
         return frame.message.replies if isinstance(frame.message, Replies) else (frame.message,)
 
     def _well_formed(self, message: SignedMessage) -> bool:
@@ -208,14 +213,14 @@ class Registry:
 
 
 class SymbolicSigner:
-    """Signs as one replica; there is no other way to get that replica's signatures."""
+    """Signs on behalf of one replica.  This is the only way to obtain that replica's signatures."""
 
     def __init__(self, registry: Registry, replica: ReplicaId) -> None:
         self._registry = registry
         self._replica = replica
 
     def sign(self, message: S) -> Authenticated[S]:
-        """Raises ValueError for a statement in another's name."""
+        """Sign a message.  Raises ValueError if it belongs to a different signer."""
         if isinstance(message, Request) or message.replica != self._replica:
             raise ValueError(f"replica {self._replica} cannot sign {message!r}")
         statement = self._registry.mint(message)
@@ -225,60 +230,61 @@ class SymbolicSigner:
 
 
 class ClientSigner:
-    """Signs as one client."""
+    """Signs requests on behalf of one client."""
 
     def __init__(self, registry: Registry, client: ClientKey) -> None:
         self._registry = registry
         self._client = client
 
     def sign(self, request: Request) -> Authenticated[Request]:
-        """Raises ValueError for a request in another's name."""
+        """Sign a request.  Raises ValueError if it belongs to a different client."""
         if request.client != self._client:
-            raise ValueError("a client signs its own requests only")
+            raise ValueError("cannot sign a request that belongs to a different client")
         return self._registry.mint(request)
 
 
-# --- the members' keys.  Whoever calls one of these functions for a member acts as the holder of that member's key.
+# --- the members' keys.  The caller of these functions acts as the holder of the given member's key.
 
 _SERIAL_BYTES = 20
 
 
 def symbolic_authority(member: str = OWNER) -> bytes:
-    """The key of the member's CA."""
+    """Return the key of the member's CA."""
     return f"symbolic CA of {member}:".encode()
 
 
 def symbolic_name(client: ClientKey, member: str = OWNER) -> str:
-    """The name in the client's certificate."""
+    """Return the name in the client's certificate."""
     return f"{prefix_of(member)}client-{client[:4].hex()}"
 
 
 @cache
 def symbolic_replica(replica: ReplicaId) -> Remote:
-    """A replica, as its certificate describes it."""
+    """Return a replica's identity, as stated in its certificate."""
     return Remote(Subject(Role.REPLICA, str(replica)), b"replica %d" % replica, symbolic_authority(), 0, replica)
 
 
 def symbolic_client(client: ClientKey, member: str = OWNER) -> Remote:
-    """A client, as its certificate describes it."""
+    """Return a client's identity, as stated in its certificate."""
     subject = Subject(Role.ADMIN, symbolic_name(client, member))
     serial = int.from_bytes(client[:_SERIAL_BYTES])
     return Remote(subject, client, symbolic_authority(member), serial, None)
 
 
 def symbolic_certificate(client: ClientKey, member: str = OWNER, *, is_administrator: bool = True) -> bytes:
-    """The certificate that the member's CA issues for the client's key."""
-    return symbolic_authority(member) + (b"admin" if is_administrator else b"client") + client
+    """Return the certificate that the member's CA issues for the client's key."""
+    role = b"admin" if is_administrator else b"client"
+    return symbolic_authority(member) + role + client
 
 
 def symbolic_revocations(number: int, clients: Iterable[ClientKey], member: str = OWNER) -> bytes:
-    """A revocation list of the member's CA."""
+    """Return a revocation list from the member's CA that revokes `clients`."""
     serials = b"".join([client[:_SERIAL_BYTES] for client in clients])
     return symbolic_authority(member) + b"list" + number.to_bytes(8, "big") + serials
 
 
 def symbolic_approval(digest: Digest, member: str = OWNER, *, begun: Seq = 0) -> bytes:
-    """The signature of the member's administrator over a proposal's digest, in the epoch that began at `begun`."""
+    """Return the member's administrator signature on a proposal's digest, for the epoch that began at `begun`."""
     return tagged(b"bft-testing-approval", digest, begun.to_bytes(8, "big"), member.encode())
 
 
@@ -291,33 +297,33 @@ def symbolic_proposal(
     valid_ns: int = VALID_NS_MAX,
     begun: Seq = 0,
 ) -> bytes:
-    """The operation with which the member proposes a command; `since_ns` grows from proposal to proposal."""
+    """Return the operation with which `member` proposes a command.  `since_ns` must increase with each proposal."""
     proposal = PendingCommand(member, since_ns, since_ns + valid_ns, kind, command)
     return encode_decision(*proposal.proposing(symbolic_approval(proposal.digest, member, begun=begun)))
 
 
 def symbolic_change(begun: Seq = 0) -> bytes:
-    """A change of the members that is possible in the epoch that began at `begun`."""
+    """Return a membership change that is valid in the epoch that began at `begun`."""
     return b"symbolic change of the members " + begun.to_bytes(8, "big")
 
 
 class SymbolicAuthority:
-    """A member's CA in a simulation.  Each revocation list revokes all clients of the previous list, and one more."""
+    """A member's simulated CA.  Each revocation list contains all clients from the previous list, plus one more."""
 
     def __init__(self, member: str = OWNER) -> None:
         self._member = member
         self.revoked: list[ClientKey] = []
 
     def revocations(self, number: int | None = None) -> bytes:
-        """The latest list, or an earlier one."""
+        """Return revocation list `number`, or the latest list by default."""
         listed = self.revoked[:number]
         return symbolic_revocations(len(listed), listed, self._member)
 
 
 class SymbolicMemberKeys:
-    """The members of the epoch that began at `begun`, with the keys of the functions above.
+    """The members of the epoch that began at `begun`, using the symbolic keys defined in this module.
 
-    A change of the members keeps the `n` replicas.  Without replicas it waits for no roll call.
+    A membership change keeps the same `n` replicas.  If `n` is 0, it takes effect without a roll call.
     """
 
     def __init__(self, begun: Seq = 0, *, members: Iterable[str] = (OWNER,), threshold: int = 1, n: int = 0) -> None:
@@ -366,7 +372,7 @@ class SymbolicMemberKeys:
 
 
 def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:  # noqa: PLR0911 (one case a type)
-    """The signed statements that a peer message consists of, the outermost level."""
+    """Return the top-level signed statements contained in a peer message."""
     match message:
         case Authenticated():
             return (message,)
@@ -389,7 +395,7 @@ def statements_of(message: FrameMessage) -> Iterable[Authenticated[Any]]:  # noq
 
 
 def wire_bytes(message: FrameMessage) -> int:
-    """About as many bytes as the codec would write."""
+    """Estimate the number of bytes that the codec would write for the message."""
     nodes = message.nodes if isinstance(message, StateChunk) else ()
     return sum([_statement_bytes(s) for s in statements_of(message)]) + sum([len(node) for _, node in nodes])
 
@@ -404,7 +410,7 @@ def _in_batch(batch: Batch) -> Iterable[Authenticated[Any]]:
 
 
 def nested(message: SignedMessage) -> Iterable[Authenticated[Any]]:
-    """The signed statements inside a signed one, the next level."""
+    """Return the signed statements nested directly inside a signed message."""
     match message:
         case Prepare():
             return (message.header,)
@@ -418,7 +424,7 @@ def nested(message: SignedMessage) -> Iterable[Authenticated[Any]]:
 
 
 def _request_payload(request: Request) -> bytes:
-    """The real encoding: the digest identifies a request in batches and outcomes."""
+    """Encode the request as the real codec does, since its digest identifies it in batches and outcomes."""
     first = request.operations[0] if request.operations else b""
     operations = (bytes(first), *request.operations[1:]) if isinstance(first, Padded) else request.operations
     payload = pack_strict((*request.id, request.acked, int(request.kind), operations))

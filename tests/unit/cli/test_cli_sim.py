@@ -107,7 +107,11 @@ def test_a_replica_misbehaves_as_it_is_told(bft, monkeypatch):
 
 @pytest.mark.parametrize(
     ("behaviours", "says"),
-    [(["0=equivocate"], "no behaviour"), (["4=silent"], "replica 4"), (["0=silent", "1=silent"], "no promise holds")],
+    [
+        (["0=equivocate"], "unknown name"),
+        (["4=silent"], "replica 4"),
+        (["0=silent", "1=silent"], "too many faulty replicas"),
+    ],
 )
 def test_a_run_in_which_nothing_could_hold_is_refused(bft, behaviours, says):
     result = bft("sim", "--seed", 1, "-n", 4, *(word for text in behaviours for word in ("--behaviour", text)))

@@ -41,10 +41,10 @@ def test_a_custom_behaviour_is_named_by_its_class():
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("no_such_module:DropMessages", "on PYTHONPATH"),
+        ("no_such_module:DropMessages", "to PYTHONPATH"),
         (f"{__name__}:Loud", "no attribute 'Loud'"),
         (f"{__name__}:DropMessages(loud=1)", "loud"),
-        ("collections:OrderedDict", "no bft.sim.byzantine.Behaviour"),
+        ("collections:OrderedDict", "not a subclass of bft.sim.byzantine.Behaviour"),
     ],
 )
 def test_an_invalid_custom_behaviour_is_refused_with_the_reason(text, says):
@@ -125,34 +125,34 @@ def test_settings_are_written_either_way(text):
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("", "one is missing: `bft sim --list-behaviours` lists them"),
-        ("nonsense", "'nonsense' is no behaviour: `bft sim --list-behaviours` lists them"),
-        ("silent+", "one is missing"),
-        ("silent)", "join behaviours as A + B"),
-        ("silent silent", "join behaviours as A + B"),
+        ("", "expected the name of a behaviour; run `bft sim --list-behaviours`"),
+        ("nonsense", "unknown name 'nonsense'; run `bft sim --list-behaviours`"),
+        ("silent+", "expected the name of a behaviour"),
+        ("silent)", "use A + B"),
+        ("silent silent", "use A + B"),
         ("delay:ms", "key=integer"),
         ("delay(ms)", "key=integer"),
-        ("delay:ms=-1", "cannot be read"),
-        ("delay:ms=x", "ms=x is not key=integer"),
-        ("delay(hours=3)", "write delay(ms=300)"),
-        ("silent(ms=3)", "write silent"),
-        ("after(silent)", "write after(TIME, BEHAVIOUR)"),
-        ("after(2s)", "write after(TIME, BEHAVIOUR)"),
-        ("after(2s, silent", "write after(TIME, BEHAVIOUR)"),
-        ("after 2s silent", "write after(TIME, BEHAVIOUR)"),
-        ("with_probability(0, silent)", "write with_probability(0..1, BEHAVIOUR)"),
-        ("with_probability(1.5, silent)", "no probability"),
-        ("only_to(all, silent)", "write only_to(REPLICA|f|half|clients, BEHAVIOUR)"),
-        ("in_view(x, silent)", "write in_view(VIEW|FROM..TO, BEHAVIOUR)"),
-        ("silent@soon", "write @signal, @after=SECONDS, @8s or @8s..12s"),
-        ("silent@after=x", "write @signal"),
-        ("silent@9s..3s", "ends before it begins"),
-        ("silent@signal@signal", "too much"),
-        ("after(1s," * 30 + "silent" + ")" * 30, "combinators in one another"),
+        ("delay:ms=-1", "syntax error"),
+        ("delay:ms=x", "ms=x: expected key=integer"),
+        ("delay(hours=3)", "use delay(ms=300)"),
+        ("silent(ms=3)", "use silent"),
+        ("after(silent)", "use after(TIME, BEHAVIOUR)"),
+        ("after(2s)", "use after(TIME, BEHAVIOUR)"),
+        ("after(2s, silent", "use after(TIME, BEHAVIOUR)"),
+        ("after 2s silent", "use after(TIME, BEHAVIOUR)"),
+        ("with_probability(0, silent)", "use with_probability(0..1, BEHAVIOUR)"),
+        ("with_probability(1.5, silent)", "probability must be"),
+        ("only_to(all, silent)", "use only_to(REPLICA|f|half|clients, BEHAVIOUR)"),
+        ("in_view(x, silent)", "use in_view(VIEW|FROM..TO, BEHAVIOUR)"),
+        ("silent@soon", "use @signal, @after=SECONDS, @8s or @8s..12s"),
+        ("silent@after=x", "use @signal"),
+        ("silent@9s..3s", "later than the start time"),
+        ("silent@signal@signal", "unexpected '@'"),
+        ("after(1s," * 30 + "silent" + ")" * 30, "nested at most 20"),
     ],
 )
 def test_a_syntax_error_is_one_line_that_shows_the_valid_form(text, says):
-    with pytest.raises(ValueError, match=r"^behaviour ") as refused:
+    with pytest.raises(ValueError, match=r"^invalid behaviour ") as refused:
         parse(text)
     assert says in str(refused.value)
     assert "\n" not in str(refused.value)

@@ -72,7 +72,7 @@ def test_a_query_may_be_answered_from_an_old_state():
 def test_a_senseless_behaviour_is_one_line_and_exit_code_3(tmp_path, capsys, spec):
     assert main([str(tmp_path), "--behaviour", spec]) == ExitCode.CONFIGURATION
     err = capsys.readouterr().err
-    assert err.startswith(f"error: behaviour '{spec}'")
+    assert err.startswith(f"error: invalid behaviour '{spec}'")
     assert err.count("\n") == 1
 
 

@@ -71,25 +71,29 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "equivocate_split",
         lambda: primary.Equivocate(lambda target, context: int(target in context.second_half)),
-        *(_P, "half of the backups get another batch under the same (view, seq)", 1, 0.9, _PROVEN),
+        *(_P, "sends half of the backups a different batch for the same (view, seq)", 1, 0.9, _PROVEN),
     ),
     CatalogueEntry(
         "equivocate_one",
         lambda: primary.Equivocate(lambda target, context: int(target == context.others[-1])),
-        *(_P, "one backup gets another batch than the other backups", 1, 0.9, _PROVEN),
+        *(_P, "sends one backup a different batch from the others", 1, 0.9, _PROVEN),
     ),
     CatalogueEntry(
         "equivocate_each",
         lambda: primary.Equivocate(lambda target, _: target),
-        *(_P, "each backup gets a different batch", 1, 0.9, _PROVEN),
+        *(_P, "sends each backup a different batch", 1, 0.9, _PROVEN),
     ),
-    CatalogueEntry("body_swap", primary.BodySwap, _P, "one header; half of the backups get a mismatched body", 1, 0.5),
+    CatalogueEntry(
+        "body_swap", primary.BodySwap, _P, "sends half of the backups a body that does not match the header", 1, 0.5
+    ),
     CatalogueEntry(
         "slow_primary",
         lambda percent=60: primary.SlowPrimary(percent),
-        *(_P, "proposes late, after percent of the request timeout", 1, 0.25),
+        *(_P, "delays each proposal by `percent`% of the request timeout", 1, 0.25),
     ),
-    CatalogueEntry("sequence_gap", primary.sequence_gap, _P, "skips sequence numbers: nothing can be executed", 1, 0.5),
+    CatalogueEntry(
+        "sequence_gap", primary.sequence_gap, _P, "skips sequence numbers, so that nothing can be executed", 1, 0.5
+    ),
     CatalogueEntry(
         "jump_to_high",
         primary.jump_to_high,
@@ -106,37 +110,44 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "censor",
         lambda client=0: primary.Censor(client),
-        *(_P, "never proposes the requests of a client (by order of appearance)", 1, 0.5),
+        *(_P, "never proposes one client's requests (numbered in order of appearance)", 1, 0.5),
     ),
     CatalogueEntry(
         "favour",
         lambda client=0, percent=60: primary.Favour(client, percent),
-        *(_P, "serves one client at once, other clients after percent of the request timeout", 1, 0.1),
+        *(_P, "serves one client immediately, and delays the others by `percent`% of the request timeout", 1, 0.1),
     ),
     CatalogueEntry(
-        "unsigned_requests", batches.unsigned_requests, _P, "batches of requests that no client signed", 1, 0.5
+        "unsigned_requests", batches.unsigned_requests, _P, "proposes requests that no client signed", 1, 0.5
     ),
     CatalogueEntry(
-        "malformed_requests", batches.malformed_requests, _P, "batches of bytes that are no requests", 1, 0.5
+        "malformed_requests", batches.malformed_requests, _P, "proposes bytes that are not valid requests", 1, 0.5
     ),
-    CatalogueEntry("oversized_batch", batches.oversized_batch, _P, "one request more than a batch may hold", 1, 0.5),
-    CatalogueEntry("empty_batch", batches.empty_batch, _P, "batches of nothing", 1, 0.5),
+    CatalogueEntry(
+        "oversized_batch", batches.oversized_batch, _P, "proposes one more request than a batch may contain", 1, 0.5
+    ),
+    CatalogueEntry("empty_batch", batches.empty_batch, _P, "proposes empty batches", 1, 0.5),
     CatalogueEntry(
         "replayed_requests",
         lambda count=4: batches.ReplayedRequests(count),
-        *(_P, "each batch begins with requests executed before", 0, 0.8),
+        *(_P, "starts each batch with requests that were already executed", 0, 0.8),
     ),
     CatalogueEntry(
-        "duplicate_requests", batches.duplicate_requests, _P, "each batch holds every request twice", 0, 0.85
+        "duplicate_requests", batches.duplicate_requests, _P, "includes every request twice in each batch", 0, 0.85
     ),
     CatalogueEntry(
-        "clock_ahead", lambda s=3600: batches.WrongClock(s * SECOND), _P, "proposes with a time s seconds ahead", 1, 0.5
+        "clock_ahead",
+        lambda s=3600: batches.WrongClock(s * SECOND),
+        _P,
+        "proposes with a timestamp `s` seconds in the future",
+        1,
+        0.5,
     ),
     CatalogueEntry(
         "clock_behind",
         lambda s=3600: batches.WrongClock(-s * SECOND),
         _P,
-        "proposes with a time s seconds behind",
+        "proposes with a timestamp `s` seconds in the past",
         1,
         0.5,
     ),
@@ -148,24 +159,26 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "drop_to",
         lambda targets=1: network.DropTo(lambda _: targets),
-        *(_P, "sends nothing to so many peers", 0, 0.7),
+        *(_P, "sends nothing to `targets` peers", 0, 0.7),
     ),
     CatalogueEntry(
-        "delay", lambda ms=300: network.Delay(ms * MS), _P, "sends everything ms milliseconds late", 1, 0.25
+        "delay", lambda ms=300: network.Delay(ms * MS), _P, "delays every message by `ms` milliseconds", 1, 0.25
     ),
-    CatalogueEntry("replay", network.ReplayMessages, _B, "sends old messages again, to any peer", 0, 0.9),
+    CatalogueEntry("replay", network.ReplayMessages, _B, "resends old messages to random peers", 0, 0.9),
     CatalogueEntry(
         "flood",
         lambda ms=50, times=4: network.Flood(ms * MS, times),
-        *(_B, "each ms milliseconds, repeats the last 8 messages so many times", 0, 0.9),
+        *(_B, "sends `times` copies of its last 8 messages every `ms` milliseconds", 0, 0.9),
     ),
     # Without one backup of four, every quorum waits for the slowest remaining replica: that costs 4 to 19 % (8 seeds).
-    CatalogueEntry("garbage_signatures", network.GarbageSignatures, _B, "all signatures are invalid", 0, 0.75),
-    CatalogueEntry("stale", network.Stale, _B, "claims for ever to be at the first reported position", 0, 0.9),
+    CatalogueEntry(
+        "garbage_signatures", network.GarbageSignatures, _B, "sends its statements with invalid signatures", 0, 0.75
+    ),
+    CatalogueEntry("stale", network.Stale, _B, "keeps reporting its initial status", 0, 0.9),
     CatalogueEntry(
         "show_and_hide",
         lambda ms=1000: network.ShowAndHide(ms * MS),
-        *(_B, "completes certificates at a single lagging replica, and is silent after ms milliseconds", 0, 0.75),
+        *(_B, "sends its votes to only one lagging replica, and falls silent after `ms` milliseconds", 0, 0.75),
     ),
     # --- votes
     CatalogueEntry(
@@ -178,45 +191,52 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         lambda: backup.WrongVotes(split=True),
         *(_B, "sends conflicting votes to half of the peers", 0, 0.9, _POSSIBLE),
     ),
-    CatalogueEntry("early_commits", backup.EarlyCommits, _B, "sends COMMIT with PREPARE: nothing is prepared", 0, 0.9),
+    CatalogueEntry(
+        "early_commits",
+        backup.EarlyCommits,
+        _B,
+        "sends a COMMIT with each PREPARE, before the batch is prepared",
+        0,
+        0.9,
+    ),
     CatalogueEntry(
         "lying_checkpoints",
         lambda: backup.LyingCheckpoints(split=False),
-        *(_B, "CHECKPOINTs with a wrong root", 0, 0.9, _POSSIBLE),
+        *(_B, "sends CHECKPOINTs with a wrong root", 0, 0.9, _POSSIBLE),
     ),
     CatalogueEntry(
         "equivocate_checkpoints",
         lambda: backup.LyingCheckpoints(split=True),
-        *(_B, "CHECKPOINTs with a wrong root towards half of the peers", 0, 0.9, _POSSIBLE),
+        *(_B, "sends CHECKPOINTs with a wrong root to half of the peers", 0, 0.9, _POSSIBLE),
     ),
     # --- view changes
     CatalogueEntry(
         "view_change_spam",
         lambda ms=100, jump=1: view_change.ViewChangeSpam(ms * MS, jump),
-        *(_B, "each ms milliseconds a VIEW-CHANGE, jump views higher than the last", 0, 0.9, _POSSIBLE),
+        *(_B, "sends a VIEW-CHANGE every `ms` milliseconds, each `jump` views higher", 0, 0.9, _POSSIBLE),
     ),
     CatalogueEntry(
         "view_max",
         lambda ms=100: view_change.ViewChangeSpam(ms * MS, 0, view_change.VIEW_MAX),
-        *(_B, "a VIEW-CHANGE for the highest view that can be written", 0, 0.9, _PROVEN),
+        *(_B, "sends VIEW-CHANGEs for the highest view that can be encoded", 0, 0.9, _PROVEN),
     ),
     CatalogueEntry(
         "leadership_transfer",
         view_change.RepeatedLeadershipTransfer,
         _P,
-        "transfers leadership whenever primary, and never stops",
+        "transfers leadership whenever it is primary, but keeps running",
         1,
         0.9,
     ),
     CatalogueEntry(
         "huge_certificates",
         lambda ms=200, votes=1000: view_change.HugeCertificates(ms * MS, votes),
-        *(_B, "VIEW-CHANGEs with a certificate that repeats the sender's vote so many times", 0, 0.9, _POSSIBLE),
+        *(_B, "sends VIEW-CHANGEs whose certificate repeats its own vote `votes` times", 0, 0.9, _POSSIBLE),
     ),
     CatalogueEntry(
         "lying_view_change",
         view_change.LyingViewChange,
-        *(_N, "VIEW-CHANGEs claim batches for which only the sender voted", 2, 0.5, _POSSIBLE),
+        *(_N, "claims in its VIEW-CHANGEs that batches prepared with only its own vote", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "withhold_view_change",
@@ -231,43 +251,43 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "denying_new_view",
         lambda: view_change.AlterNewView(view_change.denying),
-        *(_N, "NEW-VIEW of nulls; the sender's VIEW-CHANGE denies prepared batches", 2, 0.5, _POSSIBLE),
+        *(_N, "denies its prepared batches, and sends a NEW-VIEW containing only nulls", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "nulling_new_view",
         lambda: view_change.AlterNewView(view_change.nulling),
-        *(_N, "NEW-VIEW with null in place of prepared batches", 2, 0.5, _POSSIBLE),
+        *(_N, "sends a NEW-VIEW that replaces a prepared batch with null", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "omitting_new_view",
         lambda: view_change.AlterNewView(view_change.omitting),
-        *(_N, "NEW-VIEW without a prepared request", 2, 0.5, _POSSIBLE),
+        *(_N, "sends a NEW-VIEW that omits a prepared batch", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "forging_new_view",
         lambda: view_change.AlterNewView(view_change.forging),
-        *(_N, "NEW-VIEW with a forged prepared certificate", 2, 0.5, _POSSIBLE),
+        *(_N, "sends a NEW-VIEW with a forged prepared certificate", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "repeating_new_view",
         lambda: view_change.AlterNewView(view_change.repeating),
-        *(_N, "NEW-VIEW with a quorum made of one repeated VIEW-CHANGE", 2, 0.5, _POSSIBLE),
+        *(_N, "sends a NEW-VIEW whose quorum is one repeated VIEW-CHANGE", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "late_new_view_start",
         lambda: view_change.AlterNewView(view_change.starting_late),
-        *(_N, "NEW-VIEW that begins above min-s", 2, 0.5, _POSSIBLE),
+        *(_N, "sends a NEW-VIEW that starts above min-s", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "stale_new_view",
         lambda: view_change.AlterNewView(view_change.starting_early),
-        *(_N, "NEW-VIEW that begins at an old checkpoint", 2, 0.5, _POSSIBLE),
+        *(_N, "sends a NEW-VIEW that starts at an old checkpoint", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "split_new_view",
         view_change.SplitNewView,
         _N,
-        "a valid NEW-VIEW for each half, not the same",
+        "sends a different valid NEW-VIEW to each half of the backups",
         2,
         0.5,
         _POSSIBLE,
@@ -278,27 +298,35 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         "forged_certificates",
         transfer.ForgedCertificates,
         _S,
-        "certificates that repeat the sender's vote",
+        "forges certificates by repeating its own vote",
         1,
         0.9,
         _POSSIBLE,
     ),
-    CatalogueEntry("wrong_transfer", transfer.WrongTransfer, _S, "answers with other data than requested", 1, 0.9),
+    CatalogueEntry(
+        "wrong_transfer", transfer.WrongTransfer, _S, "responds with different data from what was requested", 1, 0.9
+    ),
     CatalogueEntry("stalled_transfer", transfer.StalledTransfer, _S, "claims to be ahead, and never answers", 1, 0.9),
     CatalogueEntry(
         "dripped_transfer",
         lambda percent=90: transfer.DrippedTransfer(percent),
-        *(_S, "answers with one item at a time, after percent of the timeout", 1, 0.9),
+        *(_S, "responds with one item at a time, after `percent`% of the timeout", 1, 0.9),
     ),
     CatalogueEntry(
         "overcounted_transfer",
         lambda times=200: transfer.OvercountedTransfer(times),
-        *(_S, "answers with everything so many times over", 1, 0.9),
+        *(_S, "responds with `times` copies of every item", 1, 0.9),
     ),
     CatalogueEntry("height_back", transfer.HeightBack, _S, "repeats the first answer, which is out of date", 1, 0.9),
     # --- collusion; a lone colluder is a conspiracy of one
     CatalogueEntry(
-        "fork_together", collusion.ForkTogether, _P, "two batches, and votes for each at a half", 1, 0.5, _PROVEN
+        "fork_together",
+        collusion.ForkTogether,
+        _P,
+        "proposes two batches, and votes for each one towards half of the peers",
+        1,
+        0.5,
+        _PROVEN,
     ),
     CatalogueEntry(
         "forget_together",
@@ -308,10 +336,10 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "certify_together",
         collusion.CertifyTogether,
-        *(_S, "certificates of the colluders' votes alone, different for each half", 1, 0.5, _POSSIBLE),
+        *(_S, "sends each half different certificates signed only by the colluders", 1, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
-        "launder", collusion.Launder, _P, "batches and relays requests that a colluding client did not sign", 1, 0.5
+        "launder", collusion.Launder, _P, "proposes and relays forged requests from a colluding client", 1, 0.5
     ),
     # --- clients
     CatalogueEntry(
@@ -325,11 +353,11 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "early_replies_alone",
         clients.EarlyRepliesAlone,
-        *(_B, "sends early replies, also without having prepared, and no COMMIT", 0, 0.75),
+        *(_B, "sends early replies even before it has prepared, and never commits", 0, 0.75),
     ),
     CatalogueEntry("no_replies", clients.NoReplies, _B, "never answers a client", 0, 0.9),
     CatalogueEntry(
-        "stale_reads", clients.StaleReads, _B, "answers queries from the state at the query's first arrival", 0, 0.9
+        "stale_reads", clients.StaleReads, _B, "answers each query with the result it had when first received", 0, 0.9
     ),
 )
 

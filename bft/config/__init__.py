@@ -1,4 +1,7 @@
-"""The configuration files of a cluster and of each replica; every problem is a `ConfigurationError` of one line."""
+"""The configuration files of a cluster and of each replica.
+
+Every problem with their content is reported as a `ConfigurationError` with a one-line message.
+"""
 
 from bft.config.addresses import Address
 from bft.config.cluster import ClusterConfig, load_cluster, short_id

@@ -1,10 +1,10 @@
-"""A member's card: the name, keys and addresses with which the member founds or joins a cluster.  No secret is on it.
+"""A member's card: the name, keys and addresses with which the member founds or joins a cluster.
 
-Every key on a card comes with a proof that somebody holds the key for this member.  The administrator's key signs the
-card, a CA's certificate is self-signed, and a replica's key signs the member's name.
+A card contains no secrets.  Every key on it comes with a proof that somebody holds the key on behalf of this member:
+the administrator's key signs the card, a CA's certificate is self-signed, and a replica's key signs the member's name.
 
     body    [member, administrator's key, made_ns, [CA's certificate, ...], [[key, peer, client, admin, proof], ...]]
-    card    body, then the 64 bytes of the signature; as a file the same in TOML
+    card    the body, followed by the 64-byte signature; a card file contains the same fields in TOML
 """
 
 from base64 import b64decode, b64encode
@@ -31,7 +31,7 @@ from bft_crypto.signatures import Domain, MemberStatement, verify
 
 SUFFIX: Final = ".card"
 MEMBER_KEYS: Final = ("name", "administrator", "authorities")
-_DOMAIN: Final = Domain("", 0)  # a card is older than the cluster
+_DOMAIN: Final = Domain("", 0)  # cards are signed before the cluster exists
 _MADE_NS_END: Final = 1 << 63
 _read_body: Final = typed_reader(
     tuple[str, bytes, int, tuple[bytes, ...], tuple[tuple[bytes, str, str, str, bytes], ...]]
@@ -39,13 +39,13 @@ _read_body: Final = typed_reader(
 
 
 class CardReplica(NamedTuple):
-    """A replica that a member offers; the cluster gives the number."""
+    """A replica that a member offers to run.  The cluster assigns its number."""
 
     public_key: bytes
     peer: Address
     client: Address
     admin: Address
-    proof: bytes = b""  # of possession; not needed for a key that the member has in the cluster already
+    proof: bytes = b""  # proof of possession; not required for a key that the member already has in the cluster
 
     @classmethod
     def new(cls, key: SigningKey, member: str, peer: Address, client: Address, admin: Address) -> Self:
@@ -54,30 +54,30 @@ class CardReplica(NamedTuple):
 
     @classmethod
     def of(cls, entry: ReplicaEntry) -> Self:
-        """A replica that stays."""
+        """Describe an existing replica that stays in the cluster, and therefore needs no proof."""
         return cls(entry.public_key, entry.peer, entry.client, entry.admin)
 
     def is_held_by(self, member: str) -> bool:
-        """Whether the proof shows that somebody holds the key for `member`."""
+        """Check whether the proof shows that somebody holds the key on behalf of `member`."""
         return verify(self.public_key, _DOMAIN, MemberStatement.POSSESSION, member.encode(), self.proof)
 
     def entry(self, number: int, member: str) -> ReplicaEntry:
         return ReplicaEntry(number, self.public_key, self.peer, self.client, self.admin, member)
 
     def document(self) -> dict[str, str]:
-        """The table that `read` reads."""
+        """Return the replica as a TOML table, in the form that `read` accepts."""
         return {name: value.hex() if isinstance(value, bytes) else str(value) for name, value in self._asdict().items()}
 
     @classmethod
     def read(cls, table: Table) -> Self:
-        """Raises ConfigurationError."""
+        """Read a replica from a TOML table.  Raises ConfigurationError if the table is invalid."""
         addresses = table.address("peer"), table.address("client"), table.address("admin")
         return cls(table.hex("public_key"), *addresses, table.hex("proof"))
 
 
 @dataclass(frozen=True, slots=True)
 class Card:
-    """Everything about one member.  `signed`, `decode` and `load` return only cards with a valid signature."""
+    """The public description of one member.  `signed`, `decode` and `load` only return validly signed cards."""
 
     member: Member
     replicas: tuple[CardReplica, ...]
@@ -86,14 +86,17 @@ class Card:
 
     @classmethod
     def signed(cls, member: Member, replicas: Sequence[CardReplica], key: SigningKey, *, made_ns: int) -> Self:
-        """`key` is the administrator's key that `member` names.  Raises ValueError."""
+        """Create a card and sign it with `key`, the key of the member's administrator.
+
+        Raises ValueError if the resulting card is invalid.
+        """
         card = cls(member, tuple(replicas), made_ns)
         signature = key.sign(_DOMAIN.signing_input(MemberStatement.CARD, card._body()))
         return cls.decode(replace(card, signature=signature).encode())
 
     @property
     def fingerprint(self) -> str:
-        """For people to compare."""
+        """A short hash of the card that people can compare."""
         return fingerprint(sha256(self.encode()))
 
     @property
@@ -112,9 +115,10 @@ class Card:
 
     @classmethod
     def decode(cls, encoded: bytes) -> Self:
-        """Read any bytes, and check every field.  Raises ValueError, whose argument is the refusal.
+        """Decode a card from untrusted bytes and validate every field.
 
-        An approved card stays in every later receipt, and its addresses reach every client.
+        The checks are strict because an approved card is included in every later receipt, and its addresses reach
+        every client.  Raises ValueError, with the refusal as its argument, if the card is invalid.
         """
         body = encoded[:-SIGNATURE_SIZE]
         signature = encoded[-SIGNATURE_SIZE:]
@@ -139,18 +143,20 @@ class Card:
             raise ValueError(RefusalKind.CARD_PROOF.error())
         return replace(card, signature=signature)
 
-    # --- as a file
+    # --- card files
 
     def dump(self) -> str:
-        """The file's text."""
+        """Return the text of the card's TOML file."""
         replicas = [replica.document() for replica in self.replicas]
         document = member_document(self.member) | {"made": self.made_ns, "signature": self.signature.hex()}
         heading = f"# The card of {self.member.name}: public, and signed.  Fingerprint: {self.fingerprint}\n"
-        return heading + tomli_w.dumps(document | ({"replica": replicas} if replicas else {}))
+        if replicas:
+            document["replica"] = replicas
+        return heading + tomli_w.dumps(document)
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Read and verify a file.  Raises ConfigurationError or EnvironmentFailure."""
+        """Read a card from a file and verify it.  Raises ConfigurationError or EnvironmentFailure."""
         table = Table(read_toml(path), str(path), (*MEMBER_KEYS, "made", "signature", "replica"))
         tables = table.tables("replica") if "replica" in table else []
         replicas = [CardReplica.read(Table(values, str(path), CardReplica._fields)) for values in tables]
@@ -158,26 +164,26 @@ class Card:
         try:
             return cls.decode(card.encode())
         except ValueError as error:
-            raise ConfigurationError(f"{path}: {error}: ask {card.member.name} for the card again") from error
+            raise ConfigurationError(f"{path}: {error}; ask {card.member.name} to send the card again") from error
 
 
 def read_member(table: Table) -> Member:
-    """The member in a table of a card or of cluster.toml.  Raises ConfigurationError."""
+    """Read a member from a table in a card or in cluster.toml.  Raises ConfigurationError if it is invalid."""
     try:
         authorities = tuple([read_authority(b64decode(text)) for text in table.texts("authorities")])
         return Member(table.text("name"), table.hex("administrator"), authorities)
     except ValueError as error:
-        raise table.fail("name", f"names no usable member: {error}") from error
+        raise table.fail("name", f"refers to an invalid member: {error}") from error
 
 
 def member_document(member: Member) -> dict[str, Any]:
-    """The table that `read_member` reads."""
+    """Return a member as a TOML table, in the form that `read_member` accepts."""
     authorities = [b64encode(authority.der).decode() for authority in member.authorities]
     return {"name": member.name, "administrator": member.administrator.hex(), "authorities": authorities}
 
 
 def _address(text: str) -> Address:
-    """An address that can be dialled.  The refusal does not quote the text, which may be anything."""
+    """Parse an address that can be dialled.  The refusal does not quote the text, which is untrusted."""
     with suppress(ValueError):
         address = Address.parse(text)
         if address.port:

@@ -1,10 +1,12 @@
-"""`cluster.toml`: how a cluster was founded.  All replicas and clients have the same file, which holds no secret.
+"""The file `cluster.toml`, which describes a cluster as it was founded.
+
+All replicas and clients use the same file.  It contains no secrets.
 
 cluster = "trade-3f9a2c1b..."      # the id: a name, and 32 digits of a hash of the whole file
-service = "bft.kv:KeyValue"        # or "shop:Shop@DIGEST": a service of one's own, and its first release
-threshold = 3                      # so many members approve an admin command
+service = "bft.kv:KeyValue"        # or "shop:Shop@DIGEST": a custom service and its initial release
+threshold = 3                      # how many members must approve an admin command
 execution = "1.2"                  # the initial execution versions, if not the first: docs/consensus.md
-genesis_root = "..."               # only of a restored cluster: the Merkle root of the initial state
+genesis_root = "..."               # only in a restored cluster: the Merkle root of the initial state
 
 [[member]]                         # a table for each member, from the member's card
 name = "north"
@@ -19,13 +21,13 @@ peer = "10.0.0.1:7100"             # the advertised addresses: for replicas,
 client = "10.0.0.1:7200"           # clients,
 admin = "127.0.0.1:7300"           # and monitoring
 
-[policy]                           # the first policy, if any: `bft.config.policy`
+[policy]                           # the initial policy, if any: `bft.config.policy`
 access_control = true
 
 [service_options]                  # the service's constructor arguments, if any
 history_seconds = 3600
 
-[protocol]                         # the first values that are not the defaults: `bft.config.settings`
+[protocol]                         # initial settings that differ from the defaults: `bft.config.settings`
 request_timeout_ms = 2000
 """
 
@@ -71,7 +73,10 @@ _REPLICA_KEYS: Final = ("id", "member", "public_key", "peer", "client", "admin")
 
 
 def short_id(cluster: str) -> str:
-    """A cluster's id for people, with 8 digits of the 32.  Only the fingerprint tells two clusters apart safely."""
+    """Abbreviate a cluster's id for display, keeping 8 of its 32 digits.
+
+    Use the fingerprint, not the short id, to tell two clusters apart securely.
+    """
     return re.sub(r"(?<=-[0-9a-f]{8})[0-9a-f]{24}$", "", cluster)
 
 
@@ -80,38 +85,44 @@ class ClusterConfig:
     """The configuration that all replicas and clients of a cluster share."""
 
     cluster: str
-    epoch: int  #: 0 in cluster.toml; each change of members begins the next epoch (`bft.proofs.epochs`)
+    epoch: int  #: 0 in cluster.toml; each membership change starts the next epoch (`bft.proofs.epochs`)
     service: str  #: "package.module:Class"
-    members: tuple[Member, ...]  #: by name
-    replicas: tuple[ReplicaEntry, ...]  #: by id: 0, 1, 2, ...
+    members: tuple[Member, ...]  #: sorted by name
+    replicas: tuple[ReplicaEntry, ...]  #: sorted by id: 0, 1, 2, ...
     parameters: Parameters
     service_options: Mapping[str, Option] = field(default_factory=dict, hash=False)
-    threshold: int = 1  #: so many members approve an admin command
-    versions: Versions = FIRST  #: of execution, that the cluster begins with
-    policy: Policy = field(default_factory=Policy)  #: that the cluster begins with, unless restored
-    genesis_root: bytes | None = None  #: of the restored state that the cluster begins with; None: of nothing
-    release: str = ""  #: the digest of the service's release that the cluster begins with, unless restored
-    fingerprint: str = field(default="", compare=False)  #: of the bytes of cluster.toml, as `sha256sum` begins
-    retired_keys: frozenset[bytes] = field(default=frozenset(), compare=False)  #: that only earlier epochs had
+    threshold: int = 1  #: how many members must approve an admin command
+    versions: Versions = FIRST  #: the initial versions of execution
+    policy: Policy = field(default_factory=Policy)  #: the initial policy, unless the cluster was restored
+    genesis_root: bytes | None = None  #: the root of the restored initial state, or None if the cluster starts empty
+    release: str = ""  #: the digest of the service's initial release, unless the cluster was restored
+    fingerprint: str = field(default="", compare=False)  #: the leading digits of `sha256sum cluster.toml`
+    retired_keys: frozenset[bytes] = field(default=frozenset(), compare=False)  #: keys used only in earlier epochs
 
     @property
     def service_with_release(self) -> str:
-        """As the file has it.  Both are in one key, because the clients of 0.1 refuse a file with a further key."""
+        """The service and its release, as written in cluster.toml.
+
+        They share one key because 0.1 clients reject a file that contains an unknown key.
+        """
         return f"{self.service}@{self.release}" if self.release else self.service
 
     @property
     def domain(self) -> Domain:
-        """Where this cluster's signatures are valid."""
+        """The domain in which this cluster's signatures are valid."""
         return Domain(self.cluster, self.epoch)
 
     @property
     def domains(self) -> list[Domain]:
-        """The domains in which clients may have signed requests: this epoch, and earlier epochs whose sessions last."""
+        """The domains in which clients may have signed requests.
+
+        These include earlier epochs, because sessions outlive the epoch in which they were opened.
+        """
         return [Domain(self.cluster, epoch) for epoch in range(self.epoch, -1, -1)]
 
     @property
     def replica_keys(self) -> tuple[bytes, ...]:
-        """The pinned public keys, by replica id."""
+        """The replicas' pinned public keys, indexed by replica id."""
         return tuple(replica.public_key for replica in self.replicas)
 
     @property
@@ -129,11 +140,14 @@ class ClusterConfig:
         return next((member for member in self.members if member.name == name), None)
 
     def number_of(self, key: bytes) -> int | None:
-        """The id of the replica with this pinned key."""
+        """Return the id of the replica with this pinned key, or None if there is no such replica."""
         return next((replica.id for replica in self.replicas if replica.public_key == key), None)
 
     def replica_of(self, certificate: Certificate) -> int | None:
-        """The id of the replica that a verified certificate stands for; None unless the members approved the key."""
+        """Return the id of the replica that a verified certificate identifies.
+
+        Returns None unless the members have approved the certificate's key.
+        """
         subject = certificate.subject_identity
         number = self.number_of(certificate.public_key.raw)
         is_own = number is not None and subject.role is Role.REPLICA and self.replicas[number].member == subject.member
@@ -141,14 +155,14 @@ class ClusterConfig:
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Read the file `path`.  Raises ConfigurationError or EnvironmentFailure."""
+        """Load the configuration from the file `path`.  Raises ConfigurationError or EnvironmentFailure."""
         if not path.exists():
-            raise EnvironmentFailure(f"{path}: no such file; `bft cluster init` or `bft cluster found` makes it")
+            raise EnvironmentFailure(f"{path}: no such file; create it with `bft cluster init` or `bft cluster found`")
         content = read_file(path)
         table = Table(parse_toml(content, path), str(path), _KEYS)
         cluster = table.text("cluster")
         if not is_name(cluster):
-            raise table.fail("cluster", "must be 1 to 64 of A-Z a-z 0-9 . _ -")
+            raise table.fail("cluster", "must be 1 to 64 characters long and contain only letters, digits and . _ -")
         replicas = tuple(
             _read_replica(values, f"{path}, replica {place}", place)
             for place, values in enumerate(table.tables("replica"))
@@ -161,7 +175,7 @@ class ClusterConfig:
             raise ConfigurationError(f"{path}: {error}") from error
         service, at, release = table.text("service").partition("@")
         if at and not is_code_digest(release):
-            raise table.fail("service", "must end with the 40 digits of a release's digest after the @")
+            raise table.fail("service", 'must have a 40-digit release digest after the "@"')
         return cls(
             cluster=cluster,
             epoch=0,
@@ -179,7 +193,7 @@ class ClusterConfig:
         )
 
     def dump(self) -> str:
-        """The file's text."""
+        """Return the text of cluster.toml for this configuration."""
         document: dict[str, Any] = {
             "cluster": self.cluster,
             "service": self.service_with_release,
@@ -209,7 +223,7 @@ class ClusterConfig:
 
 
 def load_cluster(path: Path) -> ClusterConfig:
-    """The cluster described by the file `path`, or by cluster.toml in the directory `path`.
+    """Load a cluster's configuration from the file `path`, or from cluster.toml if `path` is a directory.
 
     Raises ConfigurationError or EnvironmentFailure.
     """
@@ -219,11 +233,11 @@ def load_cluster(path: Path) -> ClusterConfig:
 def _read_replica(values: Mapping[str, Any], origin: str, place: int) -> ReplicaEntry:
     table = Table(values, origin, _REPLICA_KEYS)
     if table.integer("id") != place:
-        raise table.fail("id", f"must be {place}: replicas are numbered from 0, in order")
+        raise table.fail("id", f"must be {place}, because replicas are numbered in order, starting at 0")
     try:
         key = PublicKey.from_hex(table.text("public_key")).raw
     except InvalidKey as error:
-        raise table.fail("public_key", f"is not usable: {error}") from error
+        raise table.fail("public_key", f"is invalid: {error}") from error
     addresses = table.address("peer"), table.address("client"), table.address("admin")
     return ReplicaEntry(place, key, *addresses, table.text("member"))
 
@@ -232,7 +246,7 @@ def _read_versions(table: Table) -> Versions:
     try:
         return Versions.parse(table.text("execution", default=str(FIRST)))
     except ValueError:
-        raise table.fail("execution", 'must be two versions, such as "1.2"') from None
+        raise table.fail("execution", 'must be two version numbers separated by a dot, such as "1.2"') from None
 
 
 def _read_root(table: Table) -> bytes | None:

@@ -1,7 +1,7 @@
-"""Everything in cluster.toml on which execution or the protocol depends, in the form in which replicas compare it.
+"""The settings in cluster.toml that affect execution or the protocol, in the form in which replicas compare them.
 
-The cluster's id has a hash of the file as it was founded, but an edit of one copy leaves the id as it is.  Addresses
-are not compared, because they may differ behind proxies.
+The cluster's id includes a hash of the original file, but editing one copy of the file does not change the id, so the
+settings themselves have to be compared.  Addresses are excluded because they may differ behind proxies.
 """
 
 import json
@@ -14,11 +14,14 @@ from bft.protocol.messages import FIRST_VALUE_CHARACTERS_MAX, FirstValues
 from bft_crypto.digests import sha256
 
 _OPTIONS_NAMED_MAX: Final = 32
-_DIGEST_DIGITS: Final = 16  # against mistakes: a faulty replica can claim any values anyway
+_DIGEST_DIGITS: Final = 16  # enough to detect mistakes; a faulty replica can claim any values anyway
 
 
 def first_values(cluster: ClusterConfig) -> FirstValues:
-    """The keys in order, each with its value or a digest of it.  A parameter that has its default is left out."""
+    """Return the cluster's initial settings as sorted pairs of key and value.
+
+    Long values are replaced by a digest.  Parameters that have their default value are omitted.
+    """
     values: dict[str, object] = {
         "service": cluster.service_with_release,
         "threshold": cluster.threshold,
@@ -32,7 +35,10 @@ def first_values(cluster: ClusterConfig) -> FirstValues:
         values |= {f"[{name}] {key}": value for key, value in table.items()}
     options = {f"[service_options] {key}": value for key, value in cluster.service_options.items()}
     is_short = len(options) <= _OPTIONS_NAMED_MAX and all(map(_fits, options))
-    values |= options if is_short else {"[service_options]": _digest(options)}
+    if is_short:
+        values |= options
+    else:
+        values["[service_options]"] = _digest(options)
     texts = {key: json.dumps(value) for key, value in values.items()}
     return tuple(sorted([(key, text if _fits(text) else _digest(text)) for key, text in texts.items()]))
 

@@ -1,4 +1,4 @@
-"""The public facts of the members and their replicas, and the rules that all of them must meet together."""
+"""Public information about the members and their replicas, and the rules that a set of members must satisfy."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,7 +13,10 @@ from bft_crypto.names import OWNER, is_member_name
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """An organisation with one vote.  Raises ValueError."""
+    """An organisation that has one vote in governing the cluster.
+
+    The constructor raises ValueError if the name, the key or the CAs are invalid.
+    """
 
     name: str
     administrator: bytes  # the raw Ed25519 key that signs the member's card and approvals
@@ -21,15 +24,18 @@ class Member:
 
     def __post_init__(self) -> None:
         if not is_member_name(self.name):
-            raise ValueError("a member's name is 1 to 32 of a-z 0-9 -, and begins with a letter")
+            raise ValueError(
+                "a member's name must start with a letter and consist of at most 32 lower-case letters, digits and "
+                "hyphens"
+            )
         PublicKey(self.administrator)
         if not 1 <= len(self.authorities) <= AUTHORITIES_MAX or any(ca.member != self.name for ca in self.authorities):
-            raise ValueError(f"{self.name} needs one or two CAs that bear its name")
+            raise ValueError(f"member {self.name} must have one or two CAs, each issued in its own name")
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaEntry:
-    """The public facts of a replica: the pinned key, the advertised addresses, and the member that runs it."""
+    """Public information about a replica: its pinned key, its advertised addresses, and the member that runs it."""
 
     id: int
     public_key: bytes  # raw Ed25519, 32 bytes
@@ -40,7 +46,10 @@ class ReplicaEntry:
 
 
 def validate_members(members: Sequence[Member], replicas: Sequence[ReplicaEntry], threshold: int) -> None:
-    """Raise ValueError unless the members can govern a cluster.  No address counts, because proxies may differ."""
+    """Check that the members can govern a cluster with these replicas, and raise ValueError if not.
+
+    Addresses are ignored because they may differ behind proxies.
+    """
     names = {member.name for member in members}
     keys = [replica.public_key for replica in replicas]
     for member in members:

@@ -1,9 +1,9 @@
-"""A policy as TOML: the file of `bft policy`, and the table [policy] of cluster.toml.
+"""The TOML form of a policy, used by `bft policy` files and by the [policy] table of cluster.toml.
 
-    revision = 3                       # only in a file: the revision of which the file is an edit; by default 0
+    revision = 3                       # only in a policy file: the revision that the file is based on (default 0)
     access_control = true              # false: every client may do everything
     store_limit = "4 GiB"
-    read_journal = ["west/audit"]      # may read all that ever happened
+    read_journal = ["west/audit"]      # clients that may read the entire journal
     suspended = ["refund"]             # operations, queries and timers of the service that are not executed
 
     [roles.orders]
@@ -18,7 +18,7 @@
     size = "100 MiB"
     keys = 50000
 
-In a key, %XX is the byte with that hexadecimal value: %2A is a star, and %25 a percent sign.
+In a key, %XX stands for the byte with that hexadecimal value.  For example, %2A is an asterisk and %25 a percent sign.
 """
 
 from collections.abc import Iterator, Mapping
@@ -38,7 +38,7 @@ _PLAIN: Final = "".join([character for character in punctuation if character not
 
 
 def load_policy(path: Path) -> Policy:
-    """Read a file, with the revision that it names.  Raises ConfigurationError or EnvironmentFailure."""
+    """Load a policy and its revision from a file.  Raises ConfigurationError or EnvironmentFailure."""
     values = dict(read_toml(path))
     revision = values.pop("revision", 0)
     if type(revision) is not int or not 0 <= revision < 1 << 63:
@@ -47,7 +47,10 @@ def load_policy(path: Path) -> Policy:
 
 
 def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
-    """Raises ConfigurationError."""
+    """Read a policy from the values of a TOML table.
+
+    `origin` identifies the table in error messages.  Raises ConfigurationError if the policy is invalid.
+    """
     table = Table(
         values, origin, ("access_control", "store_limit", "read_journal", "suspended", "roles", "grants", "quotas")
     )
@@ -64,7 +67,7 @@ def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
         rules.append(_rule(where, "role", role))
         for access, listed in permissions.items():
             if not isinstance(listed, list):
-                raise ConfigurationError(f'{where}: "{access}" must be a list, as in ["order/*"]')
+                raise ConfigurationError(f'{where}: "{access}" must be a list, such as ["order/*"]')
             rules += [_rule(where, "permit", role, access, *_read_keys(keys, where)) for keys in listed]
     holders = table.table("grants")
     grants = Table(holders, f"{origin}, [grants]", holders)
@@ -74,7 +77,7 @@ def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
         where = f'{origin}, [quotas."{prefix}"]'
         quota = Table(limits, where, ("size", "keys"))
         if "*" in prefix:
-            raise ConfigurationError(f'{origin}: the quota "{prefix}" is of a prefix: leave the star out')
+            raise ConfigurationError(f'{origin}: invalid quota "{prefix}": write the key prefix without the "*"')
         size = quota.size("size") if "size" in quota else None
         count = quota.integer("keys") if "keys" in quota else None
         rules.append(_rule(where, "quota", unquote_to_bytes(prefix), size, count))
@@ -85,7 +88,7 @@ def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
 
 
 def policy_document(policy: Policy) -> dict[str, Any]:
-    """The values that `read_policy` reads."""
+    """Return a policy as a TOML table, in the form that `read_policy` accepts."""
     document: dict[str, Any] = {"access_control": policy.enabled}
     for kind, *rest in policy.rules:
         if kind == "store-limit":
@@ -98,38 +101,46 @@ def policy_document(policy: Policy) -> dict[str, Any]:
     for role, permissions in policy.roles.items():
         for keys, access in permissions:
             roles[role].setdefault(access, []).append(keys_document(*keys))
-    quotas = {
-        key_text(prefix): ({} if size is None else {"size": size_text(size)}) | ({} if keys is None else {"keys": keys})
-        for prefix, (size, keys) in sorted(policy.quotas.items())
-    }
+    quotas: dict[str, dict[str, str | int]] = {}
+    for prefix, (size, count) in sorted(policy.quotas.items()):
+        limits: dict[str, str | int] = {}
+        if size is not None:
+            limits["size"] = size_text(size)
+        if count is not None:
+            limits["keys"] = count
+        quotas[key_text(prefix)] = limits
     tables = {"roles": roles, "grants": dict(sorted(policy.holders.items())), "quotas": quotas}
     return document | {name: table for name, table in tables.items() if table}
 
 
 def key_text(key: bytes) -> str:
-    """A whole key in visible ASCII; no two keys look alike."""
+    """Format a complete key as printable ASCII, escaping it so that no two keys look alike."""
     return quote_from_bytes(key, safe=_PLAIN)
 
 
 def keys_document(start: bytes, end: bytes | None) -> str | dict[str, str]:
-    """A range of keys as the file has it."""
+    """Return a range of keys in the form used in a policy file."""
     if end == start + b"\0":
         return key_text(start)
     if end == prefix_end(start):
         return key_text(start) + "*"
-    return {"from": key_text(start)} | ({} if end is None else {"to": key_text(end)})
+    if end is None:
+        return {"from": key_text(start)}
+    return {"from": key_text(start), "to": key_text(end)}
 
 
 def keys_text(start: bytes, end: bytes | None) -> str:
-    """A range of keys for people, who must not take a range without an end for a prefix."""
+    """Describe a range of keys for display, making sure that an unbounded range cannot be mistaken for a prefix."""
     keys = keys_document(start, end)
     if isinstance(keys, str):
         return f'"{keys}"'
-    return f'all keys from "{keys["from"]}" ' + (f'to "{keys["to"]}"' if "to" in keys else "TO THE LAST KEY")
+    if "to" in keys:
+        return f'all keys from "{keys["from"]}" to "{keys["to"]}"'
+    return f'all keys from "{keys["from"]}" TO THE LAST KEY'
 
 
 def size_text(size: int) -> str:
-    """A number of bytes, exactly, in the largest unit that divides it."""
+    """Format a number of bytes exactly, using the largest unit that divides it."""
     return next(f"{size // factor} {unit}" for unit, factor in UNITS.items() if size % factor == 0)
 
 
@@ -144,7 +155,7 @@ def _subtables(table: Table, key: str, origin: str) -> Iterator[tuple[str, Mappi
     values = table.table(key)
     for name, value in values.items():
         if not isinstance(value, dict):
-            raise ConfigurationError(f'{origin}: "{name}" must be a table, headed [{key}."{name}"]')
+            raise ConfigurationError(f'{origin}: "{name}" must be a table with the header [{key}."{name}"]')
         yield name, value
 
 
@@ -158,4 +169,6 @@ def _read_keys(keys: object, origin: str) -> Range:
             return unquote_to_bytes(start), None
         case {"from": str(start), "to": str(end), **rest} if not rest:
             return unquote_to_bytes(start), unquote_to_bytes(end)
-    raise ConfigurationError(f'{origin}: {keys!r} names no keys: write "key", "prefix*" or {{from = "a", to = "m"}}')
+    raise ConfigurationError(
+        f'{origin}: invalid key range {keys!r}: expected "key", "prefix*" or {{from = "a", to = "m"}}'
+    )

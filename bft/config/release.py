@@ -1,8 +1,9 @@
-"""Reads a release, which is the code of a service as a set of bytes.  Nothing here executes it.
+"""Reading a release, which is the code of a service as a set of files.  This module never executes that code.
 
-A release is the top-level package of the service's module, with all its files, or the module alone if it is in no
-package.  It may be in a folder or in a zip file, such as a wheel.  Hidden files and byte code are not part of it, and
-`bft.config.release_import` makes sure that the service cannot import them or find them beside its source.
+A release is the top-level package that contains the service's module, including all its files, or just the module if
+it is not part of a package.  It may be stored in a folder or in a zip file, such as a wheel.  Hidden files and byte
+code are excluded, and `bft.config.release_import` ensures that the service can neither import them nor find them next
+to its source.
 """
 
 import io
@@ -25,25 +26,25 @@ from bft.service.loader import ServiceNotFound, parts_of
 
 _COMPILED: Final = (b".pyc", b".so", b".pyd")
 _TOO_LARGE: Final = (
-    f"it is larger than {RELEASE_BYTES_MAX >> 20} MiB or {RELEASE_FILES_MAX} files, so the journal cannot keep it: "
-    "move the service into a package of its own"
+    f"it exceeds the journal's limit of {RELEASE_BYTES_MAX >> 20} MiB or {RELEASE_FILES_MAX} files; "
+    "move the service into a separate package"
 )
 
 
 class _NotCovered(Exception):
-    """The text says why the code cannot be a release, and what to do."""
+    """Raised when code cannot be a release.  The message explains why, and what to do about it."""
 
 
 @dataclass(frozen=True)
 class Release:
-    """The files of a package, by their paths inside it; a single module has the path b""."""
+    """The files of a package, keyed by their paths inside it.  A single module has the empty path."""
 
     name: str  # of the top-level package or module
     files: Mapping[bytes, bytes]  # empty if there is an objection
-    digest: str  # likewise
-    source_digest: str  # of the Python source alone, by which version 1 of execution names the code
-    objection: str = ""  # why the code cannot be a release; version 1 of execution runs it all the same
-    folder: Path | None = field(default=None, compare=False)  # on the import path, if it was read from there
+    digest: str  # empty if there is an objection
+    source_digest: str  # covers only the Python source; version 1 of execution identifies the code by this digest
+    objection: str = ""  # why the code cannot be a release; version 1 of execution runs it anyway
+    folder: Path | None = field(default=None, compare=False)  # the import path entry that it was read from, if any
 
     @classmethod
     def of_files(cls, name: str, files: Mapping[bytes, bytes]) -> Self:
@@ -52,31 +53,35 @@ class Release:
 
     @classmethod
     def of_published(cls, service: str, encoded: bytes) -> Self:
-        """Read a release from the journal, which any administrator may have written.  Raises ValueError."""
+        """Decode a release that was published in the journal.
+
+        The bytes are untrusted, because any administrator may have written them.  Raises ValueError if they are
+        invalid.
+        """
         files = decode_files(encoded)
         folders = {os.fsencode(parent) for path in files for parent in PurePosixPath(os.fsdecode(path)).parents}
         is_module = list(files) == [b""]
         if not is_module and (not all(map(_is_covered, files)) or not folders.isdisjoint(files)):
-            raise ValueError("the release contains a path that no package can have")
+            raise ValueError("the release contains a file path that is not valid in a package")
         return cls.of_files(top_level_of(service), files)
 
     @property
     def paths(self) -> dict[str, bytes]:
-        """The contents, by their paths below a folder on the import path."""
+        """The contents of the files, keyed by their paths relative to a folder on the import path."""
         if b"" in self.files:
             return {f"{self.name}.py": self.files[b""]}
         return {f"{self.name}/{os.fsdecode(path)}": self.files[path] for path in sorted(self.files)}
 
     def encode(self) -> bytes:
-        """Return the form in which the release is published."""
+        """Encode the release in the form in which it is published."""
         return encode_files(self.files)
 
     def as_zip(self) -> bytes:
-        """Return a zip file that Python can import, and that has the same digest."""
+        """Return the release as a zip file that Python can import and that has the same digest."""
         buffer = io.BytesIO()
         folders = {f"{parent}/" for path in self.paths for parent in PurePosixPath(path).parents[:-1]}
         with zipfile.ZipFile(buffer, "w") as archive:
-            for folder in sorted(folders):  # Python finds a package without `__init__.py` only by such an entry
+            for folder in sorted(folders):  # without this entry, Python cannot find a package with no `__init__.py`
                 archive.writestr(zipfile.ZipInfo(folder), b"")
             for path, content in self.paths.items():
                 archive.writestr(zipfile.ZipInfo(path), content, zipfile.ZIP_DEFLATED)
@@ -84,7 +89,10 @@ class Release:
 
 
 def top_level_of(service: str) -> str:
-    """Return "shop" for "shop.bank:Bank".  Raises ServiceNotFound."""
+    """Return the name of a service's top-level package, for example "shop" for "shop.bank:Bank".
+
+    Raises ServiceNotFound if `service` is not of the form "package.module:Class".
+    """
     return parts_of(service)[0].partition(".")[0]
 
 
@@ -99,26 +107,26 @@ def find_release(service: str, within: Path | None = None) -> Release | None:
         return None
     try:
         if name == "bft" or len(places) > 1:
-            raise _NotCovered("it is spread over several folders, or is part of bft: make it one package of its own")
+            raise _NotCovered("it spans several folders or is part of bft; move it into a single, separate package")
         release = Release.of_files(name, _checked(_read(places[0])))
         is_in_folder = places[0].exists() and places[0].name in (name, f"{name}.py")
         return replace(release, folder=places[0].parent) if is_in_folder else release
     except _NotCovered as reason:
-        objection = f"{name} cannot be a release, because {reason}"
+        objection = f"{name} cannot be a release because {reason}"
     except (OSError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error) as error:
-        objection = f"{name} cannot be a release, because a file cannot be read: {error}"
+        objection = f"{name} cannot be a release because one of its files could not be read: {error}"
     return Release(name, {}, "", _source_digest(places), objection)
 
 
 def _installed_at(name: str) -> list[Path]:
-    """Where an import would find the package or module now, whatever this process has imported already."""
+    """Return where an import would find the package or module now, ignoring what has already been imported."""
     for finder in sys.meta_path:
         if getattr(finder, "serves_release", False):
             continue
         try:
             spec: ModuleSpec | None = finder.find_spec(name, None)
         except (ImportError, SyntaxError, ValueError) as error:  # Python compiles a zipped module in order to find it
-            raise ServiceNotFound(f"{name} cannot be read: {error}") from error
+            raise ServiceNotFound(f"could not read {name}: {error}") from error
         if spec is not None:
             return [Path(each) for each in dict.fromkeys(spec.submodule_search_locations or [spec.origin or name])]
     return []
@@ -134,7 +142,11 @@ def _places_within(within: Path, name: str) -> list[Path]:
 
 
 def _is_covered(path: bytes) -> bool:
-    """Kubernetes keeps the files of a ConfigMap in a hidden folder whose name changes, and links to them."""
+    """Check whether a file with this path belongs in a release.
+
+    Hidden paths are excluded because Kubernetes keeps the files of a ConfigMap in a hidden folder whose name changes,
+    and links to them.
+    """
     parts = path.split(b"/")
     return b"\0" not in path and all(part and not part.startswith(b".") and part != b"__pycache__" for part in parts)
 
@@ -143,7 +155,7 @@ def _read(place: Path) -> dict[bytes, bytes]:
     if place.is_dir():
         found = _in_folder(place, b"", ())
     elif place.suffix in (".pyc", ".so", ".pyd"):
-        raise _NotCovered(f"{place.name} is compiled code, which nobody can review: install the Python source instead")
+        raise _NotCovered(f"{place.name} is compiled code, which cannot be reviewed; install the Python source instead")
     elif place.exists():
         found = iter([(b"", _content_of(place))])
     else:
@@ -160,7 +172,7 @@ def _read(place: Path) -> dict[bytes, bytes]:
 
 def _in_folder(folder: Path, prefix: bytes, above: tuple[Path, ...]) -> Iterator[tuple[bytes, bytes]]:
     if folder.resolve() in above:
-        raise _NotCovered(f"the link {folder} leads to a folder above it: remove the link")
+        raise _NotCovered(f"the symbolic link {folder} points to one of its own parent folders; remove the link")
     for entry in sorted(folder.iterdir()):
         path = prefix + os.fsencode(entry.name)
         if not _is_covered(path) or not entry.exists():
@@ -173,16 +185,16 @@ def _in_folder(folder: Path, prefix: bytes, above: tuple[Path, ...]) -> Iterator
 
 def _content_of(path: Path) -> bytes:
     if not path.is_file():
-        raise _NotCovered(f"{path} is neither a file nor a folder: remove it")
+        raise _NotCovered(f"{path} is neither a regular file nor a folder; remove it")
     with path.open("rb") as file:
         return file.read(RELEASE_BYTES_MAX + 1)
 
 
 def _in_zip(place: Path) -> Iterator[tuple[bytes, bytes]]:
-    """`place` is the path of a zip file, followed by a path inside it."""
+    """Yield the files at `place`, which is the path of a zip file followed by a path inside it."""
     file = next((parent for parent in place.parents if parent.is_file()), None)
     if file is None:
-        raise _NotCovered("it is neither in a folder nor in a zip file: install it as ordinary files")
+        raise _NotCovered("it is stored neither in a folder nor in a zip file; install it as ordinary files")
     inside = place.relative_to(file).as_posix()
     with zipfile.ZipFile(file) as archive:
         for name in archive.namelist():
@@ -193,22 +205,22 @@ def _in_zip(place: Path) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _checked(found: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """Leave out byte code that lies beside its source, and refuse any other compiled code."""
+    """Drop byte code that is stored next to its source, and reject any other compiled code."""
     files = {path: content for path, content in found.items() if not (path.endswith(b".pyc") and path[:-1] in found)}
     for path in files:
         if path.endswith(_COMPILED):
             raise _NotCovered(
-                f"{os.fsdecode(path)} is compiled code, which nobody can review: remove it, or move it into a library"
+                f"{os.fsdecode(path)} is compiled code, which cannot be reviewed; remove it or move it into a library"
             )
     if not files:
-        raise _NotCovered("it contains no file: install the service's source")
+        raise _NotCovered("it contains no files; install the service's source code")
     if len(encode_files(files)) > RELEASE_BYTES_MAX:
         raise _NotCovered(_TOO_LARGE)
     return files
 
 
 def _source_digest(places: Sequence[Path]) -> str:
-    """The digest of 0.1.0 for code that cannot be a release."""
+    """Compute the digest that 0.1.0 uses, for code that cannot be a release."""
     sources = [(str(path.relative_to(place)), path) for place in places for path in place.rglob("*.py")]
     sources += [("", place) for place in places if place.is_file()]
     digest = sha256()

@@ -1,10 +1,10 @@
-"""Executes exactly the bytes of a release, and not what lies on the disk when a module is imported.
+"""Importing a service from the exact bytes of its release, regardless of what is on disk at import time.
 
 The modules are compiled from memory, and no byte code is read or written.  `__file__` points into a private copy of
 the release, so the service finds its data files there, as they were when the digest was computed.
 
-Under version 1 of execution a service has to find every file that it finds with 0.1.0, also one outside its release.
-So there `__file__` points to where the release is installed.
+Under version 1 of execution, a service must be able to find every file that it finds with 0.1.0, including files
+outside its release.  In that case `__file__` points to where the release is installed.
 """
 
 import marshal
@@ -24,7 +24,7 @@ from bft.service import StateMachine
 from bft.service.loader import KEY_VALUE, ServiceNotFound, load_service, service_class
 from bft.service.typed import objections_to
 
-COPY_PREFIX: Final = "release-"  # of the folders with private copies
+COPY_PREFIX: Final = "release-"  # the name prefix of the folders that contain private copies
 
 
 class _Loader(SourceFileLoader):
@@ -39,7 +39,7 @@ class _Loader(SourceFileLoader):
 
 
 class _Finder:
-    """Finds every module of the release's package, so that no other finder looks at the disk."""
+    """An import finder that handles every module of the release's package, so that no other finder reads the disk."""
 
     serves_release: Final = True
 
@@ -53,7 +53,7 @@ class _Finder:
             return
         try:
             self._copy = _private_copy(self._paths, parent)
-        except OSError:  # a replica has to start on a full disk too
+        except OSError:  # a replica must be able to start even if its disk is full
             self._copy = _private_copy(self._paths, None)
         self.folder = Path(self._copy.name)
 
@@ -92,17 +92,22 @@ def _private_copy(paths: Mapping[str, bytes], parent: Path | None) -> "tempfile.
 
 
 def _take_modules(name: str) -> dict[str, ModuleType]:
-    """Remove the package's modules from `sys.modules`, and return them."""
+    """Remove the package's modules from `sys.modules` and return them."""
     names = [each for each in sys.modules if each.partition(".")[0] == name]
     return {each: sys.modules.pop(each) for each in names}
 
 
 class LoadedService:
-    """The class of a service, imported from its release.  Until `close`, importing its package gives this release.
+    """The class of a service, imported from its release.
 
-    The private copy is made in `parent`, by default in TMPDIR.  `in_place` is for version 1 of execution, and so is the
-    way in which code with `objections` is imported.  With `options` an instance is made too, to find the objections to
-    its constructor.  `as_cached` executes the code as Python does when it has a `.pyc` file.  Raises ServiceNotFound.
+    Until `close` is called, importing the service's package returns the modules of this release.
+
+    The private copy is created in `parent`, which defaults to TMPDIR.  With `in_place`, which version 1 of execution
+    requires, `__file__` points to the installed files instead.  Code that has `objections` is also imported in the way
+    that version 1 requires.  If you pass `options`, an instance is created as well, to detect objections to the
+    constructor.  `as_cached` executes the code as Python would if it had a `.pyc` file.
+
+    Raises ServiceNotFound if the service cannot be loaded.
     """
 
     def __init__(
@@ -140,7 +145,7 @@ class LoadedService:
         self.cls = service_class(self.service)
 
     def _import_from_copy(self, release: Release, options: Mapping[str, object] | None) -> None:
-        """Note an objection if the service needs a file that the copy lacks."""
+        """Import the service from a private copy, and record an objection if it needs a file outside the copy."""
         try:
             self._import(release, in_place=False)
             if options is not None:
@@ -149,13 +154,13 @@ class LoadedService:
             if not isinstance(error.__cause__, FileNotFoundError) or release.folder is None:
                 raise
             self._objection = (
-                f"{release.name} cannot be a release, because it reads {Path(str(error.__cause__.filename)).name}, "
-                "which is hidden or outside its package: make the service a package, and move the file into it"
+                f"{release.name} cannot be a release because it reads {Path(str(error.__cause__.filename)).name}, "
+                "which is hidden or outside its package; make the service a package and move the file into it"
             )
         if not self._objection and b"__file__" in release.files.get(b"", b""):
             self._objection = (
-                f"{release.name} cannot be a release, because it uses `__file__`, and no file beside a single module "
-                "is part of its release: make the service a package, and move its files into it"
+                f"{release.name} cannot be a release because it uses `__file__`, but files next to a single module "
+                "are not part of its release; make the service a package and move its files into it"
             )
 
     @property
@@ -165,15 +170,15 @@ class LoadedService:
 
     @property
     def objections(self) -> list[str]:
-        """The reasons, one line each, why version 2 of execution refuses this service."""
+        """The reasons why version 2 of execution refuses this service, one line each."""
         return [self._objection, *objections_to(self.cls)] if self._objection else objections_to(self.cls)
 
     def create(self, options: Mapping[str, object]) -> StateMachine:
-        """Return a new instance.  Raises ServiceNotFound."""
+        """Create a new instance of the service.  Raises ServiceNotFound if that fails."""
         return load_service(self.service, options, found=self.cls)
 
     def close(self) -> None:
-        """Remove the private copy, and give the package's name back to what this process had imported before."""
+        """Remove the private copy and restore the modules that were previously imported under the package's name."""
         finder = self._finder
         self._finder = None
         if finder is not None:
@@ -187,7 +192,7 @@ class LoadedService:
 def loaded(
     service: str, release: Release | None = None, *, options: Mapping[str, object] | None = None
 ) -> Iterator[LoadedService]:
-    """A `LoadedService` for the time of a block."""
+    """Load a service for the duration of a `with` block, and close it afterwards."""
     code = LoadedService(service, release, options=options)
     try:
         yield code

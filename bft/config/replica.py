@@ -1,24 +1,26 @@
-"""`replica.toml`: the settings of a single replica.  Relative paths start at the file's directory.
+"""The file `replica.toml`, which contains the settings of a single replica.
 
-    id = 0                             # the number that the replica was made with
+Relative paths are resolved against the directory that contains the file.
+
+    id = 0                             # the number that the replica was created with
     cluster = "cluster.toml"
     certificate = "replica.crt"
     key = "replica.key"
     data = "data"
-    genesis = "genesis"                # of a restored cluster: the initial state
-    listen_peer = "0.0.0.0:7100"       # default: the address that cluster.toml advertises; likewise
+    genesis = "genesis"                # the initial state of a restored cluster
+    listen_peer = "0.0.0.0:7100"       # all three default to the addresses advertised in cluster.toml
     listen_client = "0.0.0.0:7200"
     listen_admin = "127.0.0.1:7300"
     durability = "fsync"               # "os": survives a crash of the process only; "memory": survives nothing
-    journal_size = "4 GiB"             # the replica keeps so much of the journal at most; "0 B": nothing
-    journal_minutes = 5                # tenants are throttled so that journal_size lasts so long; 0: never
+    journal_size = "4 GiB"             # the maximum size of the journal on this replica; "0 B" keeps nothing
+    journal_minutes = 5                # tenants are throttled so that journal_size lasts this long; 0: no throttling
     log_level = "info"                 # debug, info, warning, error
-    timeout_min_ms = 20000             # this replica waits at least so long for a primary
+    timeout_min_ms = 20000             # the minimum time that this replica waits for a primary
     joins = true                       # the replica is not in cluster.toml, and waits to be added
 
-Each key but `cluster` (BFT_CLUSTER names the cluster that the commands of clients mean) can be overridden by an
-environment variable: BFT_ and the key in capitals, as in BFT_LISTEN_PEER. Other variables with that prefix are ignored,
-because Kubernetes makes some for every service.
+Every key except `cluster` can be overridden by an environment variable named BFT_ followed by the key in capitals, for
+example BFT_LISTEN_PEER.  (BFT_CLUSTER selects the cluster for client commands instead.)  Other variables with that
+prefix are ignored, because Kubernetes defines several for every service.
 """
 
 import os
@@ -66,10 +68,10 @@ _KEYS: Final = (
 
 
 class Durability(StrEnum):
-    """The failures that an acknowledged operation survives."""
+    """Which failures an acknowledged operation survives."""
 
-    FSYNC = "fsync"  # power loss of all replicas at once
-    OS = "os"  # a crash of the process; not of the machine
+    FSYNC = "fsync"  # a simultaneous power loss at all replicas
+    OS = "os"  # a crash of the process, but not of the machine
     MEMORY = "memory"  # nothing: for tests and measurements
 
 
@@ -78,7 +80,7 @@ class ReplicaConfig:
     """A replica's own settings, together with the cluster's configuration."""
 
     id: int  # in the epoch of `cluster`: when a replica leaves, the last replica gets its number
-    first_id: int  # as in replica.toml; names the data
+    first_id: int  # the id in replica.toml, which identifies the replica's data
     cluster: ClusterConfig
     cluster_file: Path
     certificate: Path
@@ -95,21 +97,21 @@ class ReplicaConfig:
     log_level: str = "info"
     timeout_min_ms: int = 0
     joins: bool = False
-    image: str = ""  # of the container, if the objects of `bft cluster kubernetes` have started it
+    image: str = ""  # the container image, if the replica was started by a manifest from `bft cluster kubernetes`
 
     @property
     def member_card(self) -> Path:
-        """The card of the replica's member, which the replica needs only until that member is admitted."""
+        """The path of the card of this replica's member.  It is only needed until that member is admitted."""
         return self.cluster_file.with_name(MEMBER_CARD)
 
     @property
     def wanted_image(self) -> Path:
-        """The file in which Kubernetes names the image that was last applied."""
+        """The file in which Kubernetes stores the name of the most recently applied image."""
         return self.cluster_file.with_name(WANTED_IMAGE)
 
     @property
     def own_parameters(self) -> Parameters:
-        """The cluster's parameters, with those that each replica sets for itself."""
+        """The cluster's parameters, combined with those that each replica sets for itself."""
         return replace(
             self.cluster.parameters,
             timeout_min_ns=self.timeout_min_ms * MS,
@@ -118,13 +120,16 @@ class ReplicaConfig:
         )
 
     def in_epoch(self, cluster: ClusterConfig, key: bytes) -> Self:
-        """The configuration of the replica with this public key in another epoch."""
+        """Return this configuration adapted to another epoch, looking up the replica's id by its public key."""
         number = cluster.number_of(key)
         return replace(self, cluster=cluster, id=self.id if number is None else number)
 
     @classmethod
     def load(cls, path: Path, environment: Mapping[str, str] | None = None) -> Self:
-        """Read `path` and the cluster file named there. Raises ConfigurationError or EnvironmentFailure."""
+        """Load the file `path` and the cluster file that it refers to.
+
+        Raises ConfigurationError or EnvironmentFailure.
+        """
         variables = os.environ if environment is None else environment
         overrides = {
             key: (f"environment variable {_PREFIX}{key.upper()}", variables[_PREFIX + key.upper()])
@@ -133,15 +138,17 @@ class ReplicaConfig:
         }
         table = Table(read_toml(path), str(path), _KEYS, overrides)
         base = path.parent
-        cluster = ClusterConfig.load(cluster_file := table.path("cluster", base, "cluster.toml"))
+        cluster_file = table.path("cluster", base, "cluster.toml")
+        cluster = ClusterConfig.load(cluster_file)
         replica_id = table.integer("id")
         joins = table.flag("joins", default=False)
         entry = cluster.replicas[replica_id] if replica_id < len(cluster.replicas) and not joins else None
         if entry is None and not joins:
-            raise table.fail("id", f"is {replica_id}, but the cluster has replicas 0 to {len(cluster.replicas) - 1}")
+            last_id = len(cluster.replicas) - 1
+            raise table.fail("id", f"is {replica_id}, but the cluster only has replicas 0 to {last_id}")
         timeout_min_ms = table.integer("timeout_min_ms", 0)
         if timeout_min_ms > _TIMEOUT_MAX_MS:
-            raise table.fail("timeout_min_ms", f"must be at most {_TIMEOUT_MAX_MS}, which is an hour")
+            raise table.fail("timeout_min_ms", f"must be at most {_TIMEOUT_MAX_MS} (one hour), got {timeout_min_ms}")
         return cls(
             id=replica_id,
             first_id=replica_id,
@@ -166,11 +173,11 @@ class ReplicaConfig:
 
 
 def load_replica(directory: Path, environment: Mapping[str, str] | None = None) -> ReplicaConfig:
-    """The replica configured in `directory`.  Raises ConfigurationError or EnvironmentFailure."""
+    """Load the configuration of the replica in `directory`.  Raises ConfigurationError or EnvironmentFailure."""
     return ReplicaConfig.load(directory / FILE_NAME, environment)
 
 
 def dump_replica(replica_id: int, **settings: str | int | bool) -> str:
-    """The text of a replica.toml with the given settings; all other settings keep their defaults."""
+    """Return the text of a replica.toml with the given settings.  All other settings keep their defaults."""
     document: dict[str, Any] = {"id": replica_id} | settings
     return tomli_w.dumps(document)

@@ -1,4 +1,4 @@
-"""The interpreter and the code that execute a user's service."""
+"""Identifying the interpreter and the code that execute a custom service."""
 
 import platform
 from typing import NamedTuple
@@ -7,14 +7,17 @@ from bft.config.release import Release
 
 
 class Runtime(NamedTuple):
-    """What executes a service."""
+    """The Python interpreter and the release that execute a service."""
 
-    python: str  # "CPython 3.11.7": patch releases differ too
+    python: str  # for example "CPython 3.11.7"; even patch releases can behave differently
     code: str  # the digest of the release
 
 
 def runtime_of(release: Release | None) -> Runtime | None:
-    """The runtime of a service; None for the built-in service, whose results are the same on every Python."""
+    """Return the runtime that executes `release` in this process.
+
+    Returns None for the built-in service, whose results are the same on every version of Python.
+    """
     if release is None:
         return None
     python = f"{platform.python_implementation()} {platform.python_version()}"

@@ -1,7 +1,8 @@
 """The tables `[protocol]`, `[internal]` and `[service_options]` of cluster.toml.
 
-`[protocol]` has the parameters that an operator has a reason to touch.  Every other field of `Parameters` goes into
-`[internal]`, which is for tests and measurements: no command writes that table, and no release promises its keys.
+`[protocol]` contains the parameters that an operator may need to change.  Every other field of `Parameters` belongs in
+`[internal]`, which is meant for tests and measurements.  No command writes that table, and its keys may change in any
+release.
 """
 
 from collections.abc import Collection, Mapping
@@ -18,7 +19,7 @@ Option: TypeAlias = int | str | bool
 
 
 def _key_of(name: str) -> str:
-    """Times are in ms in files."""
+    """Return the TOML key for a field of `Parameters`.  Files specify times in milliseconds."""
     return f"{name.removesuffix('_ns')}_ms" if name.endswith("_ns") else name
 
 
@@ -31,7 +32,7 @@ _NAMES: Final = {
     for field in fields(Parameters)
     if field.name not in ("n", "begins", "timeout_min_ns", "journal_bytes_max", "journal_lasts_ns", "thresholds")
 }
-#: The keys of `[protocol]`, and the values that a cluster can be founded with.
+#: The keys of `[protocol]`, each with the range of values that is allowed when founding a cluster.
 PROTOCOL: Final = TIMEOUTS | {
     "clock_bound_ms": Bounds(5_000, 3_600_000),
     "checkpoint_interval": Bounds(2, 1024),
@@ -47,7 +48,7 @@ _TABLES: Final[dict[str, Collection[str]]] = {
 
 
 def read_parameters(file: Table, origin: str, n: int) -> Parameters:
-    """The parameters in cluster.toml.  Raises ConfigurationError."""
+    """Read the protocol parameters from cluster.toml.  Raises ConfigurationError if they are invalid."""
     values: dict[str, int] = {}
     for name, keys in _TABLES.items():
         table = Table(file.table(name), f"{origin}, [{name}]", keys)
@@ -56,11 +57,14 @@ def read_parameters(file: Table, origin: str, n: int) -> Parameters:
 
 
 def chosen_parameters(values: Mapping[str, Option], n: int) -> Parameters:
-    """The parameters of a cluster that is founded with these values of `[protocol]`.  Raises ConfigurationError."""
+    """Return the parameters for a new cluster of `n` replicas with the given `[protocol]` settings.
+
+    Raises ConfigurationError if a key is unknown or a value is out of range.
+    """
     table = Table(values, "--protocol", PROTOCOL)
     for key, value in values.items():
         if type(value) is not int or not PROTOCOL[key].admits(value):
-            raise table.fail(key, f"must be {PROTOCOL[key]}")
+            raise table.fail(key, f"must be {PROTOCOL[key]}, got {value!r}")
     return _parameters({key: table.integer(key) for key in values}, "--protocol", n)
 
 
@@ -73,13 +77,13 @@ def _parameters(values: Mapping[str, int], origin: str, n: int) -> Parameters:
 
 
 def value_of(parameters: Parameters, key: str) -> int:
-    """A parameter by its key, in the unit of the file."""
+    """Return the value of the parameter with this TOML key, in the unit that the file uses."""
     value: int = getattr(parameters, _NAMES[key])
     return value // _unit_of(_NAMES[key])
 
 
 def parameter_tables(parameters: Parameters) -> dict[str, dict[str, int]]:
-    """The tables of cluster.toml, with the parameters that do not have their default; no table is empty."""
+    """Return the tables of cluster.toml for the parameters that differ from their defaults, omitting empty tables."""
     defaults = Parameters(n=parameters.n)
     tables = {
         name: {key: value_of(parameters, key) for key in keys if value_of(parameters, key) != value_of(defaults, key)}
@@ -89,8 +93,8 @@ def parameter_tables(parameters: Parameters) -> dict[str, dict[str, int]]:
 
 
 def read_options(values: Mapping[str, Any], origin: str) -> dict[str, Option]:
-    """The options of the service.  Raises ConfigurationError."""
+    """Read the service's options.  Raises ConfigurationError if a value has an unsupported type."""
     for key, value in values.items():
         if not isinstance(value, Option):
-            raise ConfigurationError(f"{origin}: {key} must be a whole number, a string, true or false")
+            raise ConfigurationError(f"{origin}: {key} must be an integer, a string or a boolean")
     return dict(values)

@@ -11,12 +11,12 @@ from bft.journal.archived import ARCHIVES_MAX
 from bft.protocol.samples import SAMPLES_MAX, Sample
 from bft.rules.limits import AUTHORITIES_MAX, MEMBERS_MAX, PROPOSALS_PER_MEMBER_MAX
 
-CERTIFICATES_MAX: Final = 16  # of a member
-DECLARED_MAX: Final = 200  # operations, and likewise tables
+CERTIFICATES_MAX: Final = 16  # per member
+DECLARED_MAX: Final = 200  # applies separately to operations and to tables
 DISK_HANGS_MS: Final = 2000  # the default request timeout
 THROTTLED_MAX: Final = 16
-_QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
-_NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no blanks, so that a faulty replica cannot pass a sentence off as a name
+_QUOTAS_MAX: Final = 300  # two units for each quota, plus the service's own limits
+_NAME: Final = "[A-Za-z0-9._-]{1,64}"  # no spaces, so that a faulty replica cannot pass a sentence off as a name
 
 Name: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}\Z")]
 AccountName: TypeAlias = Annotated[str, Meta(pattern=rf"\A{_NAME}/?(\+admin)?\Z")]  # see `JournalGuard`
@@ -26,21 +26,21 @@ Revocation: TypeAlias = Annotated[list[str], Meta(max_length=2)]  # the CA's key
 
 
 class ExecutionVersions(TypedDict):
-    """Versions of execution, such as "1.2"."""
+    """The active and the newest known versions of execution, each written like "1.2"."""
 
     active: str
     known: str
 
 
 class Software(TypedDict):
-    """See `Runtime`."""
+    """The Python interpreter and the code that execute the service.  See `Runtime`."""
 
     python: str
     code: str
 
 
 class ReleaseStatus(TypedDict):
-    """The release of a service of one's own; see `bft.governance.releases`."""
+    """The status of a custom service's release.  See `bft.governance.releases`."""
 
     code: str  # the digest of the release that the replica runs; "" if its code cannot be a release
     is_bound: bool  # the cluster executes only approved releases
@@ -52,14 +52,14 @@ class ReleaseStatus(TypedDict):
 
 
 class OperationCounts(TypedDict):
-    """Since the replica's start.  The calls include the refusals."""
+    """How often an operation was called since the replica started.  `calls` includes the refusals."""
 
     calls: int
     refusals: int
 
 
 class MigrationStatus(TypedDict):
-    """See `bft.service.migrations.Report`."""
+    """The progress of a table's migration.  See `bft.service.migrations.Report`."""
 
     version: int
     is_complete: bool
@@ -70,7 +70,7 @@ class MigrationStatus(TypedDict):
 
 
 class ServiceStatus(TypedDict):
-    """A typed service."""
+    """The version, operation counts and migrations of a typed service."""
 
     version: int
     operations: Annotated[dict[Name, OperationCounts], Meta(max_length=DECLARED_MAX)]
@@ -78,7 +78,7 @@ class ServiceStatus(TypedDict):
 
 
 class Failures(TypedDict):
-    """The service's bugs on one kind of occasion."""
+    """The failures that bugs in the service have caused on one kind of occasion."""
 
     occasion: Name
     count: int
@@ -94,7 +94,7 @@ class ImageStatus(TypedDict):
 
 
 class StableRoot(TypedDict):
-    """The stable checkpoint."""
+    """The sequence number and state root of the stable checkpoint."""
 
     seq: int
     root: str
@@ -108,7 +108,7 @@ class StoreSize(TypedDict):
 
 
 class QuotaUse(TypedDict):
-    """One unit of a quota, or a limit of the service."""
+    """The usage of a quota in one of its units, or of one of the service's own limits."""
 
     scope: str
     unit: str
@@ -117,7 +117,7 @@ class QuotaUse(TypedDict):
 
 
 class OpenProposal(TypedDict):
-    """An admin command that waits for approvals."""
+    """An admin command that is waiting for approvals."""
 
     digest: str
     kind: str
@@ -127,7 +127,7 @@ class OpenProposal(TypedDict):
 
 
 class TransferFigures(TypedDict):
-    """How far a state transfer has come."""
+    """The progress of a state transfer."""
 
     seq: NotRequired[int]
     nodes_received: int
@@ -138,21 +138,21 @@ class TransferFigures(TypedDict):
 
 
 class Refusals(TypedDict, total=False):
-    """The refused connections of each port, by reason."""
+    """The number of refused connections on each port, by reason."""
 
     peer: Counters | None
     client: Counters | None
 
 
 class Accusation(TypedDict):
-    """Evidence, as a frame in hexadecimal."""
+    """Evidence against a replica, encoded as a frame in hexadecimal."""
 
     accused: int
     frame: str
 
 
 class PeerLink(TypedDict):
-    """The connection to another replica."""
+    """The status of the connection to another replica."""
 
     id: int
     connected: bool
@@ -162,21 +162,21 @@ class PeerLink(TypedDict):
 
 
 class CertificateEnd(TypedDict):
-    """When the certificate of a connected client expires."""
+    """The expiry time of a connected client's certificate."""
 
     name: ClientName
     not_after: int
 
 
 class Defragmenting(TypedDict):
-    """The defragmentation that an administrator asked for."""
+    """The status of a defragmentation that an administrator requested."""
 
     is_running: bool
     failure: str
 
 
 class JournalExtent(TypedDict):
-    """How far back the replica's journal reaches; `first` and `since` are 0 if it keeps nothing."""
+    """The part of the journal that the replica keeps.  `first` and `since` are 0 if it keeps nothing."""
 
     first: int
     last: int
@@ -193,16 +193,16 @@ class JournalExtent(TypedDict):
 
 
 class ArchiveLag(TypedDict):
-    """An archive's latest report."""
+    """An archive's latest report, and how far the archive lags behind this replica."""
 
     name: ClientName
     size: int
     time: float
-    lag_bytes: int  # of the replica's segments after `size`
+    lag_bytes: int  # the total size of the replica's segments after `size`
 
 
 class JournalRisks(TypedDict):
-    """What may cost history."""
+    """Indicators that part of the journal might be lost before it is archived."""
 
     archives: Annotated[list[ArchiveLag], Meta(max_length=ARCHIVES_MAX)]
     throttled: Annotated[list[AccountName], Meta(max_length=THROTTLED_MAX)]  # tenants that have added too much
@@ -210,7 +210,7 @@ class JournalRisks(TypedDict):
 
 
 class ProcessIdentity(TypedDict):
-    """The process that answers."""
+    """The identity of the process that produced the status."""
 
     id: int
     epoch: int
@@ -219,7 +219,7 @@ class ProcessIdentity(TypedDict):
 
 
 class EssentialStatus(TypedDict):
-    """The parts that commands use."""
+    """The parts of the status document that commands rely on."""
 
     id: int
     pid: int
@@ -235,7 +235,7 @@ class EssentialStatus(TypedDict):
     active: bool
     last_executed: int
     stable_checkpoint: StableRoot
-    state_root: NotRequired[str]  # not among the figures for metrics
+    state_root: NotRequired[str]  # omitted when the status is collected for metrics
     not_ready: str  # the reason; empty if the replica is ready
     blank_volume: str  # the id of a volume that may still get a first start
     image: ImageStatus | None
@@ -266,11 +266,11 @@ class EssentialStatus(TypedDict):
     phase_us: Counters
     history: Annotated[list[Sample], Meta(max_length=SAMPLES_MAX)]
     peers: list[PeerLink]  # at most one for each replica
-    evidence: list[Accusation]  # likewise
+    evidence: list[Accusation]  # at most one for each replica
 
 
 class StatusDocument(ProcessIdentity, EssentialStatus):
-    """The whole document, with the parts that are only for metrics and for people."""
+    """The complete status document, including the parts that are only meant for metrics and human readers."""
 
     version: str
     replicas: dict[str, int]  # n, quorum, voting

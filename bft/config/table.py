@@ -1,4 +1,4 @@
-"""Reads TOML tables key by key: types checked, unknown keys refused with the key that was probably meant."""
+"""Reading TOML tables key by key, with type checks and with suggestions for misspelled keys."""
 
 import re
 import tomllib
@@ -14,7 +14,7 @@ from bft.errors import ConfigurationError, EnvironmentFailure, OtherFormat
 
 T = TypeVar("T")
 
-FORMAT_VERSION: Final = 1  # of every TOML file; a file of a later format says so by the key `format`
+FORMAT_VERSION: Final = 1  # applies to every TOML file; a file in a later format declares it with the key `format`
 UNITS: Final = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
 _SIZE: Final = re.compile(rf"([0-9]{{1,19}}) ?({'|'.join(UNITS)})")
 _Text = Annotated[str, Meta(min_length=1)]
@@ -22,7 +22,7 @@ _Tables = Annotated[list[dict[str, Any]], Meta(min_length=1)]
 
 
 def read_file(path: Path) -> bytes:
-    """The content of a file. Raises EnvironmentFailure if the file cannot be read."""
+    """Return the contents of a file.  Raises EnvironmentFailure if the file cannot be read."""
     try:
         return path.read_bytes()
     except OSError as error:
@@ -30,12 +30,15 @@ def read_file(path: Path) -> bytes:
 
 
 def read_toml(path: Path) -> dict[str, Any]:
-    """The content of a TOML file. Raises ConfigurationError, or EnvironmentFailure if the file cannot be read."""
+    """Read and parse a TOML file.
+
+    Raises ConfigurationError if the file is invalid, or EnvironmentFailure if it cannot be read.
+    """
     return parse_toml(read_file(path), path)
 
 
 def parse_toml(content: bytes, path: Path) -> dict[str, Any]:
-    """As `read_toml`, for bytes that were read from `path`."""
+    """Parse the TOML `content` that was read from `path`.  Raises ConfigurationError if it is invalid."""
     try:
         values = tomllib.loads(content.decode())
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -47,10 +50,10 @@ def parse_toml(content: bytes, path: Path) -> dict[str, Any]:
 
 
 class Table:
-    """A table of a TOML file that may have no other keys than `keys`.
+    """A table from a TOML file, which may only contain the given `keys`.
 
-    `origin` names the source of the values in error messages: the file, and the table within.  `overrides` are texts
-    that replace values; each override has a separate origin.
+    `origin` identifies the file and the table in error messages.  `overrides` maps keys to pairs of an origin and a
+    string, which takes precedence over the value in the file.
     """
 
     def __init__(
@@ -73,38 +76,39 @@ class Table:
         return key in self._values or key in self._overrides
 
     def fail(self, key: str, problem: str) -> ConfigurationError:
-        """The error that reports `problem` with the value of `key`."""
+        """Return an error that reports `problem` with the value of `key`, for the caller to raise."""
         if key in self._overrides:
             return ConfigurationError(f"{self._overrides[key][0]}: {problem}")
         return ConfigurationError(f'{self._origin}: "{key}" {problem}')
 
     def text(self, key: str, default: str | None = None) -> str:
-        """A string that is not empty."""
+        """Return the value of `key`, which must be a non-empty string."""
         return self._typed(key, _Text, "must be a non-empty string in quotes", default)
 
     def texts(self, key: str) -> list[str]:
-        return self._typed(key, list[str], 'must be a list of strings, as in ["a", "b"]')
+        return self._typed(key, list[str], 'must be a list of strings, such as ["a", "b"]')
 
     def hex(self, key: str) -> bytes:
         try:
             return bytes.fromhex(self._get(key, None))
         except (ValueError, TypeError):
-            raise self.fail(key, "must be hexadecimal digits in quotes") from None
+            raise self.fail(key, "must be a quoted string of hexadecimal digits") from None
 
     def integer(self, key: str, default: int | None = None, *, least: int = 0) -> int:
         value = self._get(key, default)
         if isinstance(value, str) and key in self._overrides and value.isdecimal():
             value = int(value)
         if not isinstance(value, int) or isinstance(value, bool) or not least <= value < 2**63:
-            raise self.fail(key, f"must be a whole number from {least} up")
+            raise self.fail(key, f"must be an integer between {least} and 2**63 - 1, got {value!r:.40}")
         return value
 
     def size(self, key: str, default: str | None = None) -> int:
-        """A number of bytes, from a text with a unit."""
+        """Return the value of `key` in bytes.  It must be a string with a unit, such as "100 MiB"."""
         value = self._get(key, default)
         match = _SIZE.fullmatch(value) if isinstance(value, str) else None
         if match is None:
-            raise self.fail(key, f'must be a whole number and one of {", ".join(UNITS)}, as in "100 MiB"')
+            units = ", ".join(UNITS)
+            raise self.fail(key, f'must be an integer with a unit ({units}), such as "100 MiB", got {value!r:.40}')
         return int(match[1]) * UNITS[match[2]]
 
     def flag(self, key: str, *, default: bool | None = None) -> bool:
@@ -113,26 +117,27 @@ class Table:
     def choice(self, key: str, choices: Collection[str], default: str) -> str:
         value = self._get(key, default)
         if value not in choices:
-            raise self.fail(key, f"must be one of {', '.join(choices)}")
+            raise self.fail(key, f"must be one of {', '.join(choices)}, got {value!r:.40}")
         return str(value)
 
     def address(self, key: str, default: Address | None = None) -> Address:
-        value = self._typed(key, str, 'must be an address as "host:port"', None if default is None else str(default))
+        default_text = None if default is None else str(default)
+        value = self._typed(key, str, 'must be an address in the form "host:port"', default_text)
         try:
             return Address.parse(value)
         except ValueError as error:
-            raise self.fail(key, f"is wrong: {error}") from error
+            raise self.fail(key, f"could not be parsed: {error}") from error
 
     def path(self, key: str, base: Path, default: str | None = None) -> Path:
-        """A path; a relative one starts at `base`."""
+        """Return the value of `key` as a path, resolving a relative path against `base`."""
         return base / self.text(key, default)
 
     def tables(self, key: str) -> list[dict[str, Any]]:
-        return self._typed(key, _Tables, f"must be one table or more, each headed [[{key}]]")
+        return self._typed(key, _Tables, f"must be one or more tables, each with the header [[{key}]]")
 
     def table(self, key: str) -> Mapping[str, Any]:
-        """A table that may be absent."""
-        return self._typed(key, dict[str, Any], f"must be a table, headed [{key}]", {})
+        """Return the nested table `key`, or an empty table if it is absent."""
+        return self._typed(key, dict[str, Any], f"must be a table with the header [{key}]", {})
 
     def _typed(self, key: str, kind: type[T], problem: str, default: T | None = None) -> T:
         try:

@@ -1,1 +1,4 @@
-"""The journal: one RFC 9162 tree over all executed batches.  Pure; docs/concepts/journal.md has the design."""
+"""The journal, a single RFC 9162 Merkle tree over all executed batches.
+
+This package performs no I/O.  See docs/concepts/journal.md for the design.
+"""

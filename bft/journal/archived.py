@@ -1,4 +1,4 @@
-"""How far the archives have come, as each of them has told this replica.  Only the status depends on it."""
+"""The progress that each archive has reported to this replica.  It is only used for the status."""
 
 from collections import Counter
 from contextlib import suppress
@@ -10,20 +10,23 @@ from bft.protocol.parameters import SECOND
 from bft_crypto.names import tenant_of
 
 ARCHIVES_MAX: Final = 32
-REMEMBERED_NS: Final = 7 * 86_400 * SECOND  # of an archive that says nothing any more
+REMEMBERED_NS: Final = 7 * 86_400 * SECOND  # how long an archive is listed after its last report
 _read: Final = typed_reader(tuple[tuple[str, int, int], ...])
 
 
 class Archived(NamedTuple):
     """An archive's latest report."""
 
-    name: str  # in its certificate
+    name: str  # the name in the archive's certificate
     size: Seq
     time_ns: int  # by this replica's wall clock
 
 
 class ArchiveReports:
-    """One report for each name.  `encoded` is from `encode`, or anything after damage."""
+    """The latest report of each archive, by name.
+
+    `encoded` is the output of an earlier call to `encode`.  It is ignored if it is damaged.
+    """
 
     def __init__(self, encoded: bytes) -> None:
         self._reports: dict[str, Archived] = {}
@@ -32,7 +35,7 @@ class ArchiveReports:
             self._reports = {row[0]: Archived(*row) for row in _read(encoded)[:ARCHIVES_MAX]}
 
     def add(self, report: Archived) -> None:
-        """If there are too many, the tenant with the most names loses its oldest report."""
+        """Store a report.  If there are too many, drop the oldest report of the tenant with the most names."""
         self._reports[report.name] = report
         self.is_unsaved = True
         if len(self._reports) > ARCHIVES_MAX:
@@ -41,7 +44,7 @@ class ArchiveReports:
             del self._reports[dropped.name]
 
     def recent(self, now_ns: int) -> list[Archived]:
-        """By name."""
+        """Return the reports that are younger than `REMEMBERED_NS`, sorted by name."""
         return sorted([each for each in self._reports.values() if now_ns < each.time_ns + REMEMBERED_NS])
 
     def encode(self) -> bytes:

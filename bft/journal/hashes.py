@@ -1,12 +1,12 @@
-"""The upper levels of the journal's tree, kept for ever, so that any two checkpoints can be proven consistent.
+"""The upper levels of the journal's tree, kept forever so that any two checkpoints can be proven consistent.
 
 The lowest level that is kept has one hash for each *unit* of batches: the largest power of two, up to a tile's width,
-that divides the checkpoint interval.  So every checkpoint ends with a unit, and at the default interval a segment
-leaves 64 bytes behind.
+that divides the checkpoint interval.  Every checkpoint is therefore at the end of a unit.  At the default interval,
+64 bytes remain of a segment that has been removed.
 
-The nodes lie in one sparse file, in the order in which they stand from left to right: the node over `width` units from
-unit `start` on is number 2 * start + width - 1.  Zeros stand for an unknown node.  Nothing in the file is believed: a
-reader compares what it computes with a trusted root.
+The nodes are stored in one sparse file, ordered from left to right: the node that covers `width` units starting at
+unit `start` has the index 2 * start + width - 1.  Zeros stand for an unknown node.  The file is not trusted, so readers
+compare what they compute from it with a trusted root.
 """
 
 from collections.abc import Iterator
@@ -29,13 +29,16 @@ _read_run: Final = typed_reader(tuple[bytes, bytes])
 
 
 def unit_of(interval: int) -> int:
-    """The number of batches under each hash of the lowest level that is kept."""
+    """Return the number of batches that each hash of the lowest stored level covers."""
     return min(WIDTH, interval & -interval)
 
 
 @dataclass(frozen=True)
 class Run:
-    """Consecutive subtrees of one width, and the tree before them.  A trusted tree at the end proves all of it."""
+    """Consecutive subtrees of equal width, together with the tree that precedes them.
+
+    The whole run can be verified by comparing `after` with a trusted tree.
+    """
 
     before: Edge
     width: int
@@ -43,7 +46,7 @@ class Run:
 
     @classmethod
     def of(cls, head: Head) -> Self:
-        """The units of a segment."""
+        """Compute the run that consists of the units of one segment."""
         unit = unit_of(len(head.leaves))
         roots = [merkle.root(head.leaves[at : at + unit]) for at in range(0, len(head.leaves), unit)]
         return cls(head.before, unit, tuple(roots))
@@ -56,7 +59,7 @@ class Run:
         return edge
 
     def nodes(self) -> Iterator[tuple[int, int, Digest]]:
-        """Yield start, width and hash of the nodes on the edge before, and of each node that ends within the run."""
+        """Yield the start, width and hash of each node on the preceding edge and of each node that ends in the run."""
         size = 0
         for node, width in zip(self.before.hashes, merkle.subtree_widths(self.before.size), strict=True):
             yield size, width, node
@@ -74,7 +77,7 @@ class Run:
             edge.append(node)
 
     def since(self, size: int) -> "Run":
-        """Without the subtrees before `size`."""
+        """Return a copy of this run without the subtrees before `size`."""
         skipped = max(0, size - self.before.size) // self.width
         return Run(Run(self.before, self.width, self.hashes[:skipped]).after, self.width, self.hashes[skipped:])
 
@@ -83,35 +86,39 @@ class Run:
 
     @classmethod
     def decode(cls, encoded: bytes, unit: int) -> Self:
-        """Read any bytes.  Raises ValueError."""
+        """Decode a run from untrusted bytes.  Raises ValueError if they are malformed."""
         edge, joined = _read_run(encoded)
         before = Edge.decode(edge)
         if before.size % unit or len(joined) % DIGEST_SIZE or not 0 < len(joined) <= RUN_HASHES_MAX * DIGEST_SIZE:
-            raise ValueError(f"a run has 1 to {RUN_HASHES_MAX} hashes, and begins with a unit")
+            raise ValueError(f"a run must contain 1 to {RUN_HASHES_MAX} hashes and start at a unit boundary")
         return cls(before, unit, tuple(merkle.split(joined)))
 
 
 class HashFile(Protocol):
-    """The file of a `HashTree`."""
+    """The file in which a `HashTree` stores its nodes."""
 
     def read(self, offset: int, length: int) -> bytes:
-        """Fewer bytes at the file's end, and none if the file cannot be read."""
+        """Read up to `length` bytes.  The result is shorter at the end of the file, and empty if reading fails."""
         ...
 
     def write(self, offset: int, data: bytes) -> None:
-        """Raises OSError."""
+        """Write `data` at `offset`.  Raises OSError if writing fails."""
         ...
 
 
 class HashTree:
-    """Sizes and positions count batches, and are multiples of `unit`.  Methods raise NotKept for an unknown node."""
+    """The stored upper levels of the journal's tree.
+
+    Sizes and positions are measured in batches and are multiples of `unit`.  Methods raise NotKept if they need a node
+    that is unknown.
+    """
 
     def __init__(self, file: HashFile, interval: int) -> None:
         self._file: Final = file
         self.unit: Final = unit_of(interval)
 
     def add(self, run: Run) -> None:
-        """Write the run's nodes, unless the file has them.  Raises OSError."""
+        """Write the run's nodes, unless the file already contains them.  Raises OSError if writing fails."""
         first = self._offset(run.before.size, self.unit)
         before = self._read(first, self._offset(run.after.size, self.unit) - first)
         within = bytearray(before)
@@ -125,12 +132,12 @@ class HashTree:
             self._file.write(first, bytes(within))
 
     def contradicts(self, run: Run) -> bool:
-        """Whether the file has another hash for one of the run's nodes."""
+        """Check whether the file contains a different hash for any of the run's nodes."""
         nodes = [(self._read(self._offset(start, width), DIGEST_SIZE), node) for start, width, node in run.nodes()]
         return any(found not in (node, _UNKNOWN) for found, node in nodes)
 
     def run_before(self, size: int, *, since: int = 0) -> Run:
-        """The longest run that ends at `size`, and begins at `since` or later."""
+        """Return the longest stored run that ends at `size` and begins no earlier than `since`."""
         start = max(since, size - RUN_HASHES_MAX * self.unit)
         if size % self.unit or start >= size:
             raise NotKept
@@ -143,15 +150,15 @@ class HashTree:
         return Run(self.edge_at(size - len(hashes) * self.unit), self.unit, tuple(hashes))
 
     def edge_at(self, size: int) -> Edge:
-        """The tree of the first `size` batches."""
+        """Return the right edge of the tree of the first `size` batches."""
         return Edge(size, merkle.full_subtrees(0, size, self.node))
 
     def subtree(self, start: int, end: int) -> Digest:
-        """See `merkle.Subtree`."""
+        """Return the root of the subtree over the batches from `start` to `end`.  See `merkle.Subtree`."""
         return Edge(end - start, merkle.full_subtrees(start, end, self.node)).root
 
     def node(self, start: int, width: int) -> Digest:
-        """The hash of a full subtree."""
+        """Return the hash of the complete subtree that covers `width` batches starting at `start`."""
         node = self._read(self._offset(start, width), DIGEST_SIZE) if width >= self.unit else _UNKNOWN
         if node == _UNKNOWN:
             raise NotKept

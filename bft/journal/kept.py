@@ -1,14 +1,14 @@
-"""The part of the journal that one replica keeps: which segments are written, sealed, checked and removed.
+"""The part of the journal that one replica keeps.  This module decides when segments are written, sealed and removed.
 
-An *open* segment is being written, by execution or by a fetch.  An executed segment is then *unproven*, and is *sealed*
-once a stable checkpoint certifies it.  Only sealed segments are read, so a repair that executes batches again changes
-nothing that anybody has seen.
+An *open* segment is being written, either by execution or by a fetch.  Once complete, an executed segment is
+*unproven* until a stable checkpoint certifies it, at which point it is *sealed*.  Only sealed segments are read, so
+re-executing batches to replace a wrong state never changes anything that a reader has seen.
 
-Unproven segments survive a restart.  A state transfer cuts the WAL before the fetch has come back to them, and the
-replicas that executed a segment may all have been overtaken by one.
+Unproven segments survive a restart.  This matters because a state transfer truncates the WAL before the fetch has
+worked its way back to them, and every replica that executed a segment may have been overtaken by a state transfer.
 
-The journal has the lowest priority: an error of the disk or a lack of space costs segments, and nothing more.
-Of a segment that is gone, or was never kept, only the hashes in `bft.journal.hashes` remain.
+The journal has the lowest priority: a disk error or a lack of space loses segments, but has no other effect.
+If a segment was removed or never kept, only its hashes in `bft.journal.hashes` remain.
 """
 
 import errno
@@ -25,22 +25,22 @@ from bft.protocol.messages import Digest, Seq
 from bft.scheduling.disk_guard import DiskUse
 from bft_crypto.merkle import Edge
 
-HEADROOM_BYTES: Final = 256 << 20  # stay free, besides the room for a copy of the state
-HEADROOM_FILES: Final = 256  # likewise the inodes
-_BLOCK_BYTES: Final = 4096  # a file takes whole blocks
+HEADROOM_BYTES: Final = 256 << 20  # disk space to leave free, in addition to room for a copy of the state
+HEADROOM_FILES: Final = 256  # inodes to leave free
+_BLOCK_BYTES: Final = 4096  # a file occupies whole blocks
 _UNPROVEN_MAX: Final = 4  # segments
-_REMOVED_AT_ONCE: Final = 32  # so that a smaller limit does not hold up a round
+_REMOVED_AT_ONCE: Final = 32  # bounded so that lowering the limit does not stall a round
 
 
 class UnprovenSegment(NamedTuple):
-    """A complete segment that this replica has executed."""
+    """A complete segment that this replica has executed, but that no stable checkpoint has certified yet."""
 
-    root: Digest  # of the tree at its end
+    root: Digest  # the root of the tree at the end of the segment
     size: int
 
 
 class JournalFiles(SegmentFiles, Protocol):
-    """A replica's journal on its disk.  Open segments do not survive a restart."""
+    """The files in which a replica stores its journal.  Open segments do not survive a restart."""
 
     @property
     def opened(self) -> Collection[Seq]: ...
@@ -50,27 +50,33 @@ class JournalFiles(SegmentFiles, Protocol):
 
     @property
     def hashes(self) -> HashFile:
-        """A write is durable before the state's next commit."""
+        """The file with the tree's upper levels.  Writes become durable before the next commit of the state."""
         ...
 
     def append(self, first: Seq, data: bytes) -> None:
-        """Add to an open segment, or begin one.  Raises OSError."""
+        """Append to an open segment, creating it if necessary.  Raises OSError on failure."""
         ...
 
     def discard(self, first: Seq) -> None:
-        """Forget an open segment, if there is one."""
+        """Remove an open segment, if it exists."""
         ...
 
     def seal(self, first: Seq) -> None:
-        """Seal an open segment that was fetched.  Raises OSError."""
+        """Seal an open segment that was fetched from a peer.  Raises OSError on failure."""
         ...
 
     def finish(self, first: Seq, root: Digest) -> None:
-        """Make an open segment an unproven one; durable before the state's next commit.  Raises OSError."""
+        """Turn an open segment into an unproven one.
+
+        The change becomes durable before the next commit of the state.  Raises OSError on failure.
+        """
         ...
 
     def prove(self, first: Seq) -> None:
-        """Seal an unproven segment, in place of any other; durable likewise.  Raises OSError."""
+        """Seal an unproven segment, replacing any sealed segment for the same batches.
+
+        The change becomes durable before the next commit of the state.  Raises OSError on failure.
+        """
         ...
 
     def drop(self, first: Seq) -> None:
@@ -82,47 +88,47 @@ class JournalFiles(SegmentFiles, Protocol):
         ...
 
     def save_checkpoint(self, note: bytes) -> None:
-        """Keep the latest journal checkpoint for readers of the directory."""
+        """Store the latest journal checkpoint for tools that read the directory."""
         ...
 
     def save_reports(self, encoded: bytes) -> None:
-        """Keep the archives' reports for the next start, if the disk lets."""
+        """Store the archives' reports for the next start, ignoring disk errors."""
         ...
 
     def load_reports(self) -> bytes:
-        """Empty if there are none."""
+        """Return the stored reports of the archives, or empty bytes if there are none."""
         ...
 
 
 class KeptJournal:
-    """At most `bytes_max` of the newest segments."""
+    """The newest segments of the journal, up to a total size of `bytes_max`."""
 
     def __init__(self, files: JournalFiles, *, interval: int, bytes_max: int) -> None:
         self.files: Final = files
         self.segments: Final = Segments(files, interval)
         self.hashes: Final = HashTree(files.hashes, interval)
         self.bytes_max: Final = bytes_max
-        self.limit = bytes_max  # lower while the disk lacks space
-        self._quota = bytes_max  # lower once a quota of the file system has refused a write
-        self._files_max: int | None = None  # while the disk lacks inodes
-        self._units: tuple[Edge, list[Digest]] = Edge(), []  # of the segment that is executed, after this tree
+        self.limit = bytes_max  # reduced while the disk is short of space
+        self._quota = bytes_max  # reduced once a write has exceeded a file system quota
+        self._files_max: int | None = None  # set while the disk is short of inodes
+        self._units: tuple[Edge, list[Digest]] = Edge(), []  # the tree before the segment in execution, and its units
         sizes = [*files.sizes.values(), *[each.size for each in files.unproven.values()]]
         self.bytes = sum(map(_on_disk, sizes))  # with the open segments
         self.certified = Edge()  # at the latest stable checkpoint that this replica has reached
-        self.damaged = 0  # segments that were removed for that reason
+        self.damaged = 0  # how many segments were removed because they were damaged
         self._interval = interval
         self._before: Edge | None = None  # the tree before the open segment that execution writes
         self._leaves: list[bytes] = []  # of that segment
         self._open_bytes: dict[Seq, int] = {}
-        for first in list(files.opened):  # by a fetch of the epoch before
+        for first in list(files.opened):  # left over from a fetch in the previous epoch
             files.discard(first)
 
     # --- execution
 
     def on_entry(self, before: Edge, entry: bytes, record: bytes) -> None:
-        """See `JournalTree.on_entry`."""
+        """Append an executed batch to the open segment.  This is the callback for `JournalTree.on_entry`."""
         if not before.size % self._interval:
-            self._stop_writing()  # a repair or a state transfer may have interrupted a segment
+            self._stop_writing()  # re-execution or a state transfer may have interrupted a segment
             self._before = before
             self._leaves = []
             self._units = before, []
@@ -135,7 +141,7 @@ class KeptJournal:
                 self._finish(Head(begins, tuple(self._leaves)), before.extended(entry).root)
 
     def _on_unit(self, node: Digest) -> None:
-        """The hashes are written before they are certified, because `HashFetch` replaces any that are wrong."""
+        """Collect a unit's hash.  Writing hashes before they are certified is safe: `HashFetch` replaces wrong ones."""
         before, nodes = self._units
         nodes.append(node)
         if len(nodes) * self.hashes.unit == self._interval:
@@ -143,12 +149,15 @@ class KeptJournal:
                 self.hashes.add(Run(before, self.hashes.unit, tuple(nodes)))
 
     def run_before(self, size: int) -> Run:
-        """The last hashes of a certified tree, for a reader that checks them.  Raises NotKept."""
+        """Return the last run of hashes in the certified tree of `size` batches.
+
+        The reader must verify the run.  Raises NotKept if the hashes are not available.
+        """
         if size > self.certified.size:
             raise NotKept
         try:
             return self.hashes.run_before(size)
-        except NotKept:  # as after an upgrade from 0.1
+        except NotKept:  # for example after an upgrade from 0.1
             if size % self._interval:
                 raise
             return Run.of(self.segments.head(size))
@@ -158,7 +167,8 @@ class KeptJournal:
             self.discard(self._before.size + 1)
 
     def _finish(self, head: Head, root: Digest) -> None:
-        self._drop(first := head.first)
+        first = head.first
+        self._drop(first)
         if self.append(first, head.trailer()):
             with suppress(OSError):
                 self.files.finish(first, root)
@@ -166,9 +176,10 @@ class KeptJournal:
             self.discard(first)
 
     def on_certified(self, edge: Edge) -> None:
-        """A stable checkpoint has this tree.
+        """Seal the executed segments that lead up to `edge`, the tree at a new stable checkpoint.
 
-        The segments before a state transfer wait until the fetch has come back to them: no peer may have them.
+        Segments executed before a state transfer are kept until the fetch reaches them, because possibly no peer has
+        them.
         """
         self.certified = edge
         if self._before is not None and self._before.size < edge.size:
@@ -183,7 +194,7 @@ class KeptJournal:
         return sorted([first for first in self.files.unproven if first <= self.certified.size])
 
     def seal_executed(self, end: Edge) -> None:
-        """Seal the unproven segments that lead to this certified tree, and give up one that does not."""
+        """Seal the unproven segments that lead up to the certified tree `end`, and drop the first one that does not."""
         files = self.files
         first = end.size - self._interval + 1
         with suppress(OSError, NotKept):
@@ -194,7 +205,8 @@ class KeptJournal:
                 self.segments.damaged.discard(first)
                 if first - self._interval not in files.unproven:
                     return
-                first, end = first - self._interval, self.segments.head(first).before
+                end = self.segments.head(first).before
+                first -= self._interval
         self._drop(first)
 
     def _drop(self, first: Seq) -> None:
@@ -205,7 +217,7 @@ class KeptJournal:
     # --- open segments
 
     def append(self, first: Seq, data: bytes) -> bool:
-        """Write to an open segment; False if the segment is given up instead."""
+        """Append to an open segment.  Returns False if the segment had to be abandoned instead."""
         self._open_bytes[first] = self._open_bytes.get(first, 0) + len(data)
         self.bytes += len(data)
         if self._is_too_large:
@@ -216,14 +228,14 @@ class KeptJournal:
                 self.files.append(first, data)
         except OSError as error:
             has_room = False
-            if error.errno == errno.EDQUOT:  # no measurement shows a quota, and the WAL would meet it next
+            if error.errno == errno.EDQUOT:  # quotas do not show up in measurements, and the WAL would hit it next
                 self.limit = self._quota = max(0, self.bytes - HEADROOM_BYTES)
         if not has_room:
             self.discard(first)
         return has_room
 
     def seal(self, head: Head) -> None:
-        """Complete the open segment, which has the fetched records of this certified head."""
+        """Complete and seal the open segment that contains the fetched journal records of the certified `head`."""
         first = head.first
         replaced = self.files.sizes.get(head.first, 0)
         if self.append(first, head.trailer()):
@@ -235,7 +247,7 @@ class KeptJournal:
             self._trim()
 
     def discard(self, first: Seq) -> None:
-        """Give an open segment up."""
+        """Abandon an open segment and free its space."""
         if self._before is not None and first == self._before.size + 1:
             self._before = None
         self.bytes -= self._open_bytes.pop(first, 0)
@@ -244,10 +256,12 @@ class KeptJournal:
     # --- space
 
     def on_measured(self, use: DiskUse) -> None:
-        """Leave the disk enough space, long before the disk guard would refuse a write."""
+        """Shrink the journal if the disk is filling up, long before the disk guard would refuse a write."""
         self.limit = max(0, min(self._quota, self.bytes + use.free - use.unsaved - use.used - HEADROOM_BYTES))
-        is_short = use.free_files is not None and use.free_files < 4 * HEADROOM_FILES
-        self._files_max = max(0, self._file_count + (use.free_files or 0) - HEADROOM_FILES) if is_short else None
+        if use.free_files is not None and use.free_files < 4 * HEADROOM_FILES:
+            self._files_max = max(0, self._file_count + use.free_files - HEADROOM_FILES)
+        else:
+            self._files_max = None
         if self._files_max == 0:
             self.limit = 0
         self._trim()
@@ -258,12 +272,12 @@ class KeptJournal:
 
     @property
     def allowed_bytes(self) -> int:
-        """The part of `bytes_max` for which the disk has space and inodes."""
+        """The part of `bytes_max` for which the disk has enough space and inodes."""
         lacks_inodes = self._files_max is not None and 10 * self._file_count >= 9 * self._files_max
         return min(self.limit, self.bytes) if lacks_inodes else self.limit
 
     def bytes_after(self, sizes: Sequence[Seq]) -> list[int]:
-        """For each size: the bytes of the sealed segments that come later."""
+        """For each of the tree sizes in `sizes`, return the total size in bytes of the sealed segments after it."""
         firsts = self.files.firsts
         later = firsts[bisect_right(firsts, min(sizes, default=self.certified.size)) :]
         sums = list(accumulate([_on_disk(self.files.sizes[first]) for first in later], initial=0))
@@ -278,7 +292,7 @@ class KeptJournal:
         return self.bytes > self.limit or (self._files_max is not None and self._file_count > self._files_max)
 
     def _trim(self, before: Seq | None = None, *, added: int = 0) -> None:
-        """Remove at least as much as was `added`, however small the old segments are."""
+        """Remove old segments while the journal is too large: enough to offset `added`, however small they are."""
         if not self._is_too_large:
             return
         count = _REMOVED_AT_ONCE + added // _BLOCK_BYTES
@@ -292,7 +306,7 @@ class KeptJournal:
                 self._drop(first)
 
     def _keep_hashes(self, first: Seq) -> None:
-        """A segment of release 0.1 may go before `HashFetch` has come back to it."""
+        """Save a segment's hashes.  A segment written by release 0.1 may be removed before `HashFetch` reaches it."""
         try:
             self.hashes.node(first - 1, self.hashes.unit)
         except NotKept:
@@ -305,7 +319,10 @@ class KeptJournal:
         self.files.remove(first)
 
     def is_worth_fetching(self, head: Head) -> bool:
-        """Whether the segment would stay.  A tenth of the limit is spare, so that nothing comes and goes in turn."""
+        """Check whether there is room to keep a segment if it is fetched.
+
+        A tenth of the limit is held in reserve, so that a segment is not fetched and removed over and over.
+        """
         firsts = self.files.firsts
         sizes = self.files.sizes
         place = bisect_left(firsts, head.first)
@@ -318,7 +335,10 @@ class KeptJournal:
     # --- gaps and damage
 
     def newest_gap(self, until: Seq) -> Edge | None:
-        """The tree at the end of the newest missing segment that ends at `until` or before, and that can be proven."""
+        """Find the newest missing segment that ends no later than `until` and can be verified.
+
+        Returns the tree at the end of that segment, or None if there is no such segment.
+        """
         sizes = self.files.sizes
         interval = self._interval
         if 0 < self.certified.size <= until and self.certified.size - interval + 1 not in sizes:
@@ -332,14 +352,17 @@ class KeptJournal:
         return None
 
     def scrub(self) -> Iterator[None]:
-        """Hash all sealed segments again, a chunk in each step.  From the newest on, because each proves the next."""
+        """Verify the hashes of all sealed segments, yielding after each chunk.
+
+        The scrub starts with the newest segment, because each segment proves the one before it.
+        """
         proven = self.certified
         for first in self.files.firsts[::-1]:
             with suppress(NotKept):
                 head = self.segments.read_head(first)
                 if head.after == proven:
                     proven = head.before
-                elif head.after.size == proven.size:  # the file is of another journal
+                elif head.after.size == proven.size:  # the file belongs to a different journal
                     self.segments.damaged.add(first)
                 check = RecordsCheck(head.entries)
                 while check.left:
@@ -349,8 +372,10 @@ class KeptJournal:
                     yield
 
     def remove_damaged(self) -> bool:
-        """Remove the segments that a reader or the scrub found damaged; False if there are none."""
-        found = self.segments.damaged & self.files.sizes.keys() if self.segments.damaged else ()
+        """Remove the segments that a reader or the scrub found to be damaged.  Returns whether there were any."""
+        if not self.segments.damaged:
+            return False
+        found = self.segments.damaged & self.files.sizes.keys()
         self.segments.damaged.clear()
         for first in found:
             self._remove(first)

@@ -6,20 +6,20 @@ from bft.journal.entries import ENTRY_BYTES_MAX
 from bft_crypto.digests import DIGEST_SIZE
 
 WIDTH: Final = 256
-BUNDLES: Final = -1  # in place of a level
+BUNDLES: Final = -1  # the pseudo-level of entry bundles
 _LENGTH_BYTES: Final = 2
 TILE_BYTES_MAX: Final = WIDTH * (_LENGTH_BYTES + ENTRY_BYTES_MAX)
 HEIGHT: Final = 8
 
 
 def index_path(index: int) -> str:
-    """A number as a path with at most a thousand numbers in each directory: 1234067 is `x001/x234/067`."""
+    """Convert an index to a path with at most 1,000 numbers per directory.  1234067 becomes `x001/x234/067`."""
     *directories, name = f"{index:,}".split(",")
     return "".join([f"x{each:0>3}/" for each in directories]) + f"{name:0>3}"
 
 
 class Tile(NamedTuple):
-    """The name of a tile or a bundle."""
+    """The coordinates that identify a tile of hashes or a bundle of entries."""
 
     level: int
     number: int
@@ -27,7 +27,7 @@ class Tile(NamedTuple):
 
     @classmethod
     def last(cls, level: int, size: int) -> Self:
-        """The partial tile of a tree; its width is 0 if the level has none."""
+        """Return the partial tile at `level` in a tree of `size` leaves.  Its width is 0 if the level has none."""
         return cls(level, *divmod(size >> HEIGHT * max(level, 0), WIDTH))
 
     @property
@@ -41,7 +41,10 @@ class Tile(NamedTuple):
         return self.number * WIDTH * self.span
 
     def widths_at_checkpoints(self, interval: int) -> list[int]:
-        """The widths up to its own that the tile has at some checkpoint; of a full tile only that width."""
+        """Return the widths that this tile has at checkpoints, up to its current width.
+
+        For a full tile, only the full width is returned.
+        """
         if self.width == WIDTH:
             return [WIDTH]
         return [each for each in range(1, self.width + 1) if -(self.start + each * self.span) % interval < self.span]
@@ -53,10 +56,13 @@ class Tile(NamedTuple):
     @property
     def path(self) -> str:
         level = "entries" if self.level == BUNDLES else self.level
-        return f"tile/{level}/{index_path(self.number)}" + (f".p/{self.width}" if self.width < WIDTH else "")
+        path = f"tile/{level}/{index_path(self.number)}"
+        if self.width < WIDTH:
+            path += f".p/{self.width}"
+        return path
 
     def split(self, content: bytes) -> list[bytes]:
-        """The hashes or entries in any bytes, up to the tile's width."""
+        """Split the untrusted contents of the tile's file into at most `width` hashes or entries."""
         if self.level != BUNDLES:
             return [content[at : at + DIGEST_SIZE] for at in range(0, len(content), DIGEST_SIZE)][: self.width]
         leaves: list[bytes] = []
@@ -68,7 +74,7 @@ class Tile(NamedTuple):
         return leaves
 
     def join(self, items: list[bytes]) -> bytes:
-        """The file with the first of these hashes or entries."""
+        """Build the contents of the tile's file from the first `width` hashes or entries in `items`."""
         if self.level != BUNDLES:
             return b"".join(items[: self.width])
         return b"".join([len(leaf).to_bytes(_LENGTH_BYTES) + leaf for leaf in items[: self.width]])

@@ -1,7 +1,7 @@
-"""The journal's part of the replicated state: the tree's right edge, and the secret behind the events' salts.
+"""The journal's part of the replicated state: the tree's right edge, and the secret that the events' salts derive from.
 
-Both are under the state's root.  So a stable checkpoint certifies the whole journal so far, and a replica that has
-fetched the state goes on with the same tree.
+Both are covered by the state's root.  A stable checkpoint therefore certifies the whole journal up to that point, and
+a replica that has fetched the state continues with the same tree.
 """
 
 from collections.abc import Callable, Container, Sequence
@@ -18,12 +18,12 @@ from bft_crypto import merkle
 from bft_crypto.merkle import Edge
 
 Emitted: TypeAlias = tuple[int, int, int, bytes, bytes]  # a `JournalEvent` without the salt
-_EVENT_BYTES: Final = 48  # besides the topic and the data, at most
+_EVENT_BYTES: Final = 48  # the maximum overhead of an event, excluding its topic and data
 _NO_EVENTS: Final = merkle.root(())
 
 
 def edge_in(state: Snapshot) -> Edge:
-    """The journal up to the state's last batch."""
+    """Return the edge of the journal's tree as of the last batch in `state`."""
     return _edge(state.get(SystemRecord.JOURNAL_EDGE.tree_key()))
 
 
@@ -32,7 +32,7 @@ def _edge(record: bytes | None) -> Edge:
 
 
 def bytes_by_request(emitted: Sequence[Emitted]) -> dict[int, int]:
-    """About the bytes that a batch's events take in its record, by the place of the request that emitted them."""
+    """Estimate the size of a batch's events in its journal record, keyed by the index of the emitting request."""
     sizes: dict[int, int] = {}
     for _, request, _, topic, data in emitted:
         sizes[request] = sizes.get(request, 0) + _EVENT_BYTES + len(topic) + len(data)
@@ -40,23 +40,26 @@ def bytes_by_request(emitted: Sequence[Emitted]) -> dict[int, int]:
 
 
 class JournalTree:
-    """Adds an entry for each executed batch."""
+    """The journal's Merkle tree, which grows by one entry for each executed batch."""
 
     def __init__(self, parameters: Parameters) -> None:
         self._parameters = parameters
         self.edge = Edge()
-        # Gets the edge before each new entry, the encoded entry, and its record.
+        # Called for each new entry with the preceding edge, the encoded entry and its journal record.
         self.on_entry: Callable[[Edge, bytes, bytes], None] = lambda _edge, _entry, _record: None
         self._secret = bytes(32)
         self.recent_secrets: Final[dict[Seq, bytes]] = {}  # after each batch, as far back as its trace is kept
-        self._checkpoint: tuple[Seq, Digest] = 0, b""  # the latest, with the state's root
+        self._checkpoint: tuple[Seq, Digest] = 0, b""  # the latest checkpoint, and the state's root at that point
         self._follows: JournalEnd | None = None
         self._since_ns = 0  # the agreed clock at that checkpoint, or at the first batch
-        self._has_news = False  # an operation or an event since that checkpoint
+        self._has_news = False  # whether there was an operation or an event since that checkpoint
 
     @property
     def checkpoint_due_ns(self) -> int | None:
-        """From when on the agreed clock an idle cluster fills the journal up to a checkpoint; None: it need not."""
+        """The time on the agreed clock from which an idle cluster pads the journal up to a checkpoint.
+
+        This is None if nothing has happened since the last checkpoint.
+        """
         return self._since_ns + self._parameters.journal_interval_ns if self._has_news else None
 
     def append(
@@ -70,12 +73,13 @@ class JournalTree:
         next_offset: int,
         quiet_kinds: Container[RequestKind] = (),
     ) -> int:
-        """Add a batch with an outcome for each request, and return its bytes.  `times_ns` are an entry's two times.
+        """Append a batch to the journal and return the number of bytes that it adds.
 
-        A request of the `quiet_kinds` does not make an idle cluster fill the journal up to a checkpoint.
+        `outcomes` contains one item for each request, and `times_ns` contains the entry's two timestamps.  Requests
+        whose kind is in `quiet_kinds` do not cause an idle cluster to pad the journal up to a checkpoint.
 
-        The secret takes in the digest of every request, which covers the client's signature.  So to compute a salt,
-        one needs the whole state or all requests that any client ever signed.
+        The digest of every request, which covers the client's signature, is mixed into the secret.  Computing a salt
+        therefore requires either the whole state or every request that any client has ever signed.
         """
         if batch.requests:
             self._secret = sha256(b"".join([self._secret, *[request.digest for request in batch.requests]])).digest()
@@ -110,7 +114,7 @@ class JournalTree:
         return sha256(b"bft-salt-v1\0" + self._secret + offset.to_bytes(8)).digest()[:SALT_BYTES]
 
     def on_checkpoint(self, seq: Seq, state: Digest, *, clock_ns: int) -> None:
-        """The state after `seq` has this root, which the next entry names."""
+        """Record the root of the state after `seq`, so that the next entry includes it."""
         self._checkpoint = (seq, state)
         self._since_ns = clock_ns
         self._has_news = False
@@ -121,7 +125,7 @@ class JournalTree:
             records.put(SystemRecord.JOURNAL_SECRET, self._secret)
 
     def load(self, records: SystemRecords) -> None:
-        """Continue with the journal of an adopted state."""
+        """Load the journal's edge and secret from a newly adopted state."""
         self.edge = _edge(records.get(SystemRecord.JOURNAL_EDGE))
         for seq in [seq for seq in self.recent_secrets if seq <= self.edge.size - 2 * self._parameters.window]:
             del self.recent_secrets[seq]

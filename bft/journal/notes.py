@@ -63,7 +63,7 @@ def read_note(note: bytes) -> tuple[JournalCheckpoint, list[tuple[bytes, bytes]]
     claim = _TEXT.fullmatch(text + b"\n") if len(note) <= NOTE_BYTES_MAX else None
     found = [_LINE.fullmatch(line) for line in lines.splitlines(keepends=True)] if claim else []
     if claim is None or not found or None in found:
-        raise ValueError("invalid journal checkpoint: expected a signed note with the journal's name, size and root")
+        raise ValueError("not a signed note: expected the journal's name, size and root, followed by signatures")
     signed = [b64decode(line[2]) for line in found if line and line[1] == claim[1]]
     checkpoint = JournalCheckpoint(claim[1].decode(), int(claim[2]), b64decode(claim[3]))
     return checkpoint, [(each[:_KEY_ID_BYTES], each[_KEY_ID_BYTES:]) for each in signed]

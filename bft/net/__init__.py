@@ -1,1 +1,1 @@
-"""TLS connections between replicas and from clients. Frames are delivered only from an authenticated remote end."""
+"""TLS connections between replicas and from clients.  Frames are only delivered once the sender is authenticated."""

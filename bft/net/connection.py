@@ -1,12 +1,12 @@
-"""One TLS connection: the handshake, the greeting, and then frames and heartbeats.
+"""A single TLS connection: the handshake, the greeting, and then frames and heartbeats.
 
-TLS runs on buffers in memory, a piece at a time.  So one call takes a bounded time whatever the records look like, and
-a connection holds a bounded number of bytes besides the frames that its owner has counted.  Each piece is decrypted
-before the next one is read, and the input ends as soon as TLS stops decrypting.
+TLS runs on in-memory buffers, one piece at a time.  Each call therefore takes a bounded time regardless of what the TLS
+records look like, and a connection holds a bounded number of bytes apart from the frames that its owner has accounted
+for.  Each piece is decrypted before the next one is read, and the input ends as soon as TLS stops decrypting.
 
-Each end of an open connection sends a HEARTBEAT at every tick, because a proxy or a tunnel may keep a connection open
-and pass nothing on.  Time counts in ticks of the own event loop, so a process that was busy or stopped blames nobody:
-the whole pause is a single tick.
+Both ends of an open connection send a HEARTBEAT on every tick, because a proxy or a tunnel may keep a connection open
+without forwarding anything.  Time is measured in ticks of the local event loop, so a process that was busy or stopped
+does not blame the other end: the whole pause counts as a single tick.
 """
 
 import asyncio
@@ -38,42 +38,42 @@ from bft_crypto.tls import peer_certificate
 TICK_S: Final = 1.0
 SILENT_TICKS_MAX: Final = 5
 GREETING_TICKS_MAX: Final = 10
-SILENT: Final = f"silent for {SILENT_TICKS_MAX * TICK_S:g} s: the other end, or a proxy on the way, hangs"
-GREETING_BYTES_MAX: Final = 16 << 10  # of a handshake and a HELLO, which need 4 KiB, and up to 8 KiB for first values
-RECORD_BYTES: Final = 16 << 10  # of TLS, at most
+SILENT: Final = f"silent for {SILENT_TICKS_MAX * TICK_S:g} s: the other end or a proxy in between is not responding"
+GREETING_BYTES_MAX: Final = 16 << 10  # the handshake and a HELLO need 4 KiB, plus up to 8 KiB for initial settings
+RECORD_BYTES: Final = 16 << 10  # the maximum size of a TLS record
 _RECORD_OVERHEAD_BYTES: Final = 22  # header, type and tag
-_PROOFS_BYTES_MAX: Final = EPOCH_PROOFS + (64 << 10)  # with room for the records' overhead
+_PROOFS_BYTES_MAX: Final = EPOCH_PROOFS + (64 << 10)  # with room for the overhead of the TLS records
 _GREETING_PIECE_BYTES: Final = 4 << 10
-_FRAMES_MAX: Final = 64  # of one `read`, because a short frame takes fifteen times its length in memory
-_FLUSH_BYTES_MAX: Final = 2 << 20  # of one `flush`, however fast the other end reads
+_FRAMES_MAX: Final = 64  # per `read`, because a short frame uses fifteen times its length in memory
+_FLUSH_BYTES_MAX: Final = 2 << 20  # per `flush`, no matter how fast the other end reads
 _HEARTBEAT: Final = encode_frame(Heartbeat())
 
 Frames = list[tuple[int, bytes]]
 
 
 class ConnectionHandler(Protocol):
-    """The owner of a connection."""
+    """The callbacks through which a connection notifies its owner."""
 
     def on_open(self, connection: "TlsConnection", /) -> None:
-        """The HELLOs are exchanged; frames may follow."""
+        """Called when both HELLOs have been exchanged and frames may follow."""
         ...
 
     def on_readable(self, connection: "TlsConnection", /) -> None:
-        """Call `read`, now or later, until the connection is no longer `is_readable`."""
+        """Called when input arrives.  The owner must call `read`, now or later, until `is_readable` is false."""
         ...
 
     def on_written(self, connection: "TlsConnection", /) -> None:
-        """Unsent bytes have left."""
+        """Called when previously unsent bytes have been sent."""
         ...
 
     def on_closed(self, connection: "TlsConnection", /) -> None:
-        """A connection that was open has ended."""
+        """Called when a connection that had been open is closed."""
         ...
 
 
 @dataclass(slots=True)
 class Traffic:
-    """Bytes on all connections of one kind, without TLS."""
+    """The number of bytes transferred on all connections of one kind, excluding TLS overhead."""
 
     sent: int = 0
     received: int = 0
@@ -86,18 +86,21 @@ class ConnectionSettings:
     cluster: ClusterConfig
     own: Subject
     limits: Limits
-    bounds: Mapping[int, int]  # the frame types taken, and how long each may be
+    bounds: Mapping[int, int]  # the accepted frame types, each with its maximum length
     piece_bytes: int = 4 * RECORD_BYTES  # decrypted or encrypted at a time
-    refusal: Callable[[Remote], str] = lambda _: ""  # why this end does not take a certificate of a member's CA
+    refusal: Callable[[Remote], str] = lambda _: ""  # why this end rejects a certificate issued by a member's CA
     proofs_since: Callable[[int], bytes] = lambda _: b""  # see `Greeting`
-    follow: Callable[[bytes], None] = lambda _: None  # gets the proofs of a later epoch; raises InvalidMessage
-    strangers: Strangers | None = None  # gives a connection its turns until it is open; None: it needs none
-    first_values: FirstValues = ()  # that the other end must have too
+    follow: Callable[[bytes], None] = lambda _: None  # receives the proofs of a later epoch; raises InvalidMessage
+    strangers: Strangers | None = None  # schedules a connection until it is open; None if it runs unthrottled
+    first_values: FirstValues = ()  # the initial settings that the other end must share
     traffic: Traffic = field(default_factory=Traffic)
 
 
 class TlsConnection:
-    """A `Stranger` until it is open, and then a `Transport`.  Any exception that input causes closes the connection."""
+    """A TLS connection that acts as a `Stranger` until it is open, and as a `Transport` afterwards.
+
+    Any exception caused by its input closes the connection.
+    """
 
     def __init__(
         self,
@@ -108,19 +111,18 @@ class TlsConnection:
         handler: ConnectionHandler,
         dialled: ReplicaId | None = None,
     ) -> None:
-        """`dialled`: the replica that is expected at the other end; None if the other end dialled."""
+        """`dialled` is the replica expected at the other end, or None if the other end dialled."""
         cluster = settings.cluster
         own = settings.own
         self.dialled: Final = dialled
-        self.remote: Remote  # from `ConnectionHandler.on_open` on
+        self.remote: Remote  # set before `ConnectionHandler.on_open` is called
         self._settings: Final = settings
         self._handler: Final = handler
         self._loop: Final = asyncio.get_running_loop()
         self._encrypted_in: Final = ssl.MemoryBIO()
         self._encrypted_out: Final = ssl.MemoryBIO()
-        self._tls: Final = tls.wrap_bio(
-            self._encrypted_in, self._encrypted_out, dialled is None, None if dialled is None else host
-        )  # a proxy may route by the name
+        server_name = None if dialled is None else host  # a proxy may route by this name
+        self._tls: Final = tls.wrap_bio(self._encrypted_in, self._encrypted_out, dialled is None, server_name)
         self._greeting: Final = Greeting(
             Hello(cluster.cluster, cluster.epoch, own.role, own.name, settings.first_values),
             dialled,
@@ -130,13 +132,13 @@ class TlsConnection:
         self._queue: Final[deque[bytes | memoryview]] = deque()
         self._queued_bytes = 0
         self._in_transit: Final = InTransit()
-        self._written_bytes = self._acknowledged_bytes = 0  # with TLS; the latter as of the last tick
-        self._received_bytes = self._heard_bytes = 0  # likewise
+        self._written_bytes = self._acknowledged_bytes = 0  # including TLS overhead; the latter as of the last tick
+        self._received_bytes = self._heard_bytes = 0  # including TLS overhead; the latter as of the last tick
         self._ticks = self._silent_ticks = 0
         self._strangers = settings.strangers
         self.has_shaken_hands = self.was_open = self.is_open = self._is_closed = False
         self.reason = ""  # why this end closed the connection; empty if the other end did
-        self.begun: Final[asyncio.Future[None]] = self._loop.create_future()  # it is open, or never will be
+        self.begun: Final[asyncio.Future[None]] = self._loop.create_future()  # done once it is open or has failed
         self.lost: Final[asyncio.Future[None]] = self._loop.create_future()
         self._socket: Final = LazySocket(sock, self._on_readable, self._on_writable)
         self._timer = self._loop.call_later(TICK_S, self._on_tick)
@@ -154,7 +156,11 @@ class TlsConnection:
         settings: ConnectionSettings,
         handler: ConnectionHandler,
     ) -> "TlsConnection":
-        """A connection that is not open yet, and that the caller has to close.  Pass any exception to `explain`."""
+        """Connect to a replica and start the handshake.
+
+        The returned connection is not open yet, and the caller is responsible for closing it.  Use `explain` to
+        describe any exception that this raises.
+        """
         sock = await connect(address)
         try:
             host = sock.getpeername()[0]
@@ -205,7 +211,7 @@ class TlsConnection:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
             if self._socket.has_ended:
-                raise ConnectionRefused("the other end hung up during the TLS handshake") from None
+                raise ConnectionRefused("the other end closed the connection during the TLS handshake") from None
             self._write_encrypted()
             return
         self.has_shaken_hands = True
@@ -223,15 +229,15 @@ class TlsConnection:
         self._say(messages)
 
     def _agree_on_version(self) -> int:
-        """The wire version that the handshake has selected.  Raises ConnectionRefused."""
+        """Return the wire version that the handshake selected.  Raises ConnectionRefused if there is none."""
         version = agreed_version(self._tls.selected_alpn_protocol())
         if version is None:
             # The other end cannot tell this end from release 0.1, and would otherwise only see a closed connection.
             oldest = min(WIRE_VERSIONS)
             self._enqueue(version_notice(oldest))
             raise ConnectionRefused(
-                f"no common wire version: this end speaks versions {oldest} to {max(WIRE_VERSIONS)}, and the other "
-                f"end none of them: {UPGRADE_ADVICE}"
+                f"no common wire version: this end supports versions {oldest} to {max(WIRE_VERSIONS)}, but the other "
+                f"end supports none of them; {UPGRADE_ADVICE}"
             )
         return version
 
@@ -245,7 +251,7 @@ class TlsConnection:
                 self._settings.follow(decode_body(kind, body, limits).unverified.proofs)
                 raise ConnectionRefused("the peer is in a later epoch and sent epoch-change proofs")
             else:
-                raise ConnectionRefused(greeting.refusal or f"a frame of type {kind} before the connection is open")
+                raise ConnectionRefused(greeting.refusal or f"unexpected frame of type {kind} during the greeting")
         if greeting.stage is Stage.OPEN:
             self._leave_strangers()
             self.was_open = self.is_open = True
@@ -301,7 +307,7 @@ class TlsConnection:
         return self._splitter.feed(data, most)
 
     def _decrypt(self) -> bytes:
-        """Decrypt all that was received.  If TLS leaves any of it, the stream has ended and nothing more is read."""
+        """Decrypt all received bytes.  If TLS leaves any unconsumed, the stream has ended and nothing more is read."""
         parts = []
         try:
             while self._encrypted_in.pending:
@@ -312,7 +318,7 @@ class TlsConnection:
                 parts.append(part)
         except ssl.SSLWantReadError:
             pass
-        except ssl.SSLError:  # an alert, or bytes that were changed on the way
+        except ssl.SSLError:  # an alert, or bytes that were modified in transit
             self._socket.end_input()
         return b"".join(parts)
 
@@ -322,12 +328,14 @@ class TlsConnection:
         data = self._socket.receive(self._settings.piece_bytes if self.is_open else _GREETING_PIECE_BYTES)
         self._received_bytes += len(data)
         if not self.is_open and self._received_bytes > self._greeting_bytes_max:
-            raise ConnectionRefused("more bytes than a handshake and a HELLO need")
+            raise ConnectionRefused(
+                f"received more than {self._greeting_bytes_max} bytes before the handshake and HELLO were complete"
+            )
         self._encrypted_in.write(data)
 
     @property
     def _greeting_bytes_max(self) -> int:
-        """The bytes that the other end may send before the connection is open, including TLS's own."""
+        """How many bytes the other end may send before the connection is open, including TLS overhead."""
         if self._greeting.stage is Stage.BEHIND:
             return GREETING_BYTES_MAX + _PROOFS_BYTES_MAX
         return GREETING_BYTES_MAX
@@ -339,12 +347,12 @@ class TlsConnection:
         return self._queued_bytes + len(self._socket.unsent)
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for `flush`.  A frame of a newer wire version than the connection's is dropped."""
+        """Queue a frame for the next `flush`.  A frame that requires a newer wire version is dropped."""
         if frame[VERSION_OFFSET] <= self._splitter.wire_version:
             self._enqueue(frame)
 
     def _enqueue(self, frame: bytes) -> None:
-        """Queue a frame, unless it is large and an equal frame is still in transit."""
+        """Queue a frame, unless it is large and an identical frame is still in transit."""
         size = self._queued_bytes + len(frame)
         if len(frame) >= LARGE_BYTES:
             end = self._written_bytes + size + _RECORD_OVERHEAD_BYTES * (size // RECORD_BYTES)
@@ -354,7 +362,7 @@ class TlsConnection:
         self._queued_bytes = size
 
     def flush(self) -> None:
-        """Encrypt the queue piece by piece, as far as the kernel takes it."""
+        """Encrypt and send the queued frames piece by piece, for as long as the kernel accepts them."""
         queue = self._queue
         sock = self._socket
         until = self._written_bytes + _FLUSH_BYTES_MAX
@@ -396,31 +404,41 @@ class TlsConnection:
         if self.is_open:
             self._handler.on_written(self)
 
-    # --- the end
+    # --- liveness and closing
 
     def _on_tick(self) -> None:
-        """Input that waits unread is a sign of life, unless the other end does not take what is sent to it."""
+        """Check that the other end is alive, and send a heartbeat.
+
+        Unread input counts as a sign of life, unless the other end has stopped accepting what is sent to it.
+        """
         is_alive = self._received_bytes != self._heard_bytes
         self._heard_bytes = self._received_bytes
         if self.unsent_bytes:
             before = self._acknowledged_bytes
             self._acknowledged_bytes = acknowledged_bytes(self._socket.socket)
-            is_alive |= self.is_readable and self._acknowledged_bytes != before
-        else:
-            is_alive |= self.is_readable
-        self._ticks, self._silent_ticks = self._ticks + 1, 0 if is_alive else self._silent_ticks + 1
+            if self.is_readable and self._acknowledged_bytes != before:
+                is_alive = True
+        elif self.is_readable:
+            is_alive = True
+        self._ticks += 1
+        self._silent_ticks = 0 if is_alive else self._silent_ticks + 1
         self._timer = self._loop.call_later(TICK_S, self._on_tick)
-        if self._silent_ticks > SILENT_TICKS_MAX or self._socket.is_broken:
-            self.close("" if self._socket.is_broken else SILENT)
+        if self._socket.is_broken:
+            self.close()
+        elif self._silent_ticks > SILENT_TICKS_MAX:
+            self.close(SILENT)
         elif self.is_open:
             if not self.unsent_bytes:  # otherwise the waiting frames are the sign of life
                 self.send(_HEARTBEAT)
             self._on_writable()
         elif self._ticks >= GREETING_TICKS_MAX:
-            self.close("no HELLO in time")
+            self.close("timed out waiting for the other end's HELLO")
 
     def close(self, reason: str = "") -> None:
-        """Close at once; the handler is told soon.  Only the frames that the kernel takes now are still sent."""
+        """Close the connection immediately, and notify the handler soon afterwards.
+
+        Queued frames are only sent if the kernel accepts them right away.
+        """
         if self._is_closed:
             return
         self._is_closed = True

@@ -1,4 +1,4 @@
-"""The outgoing connection to one peer: redialled after a jittered exponential backoff, as long as the replica runs."""
+"""The outgoing connection to one peer, redialled with jittered exponential backoff for as long as the replica runs."""
 
 import asyncio
 import math
@@ -23,7 +23,7 @@ _log = structlog.get_logger()
 
 
 class Dialer:
-    """Keeps a connection to a peer open."""
+    """Keeps a connection to one peer open, reconnecting whenever it is lost."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class Dialer:
         handler: ConnectionHandler,
         warning_log: WarningLog,
     ) -> None:
-        """`contexts` is asked before each attempt; the attempts use the contexts in turn."""
+        """`contexts` is called before each attempt, and successive attempts cycle through the contexts it returns."""
         self.peer: Final = peer
         self._address = address
         self._contexts = contexts
@@ -43,19 +43,19 @@ class Dialer:
         self._handler = handler
         self._warning_log = warning_log
         self._backoff_s = BACKOFF_MIN_S
-        self._opened_at = math.inf  # the latest connection
+        self._opened_at = math.inf  # when the latest connection was opened
         self._hurry = asyncio.Event()
         self.last_error = "not connected yet"  # empty while connected
 
     def hurry(self) -> None:
-        """Dial now if there is no connection: the peer has just dialled this replica, so the peer is up."""
+        """Skip the current backoff.  Call this when the peer has dialled this replica, which shows that it is up."""
         self._hurry.set()
 
     async def run(self) -> None:
-        """Dial until cancelled.  A connection that is open then stays with the handler."""
+        """Keep dialling until cancelled.  A connection that is open at that point remains with the handler."""
         while True:
             self.last_error = await self._dial_once()
-            if time.monotonic() - self._opened_at > BACKOFF_MAX_S:  # a peer that hangs up at once waits longer
+            if time.monotonic() - self._opened_at > BACKOFF_MAX_S:  # keep backing off if the peer hung up immediately
                 self._backoff_s = BACKOFF_MIN_S
             self._opened_at = math.inf
             if self._backoff_s >= _BACKOFF_LOGGED_S:
@@ -68,14 +68,14 @@ class Dialer:
                 )
             self._hurry.clear()
             with suppress(TimeoutError):
-                # The jitter only spreads load and need not be unpredictable.  Not wait_for, which in Python 3.11 loses
-                # a cancellation that comes together with the event.
+                # The jitter only spreads load and need not be unpredictable.  We avoid wait_for, which in Python 3.11
+                # loses a cancellation that coincides with the event.
                 async with asyncio.timeout(self._backoff_s * random.uniform(0.5, 1.0)):  # noqa: S311
                     await self._hurry.wait()
             self._backoff_s = min(self._backoff_s * 2, BACKOFF_MAX_S)
 
     async def _dial_once(self) -> str:
-        """Dial, and wait until the connection ends; returns the reason for the end."""
+        """Dial the peer, wait until the connection ends, and return the reason why it ended."""
         contexts = self._contexts()
         turn = self._attempts
         self._attempts += 1
@@ -87,7 +87,8 @@ class Dialer:
             return explain(error)
         await asyncio.shield(connection.begun)
         if connection.is_open:
-            self.last_error, self._opened_at = "", time.monotonic()
+            self.last_error = ""
+            self._opened_at = time.monotonic()
             self._warning_log.resolve(f"peer {self.peer}")
             _log.info("connected", peer=self.peer, address=str(self._address))
         await asyncio.shield(connection.lost)

@@ -1,7 +1,7 @@
-"""A small HTTP server for callers without a login: GET and HEAD of a few pages, one request on each connection.
+"""A small HTTP server for unauthenticated callers.  It serves GET and HEAD for a few pages, one request per connection.
 
-Every connection is a stranger (`bft.rounds.strangers`), so the callers' memory and time are bounded together.  Headers
-are skipped, and not parsed.
+Every connection is treated as a stranger (see `bft.rounds.strangers`), so all callers share one bound on memory and
+time.  Request headers are skipped without being parsed.
 """
 
 import asyncio
@@ -23,14 +23,14 @@ from bft.net.tcp import listen, local_port
 from bft.rounds.strangers import Strangers
 
 HEAD_BYTES_MAX: Final = 32 << 10
-DEADLINE_S: Final = 10.0  # of a connection
-PATIENCE_S: Final = 1.0  # with the event loop, before a thread answers in its place
+DEADLINE_S: Final = 10.0  # the maximum lifetime of a connection
+PATIENCE_S: Final = 1.0  # how long the event loop may be blocked before a thread answers in its place
 _TEXT: Final = "text/plain; charset=utf-8"
 _log = logging.getLogger(__name__)
 
 
 class Document(NamedTuple):
-    """An answer."""
+    """The content type, body and status of an HTTP response."""
 
     content_type: str
     body: bytes
@@ -38,12 +38,12 @@ class Document(NamedTuple):
 
     @classmethod
     def of(cls, value: Any) -> "Document":
-        """A JSON document."""
+        """Create a JSON response from `value`."""
         return cls("application/json; charset=utf-8", json.dumps(value).encode())
 
     @classmethod
     def of_probe(cls, trouble: str) -> "Document":
-        """The answer to a probe: 200 if `trouble` is empty, otherwise 503 with that text."""
+        """Create the response to a health probe: 200 if `trouble` is empty, otherwise 503 with that text."""
         if trouble:
             return cls(_TEXT, f"{trouble}\n".encode(), HTTPStatus.SERVICE_UNAVAILABLE)
         return cls(_TEXT, b"ok\n")
@@ -53,7 +53,7 @@ Page: TypeAlias = Callable[[], Document | Awaitable[Document]]
 
 
 class HttpServer:
-    """Serves a document for each path. Every `Page` runs on the event loop, and so may read the loop's state."""
+    """An HTTP server that maps paths to pages.  Each `Page` runs on the event loop, so it may read the loop's state."""
 
     def __init__(
         self,
@@ -63,17 +63,17 @@ class HttpServer:
         *,
         obstacle: Callable[[], str] = lambda: "",
     ) -> None:
-        """If the loop does not run, a thread calls `obstacle`, and sends any text with the status 503."""
+        """While the event loop is blocked, a thread calls `obstacle` and serves any text it returns with status 503."""
         self._pages = pages
         self._strangers = strangers
         self._headers = headers or {}
         self._obstacle = obstacle
-        self._latest: dict[str, tuple[int, asyncio.Future[Document]]] = {}  # by path, with when it was begun
+        self._latest: dict[str, tuple[int, asyncio.Future[Document]]] = {}  # by path, with the time it was started
         self._running: tuple[Listener, threading.Thread] | None = None
         self._stopped = threading.Event()
 
     def start(self, address: Address) -> Address:
-        """Begin to serve on the running loop and return where.  Raises OSError when the address cannot be had."""
+        """Start serving on the running loop, and return the bound address.  Raises OSError if binding fails."""
         listener = Listener(listen(address), lambda sock, host: _Exchange(sock, host, self._strangers, self._answer))
         arguments = listener.socket, asyncio.get_running_loop()
         self._running = listener, threading.Thread(target=self._stand_in, args=arguments, name="http", daemon=True)
@@ -82,7 +82,7 @@ class HttpServer:
         return Address(*listener.socket.getsockname()[:2])
 
     async def stop(self) -> None:
-        """Stop accepting; idempotent."""
+        """Stop accepting connections.  It is safe to call this more than once."""
         self._stopped.set()
         if self._running is not None:
             listener, thread = self._running
@@ -90,10 +90,13 @@ class HttpServer:
             listener.close()
 
     def _answer(self, line: bytes, accepted_ns: int, respond: Callable[[bytes], None]) -> None:
-        """A page that was begun after the caller connected is fresh enough, so a crowd costs one page."""
+        """Answer a request.  A page started after the caller connected is reused, so a crowd costs only one page."""
         words = line.decode("latin-1").split()
-        if len(words) != 3 or words[0] not in ("GET", "HEAD"):
-            respond(_response(HTTPStatus.BAD_REQUEST if len(words) != 3 else HTTPStatus.NOT_IMPLEMENTED))
+        if len(words) != 3:
+            respond(_response(HTTPStatus.BAD_REQUEST))
+            return
+        if words[0] not in ("GET", "HEAD"):
+            respond(_response(HTTPStatus.NOT_IMPLEMENTED))
             return
         path = words[1].partition("?")[0]
         if path not in self._pages:
@@ -110,11 +113,16 @@ class HttpServer:
                 respond(_response(document.status, document, self._headers, with_body=words[0] == "GET"))
 
         made = self._latest[path][1]
-        on_made(made) if made.done() else made.add_done_callback(on_made)
+        if made.done():
+            on_made(made)
+        else:
+            made.add_done_callback(on_made)
 
     def _make(self, path: str) -> asyncio.Future[Document]:
         def log_bug(made: asyncio.Future[Document]) -> None:
-            if not made.cancelled() and (bug := made.exception()):
+            if made.cancelled():
+                return
+            if bug := made.exception():
                 _log.error("no answer for %s", path, exc_info=bug)
 
         made: asyncio.Future[Document] = asyncio.get_running_loop().create_future()
@@ -124,13 +132,13 @@ class HttpServer:
                 made.set_result(document)
             else:
                 made = asyncio.ensure_future(document)
-        except Exception as bug:  # noqa: BLE001 (our own bug: the server goes on, and the log has it in full)
+        except Exception as bug:  # noqa: BLE001 (our own bug: it is logged in full, and the server keeps running)
             made.set_exception(bug)
         made.add_done_callback(log_bug)
         return made
 
     def _stand_in(self, listening: socket.socket, loop: asyncio.AbstractEventLoop) -> None:
-        """While there is an obstacle and the loop does not run, tell the callers, one after the other."""
+        """Answer callers one by one with the obstacle, for as long as there is one and the event loop is blocked."""
         while not self._stopped.wait(PATIENCE_S / 2):
             if not self._obstacle():
                 continue
@@ -149,7 +157,7 @@ class HttpServer:
 
 
 class _Exchange:
-    """A connection with one request and its response; a `Stranger`."""
+    """A `Stranger` connection that carries a single request and its response."""
 
     def __init__(
         self,
@@ -221,4 +229,5 @@ def _response(
         "",
         "",
     ]
-    return "\r\n".join(lines).encode() + body * with_body
+    head = "\r\n".join(lines).encode()
+    return head + body if with_body else head

@@ -1,7 +1,7 @@
 """A socket on the event loop that reads only when its owner asks.
 
-asyncio's transports read and decrypt whatever has arrived, on all connections, before anything else runs, and buffer
-any amount for writing.  Here the kernel keeps the unread bytes, and the owner decides whose turn it is.
+asyncio's transports read and decrypt everything that has arrived on all connections before anything else can run, and
+they buffer unlimited output.  Here the unread bytes stay in the kernel, and the owner decides whose turn it is.
 """
 
 import asyncio
@@ -14,7 +14,10 @@ _DISCARDED_BYTES: Final = 64 << 10
 
 
 class LazySocket:
-    """Calls `on_readable` when `is_readable` becomes true, and `on_writable` when all unsent bytes have left."""
+    """A non-blocking socket that reports when it is ready, but leaves the reading to its owner.
+
+    It calls `on_readable` when `is_readable` becomes true, and `on_writable` once all unsent bytes have been sent.
+    """
 
     def __init__(self, sock: socket.socket, on_readable: Callable[[], None], on_writable: Callable[[], None]) -> None:
         self.socket: Final = sock
@@ -23,19 +26,20 @@ class LazySocket:
         self._on_readable = on_readable
         self._on_writable = on_writable
         self._is_watched = True
-        self.is_readable = False  # stays true at the end
+        self.is_readable = False  # stays true once the input has ended
         self.has_ended = False  # nothing more will arrive
         self.is_broken = False  # nothing more can be sent
         self.unsent: bytes | memoryview = b""
         self._loop.add_reader(self._descriptor, self._notice_input)
 
     def receive(self, most: int) -> bytes:
-        """Up to so many bytes; none if none have arrived, or if the input has ended."""
+        """Read up to `most` bytes.  The result is empty if nothing has arrived or if the input has ended."""
         if self.has_ended:
             return b""
         try:
             data = self.socket.recv(most)
-            self.has_ended |= not data
+            if not data:
+                self.has_ended = True
         except BlockingIOError:
             data = b""
         except OSError:
@@ -49,12 +53,12 @@ class LazySocket:
         return data
 
     def end_input(self) -> None:
-        """Treat the input as ended: whatever else the other end sends stays in the kernel until `close`."""
+        """Treat the input as ended.  Anything else that the other end sends stays in the kernel until `close`."""
         self.has_ended = True
         self.is_readable = True
 
     def write(self, data: bytes) -> None:
-        """Send what the kernel takes, and the rest later."""
+        """Send as much of `data` as the kernel accepts now, and the rest later."""
         if self.unsent:
             self.unsent = bytes(self.unsent) + data
         elif rest := self._send(data):
@@ -62,7 +66,10 @@ class LazySocket:
             self._loop.add_writer(self._descriptor, self._notice_room)
 
     def close(self) -> None:
-        """Unread input would make the kernel reset the connection, and drop the last bytes that were written."""
+        """Close the socket, discarding pending input first.
+
+        Unread input would make the kernel reset the connection and drop the last bytes that were written.
+        """
         self._on_readable = self._on_writable = lambda: None
         if not self._loop.is_closed():
             self._loop.remove_reader(self._descriptor)
@@ -76,10 +83,11 @@ class LazySocket:
         self.unsent = b""
 
     def _send(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Returns what the kernel did not take.  After an error the owner reads to the end.
+        """Send `data`, and return the part that the kernel did not accept.
 
-        The other end may have said why it left.  And uvloop reports a reset only once, perhaps together with data, so
-        a heartbeat may be the first to find it: findings/uvloop-reader-after-reset.sh.
+        After an error, the owner is made to read the remaining input, because the other end may have said why it left.
+        Also, uvloop reports a reset only once, possibly together with data, so a heartbeat may be the first to notice
+        it.  See findings/uvloop-reader-after-reset.sh.
         """
         try:
             sent = self.socket.send(data)

@@ -1,4 +1,4 @@
-"""A listening port."""
+"""Accepting connections on a listening socket."""
 
 import asyncio
 import os
@@ -9,12 +9,12 @@ from typing import Final
 
 from bft.net.tcp import no_delay
 
-_ACCEPTS_MAX: Final = 8  # at a time, because everything else waits meanwhile
+_ACCEPTS_MAX: Final = 8  # per callback, because everything else has to wait meanwhile
 _OUT_OF_DESCRIPTORS_PAUSE_S: Final = 0.1
 
 
 class Listener:
-    """Gives each new socket and its remote address to `accept`, until `close`.  The socket does not block."""
+    """Passes each accepted socket, in non-blocking mode, to `accept` together with its remote address."""
 
     def __init__(self, listening: socket.socket, accept: Callable[[socket.socket, str], object]) -> None:
         self.socket: Final = listening
@@ -27,7 +27,7 @@ class Listener:
         self._loop.add_reader(self.socket.fileno(), self._on_arrival)
 
     def close(self) -> None:
-        """Idempotent."""
+        """Stop accepting and close the listening socket.  It is safe to call this more than once."""
         if self._pause is not None:
             self._pause.cancel()
         if self.socket.fileno() >= 0:

@@ -1,4 +1,4 @@
-"""Standard output and standard error of a server, which a full disk or a blocked reader must not stop."""
+"""Protecting a server from being stopped by a full disk or a blocked reader on its standard output or error."""
 
 import atexit
 import io
@@ -15,10 +15,11 @@ _EXIT_WAIT_S: Final = 1.0
 
 
 class LossyOutput(io.RawIOBase):
-    """Writes to a descriptor on a thread, and drops what cannot be written.
+    """A stream that writes to a file descriptor from a background thread, and drops output that cannot be written.
 
-    The caller waits for its line, so that a crash loses none.  But it waits only briefly, and not at all while earlier
-    lines are still queued.  The descriptor cannot simply be made non-blocking, because other processes share it.
+    The caller waits for its line to be written, so that a crash does not lose it.  However, it waits only briefly, and
+    not at all while earlier lines are still queued.  The descriptor cannot simply be made non-blocking, because other
+    processes share it.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -40,7 +41,7 @@ class LossyOutput(io.RawIOBase):
         return True
 
     def write(self, data: Any, /) -> int:
-        """Never raises, and never blocks for long."""
+        """Queue `data` for writing.  This never raises an exception and never blocks for long."""
         text = bytes(data)
         with self._changed:
             if self._dropped_lines or self._backlog_bytes >= BACKLOG_BYTES_MAX:
@@ -53,7 +54,7 @@ class LossyOutput(io.RawIOBase):
         return len(text)
 
     def drain(self, timeout_s: float = _EXIT_WAIT_S) -> None:
-        """Wait until everything is written, for `timeout_s` at most."""
+        """Wait up to `timeout_s` seconds for all queued output to be written."""
         with self._changed:
             self._changed.wait_for(lambda: not self._backlog, timeout_s)
 
@@ -90,13 +91,13 @@ class LossyOutput(io.RawIOBase):
 
 
 def protect_output() -> None:
-    """From now on, trouble with standard output or standard error costs lines and not the process."""
+    """Wrap standard output and standard error, so that problems with them lose lines instead of stopping the server."""
     sys.stdout = _protected(sys.stdout)
     sys.stderr = _protected(sys.stderr)
 
 
 def drain_output() -> None:
-    """Before the process ends or is replaced, give the queued lines a moment to leave."""
+    """Wait briefly for queued lines to be written.  Call this before the process exits or is replaced."""
     for stream in (sys.stdout, sys.stderr):
         output = getattr(stream, "buffer", None)
         if isinstance(output, LossyOutput):
@@ -107,7 +108,7 @@ def drain_output() -> None:
 def _protected(stream: TextIO | Any) -> TextIO | Any:
     try:
         descriptor = stream.fileno()
-    except (AttributeError, io.UnsupportedOperation):  # closed at the start, or a buffer in memory
+    except (AttributeError, io.UnsupportedOperation):  # closed at startup, or an in-memory buffer
         return stream
     output: Any = LossyOutput(descriptor)
     return io.TextIOWrapper(output, errors="backslashreplace", line_buffering=True)

@@ -1,4 +1,4 @@
-"""A replica's side of the network in one epoch: two ports, a dialler for each peer, and the strangers' turns."""
+"""A replica's networking in one epoch: two listening ports, a dialler for each peer, and the strangers' turns."""
 
 import asyncio
 import socket
@@ -27,7 +27,8 @@ from bft_crypto.certificates import Subject
 from bft_crypto.keys import PrivateKey
 from bft_crypto.names import tenant_of
 
-_NO_FAULT: Final = frozenset({SILENT, connections.REPLACED, connections.EVICTED, *Rejection})  # of the other end
+# Reasons for closing a connection that are not the other end's fault.
+_NO_FAULT: Final = frozenset({SILENT, connections.REPLACED, connections.EVICTED, *Rejection})
 
 
 class Credentials(Protocol):
@@ -45,7 +46,7 @@ class Credentials(Protocol):
 
 
 class Network:
-    """Gives the open connections to `handler`, and logs and counts the connections that fail."""
+    """Accepts and dials a replica's connections, passes the open ones to `handler`, and logs and counts failures."""
 
     def __init__(
         self,
@@ -60,9 +61,10 @@ class Network:
         peer_bounds: Mapping[int, int] | None = None,
         clients_of: ClusterConfig | None = None,
     ) -> None:
-        """See `ConnectionSettings`.  By default the peers' port takes all that replicas send.
+        """See `ConnectionSettings` for the callbacks.
 
-        The clients' port admits the members of `clients_of`, by default those of the replica's epoch.
+        By default, the peer port accepts every frame type that replicas send.  The client port admits the members of
+        `clients_of`, which defaults to the replica's own epoch.
         """
         cluster = config.cluster
         limits = Limits.of(config.cluster.parameters)
@@ -86,8 +88,10 @@ class Network:
         }
         if clients_of is not None:
             self.settings["client"] = replace(self.settings["client"], cluster=clients_of)
-        self.listeners: Final[dict[str, Listener]] = {}  # by port, from `bind` on
-        self.closed_for_cause: Final = Counter(peer=0, client=0)  # for input that nobody of this version sends
+        self.listeners: Final[dict[str, Listener]] = {}  # by port; filled by `bind`
+        self.closed_for_cause: Final = Counter(
+            peer=0, client=0
+        )  # for input that no correct party of this version sends
         dialling = replace(self.settings["peer"], follow=follow)
         self.dialers: Final = {
             peer.id: Dialer(peer.id, peer.peer, credentials.client_contexts, dialling, handler, self._warning_log)
@@ -96,7 +100,10 @@ class Network:
         }
 
     def bind(self, inherited: dict[str, socket.socket] | None = None) -> None:
-        """Listen on both ports.  Raises EnvironmentFailure.  `inherited` listen there already: see `detach`."""
+        """Listen on both ports, or take over the `inherited` sockets that `detach` returned.
+
+        Raises EnvironmentFailure if a port cannot be bound.
+        """
         for port, address in self._addresses.items():
             try:
                 listening = inherited[port] if inherited else listen(address)
@@ -105,11 +112,11 @@ class Network:
             self.listeners[port] = Listener(listening, partial(self._accept, port))
 
     def detach(self) -> dict[str, socket.socket]:
-        """Sockets that go on listening after `close`; new connections wait there for the next network."""
+        """Return duplicates of the listening sockets, on which new connections can wait for the next `Network`."""
         return {port: listener.socket.dup() for port, listener in self.listeners.items()}
 
     async def serve(self) -> NoReturn:
-        """Accept and dial until cancelled."""
+        """Accept connections and dial the peers until cancelled."""
         if not self.listeners:
             self.bind()
         try:
@@ -121,10 +128,10 @@ class Network:
                 tasks.create_task(self._schedule.serve())
         finally:
             self.close()
-        raise AssertionError("these tasks run until they are cancelled")
+        raise AssertionError("unreachable: the network's tasks only end when they are cancelled")
 
     def close(self) -> None:
-        """Close the ports and the connections that are not open; idempotent."""
+        """Close the ports and all connections that are not open yet.  It is safe to call this more than once."""
         for listener in self.listeners.values():
             listener.close()
         self.strangers.close()
@@ -143,14 +150,18 @@ class Network:
         elif connection.reason == strangers.EVICTED:
             self.listeners[port].refused[connection.reason] += 1
         elif connection.reason:
-            is_tls = not connection.has_shaken_hands
-            self.listeners[port].refused["TLS handshake" if is_tls else "identity"] += 1
-            event = "TLS handshake failed" if is_tls else "connection refused"
+            if connection.has_shaken_hands:
+                self.listeners[port].refused["identity"] += 1
+                event = "connection refused"
+            else:
+                self.listeners[port].refused["TLS handshake"] += 1
+                event = "TLS handshake failed"
             self._warning_log.warn(f"{port} {network_of(host)}", event, port=port, host=host, reason=connection.reason)
 
     def _on_lost(self, port: str, connection: TlsConnection) -> None:
         if reason := connection.reason:
-            self.closed_for_cause[port] += reason not in _NO_FAULT
+            if reason not in _NO_FAULT:
+                self.closed_for_cause[port] += 1
             name = connection.remote.subject.name
             peer = connection.remote.replica
             if peer is None:

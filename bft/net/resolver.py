@@ -1,8 +1,8 @@
-"""Looks up host names so that a name server that does not answer delays nothing else.
+"""Host name resolution in which an unresponsive name server delays nothing else.
 
-A lookup cannot be cancelled.  The resolvers of asyncio and uvloop run lookups in a small pool, where one name holds up
-other names, and the process waits for the pool before it exits.  So each lookup here has a daemon thread of its own,
-and callers that want the same address share the lookup.
+A lookup cannot be cancelled.  The resolvers of asyncio and uvloop run lookups in a small thread pool, where one name
+can hold up others, and the process waits for that pool before it exits.  Here, each lookup runs in its own daemon
+thread instead, and callers that need the same address share one lookup.
 """
 
 import asyncio
@@ -17,14 +17,17 @@ from typing import Final
 from bft.config import Address
 
 TIMEOUT_S: Final = 8.0  # the system's resolver tries the second name server after 5 s
-_lookups: Final[dict[Address, Future[list[str]]]] = {}  # under way, or ended after all callers gave up
-_unhelpful: Final[dict[Address, list[str]]] = {}  # the IP addresses that `try_last` was told of, the latest last
-_UNHELPFUL_MAX: Final = 8  # of one name
+_lookups: Final[dict[Address, Future[list[str]]]] = {}  # in progress, or finished after all callers gave up
+_unhelpful: Final[dict[Address, list[str]]] = {}  # the IP addresses passed to `try_last`, most recent last
+_UNHELPFUL_MAX: Final = 8  # per name
 os.register_at_fork(after_in_child=_lookups.clear)  # the threads stay with the parent
 
 
 async def resolve(address: Address) -> list[str]:
-    """The host's IP addresses, at least one.  Raises OSError, or UnicodeError for a malformed name."""
+    """Resolve an address to a non-empty list of IP addresses.
+
+    Raises OSError if the lookup fails, or UnicodeError if the name is malformed.
+    """
     if _is_numeric(address):
         return [address.host]
     lookup = _lookup_of(address)
@@ -43,25 +46,28 @@ async def resolve(address: Address) -> list[str]:
 
 
 def resolve_blocking(address: Address, timeout_s: float = TIMEOUT_S) -> list[str]:
-    """As `resolve`, without an event loop."""
+    """Resolve an address to a non-empty list of IP addresses, blocking the calling thread.
+
+    Raises OSError if the lookup fails, or UnicodeError if the name is malformed.
+    """
     return [address.host] if _is_numeric(address) else _result(address, _lookup_of(address), timeout_s)
 
 
 def try_last(address: Address, host: str) -> None:
-    """The IP address `host` accepted a connection and was of no use: from now on, list it after the name's others."""
+    """List the IP address `host` last in future lookups, because it accepted a connection that turned out useless."""
     if not _is_numeric(address):
         earlier = [each for each in _unhelpful.get(address, ()) if each != host]
         _unhelpful[address] = [*earlier, host][-_UNHELPFUL_MAX:]
 
 
 def unanswered(address: Address) -> str:
-    """The reason for a caller whose own timeout ended; empty unless a lookup of the address is under way."""
+    """Explain a caller's timeout if a lookup of `address` is still in progress.  Returns "" otherwise."""
     lookup = _lookups.get(address)
     return "" if lookup is None or lookup.done() else _no_answer(address)
 
 
 def _no_answer(address: Address) -> str:
-    return f"the name server does not answer for {address.host}"
+    return f"the name server has not answered the lookup of {address.host}"
 
 
 def _is_numeric(address: Address) -> bool:
@@ -78,7 +84,7 @@ def _lookup_of(address: Address) -> Future[list[str]]:
     if lookup is new:
         try:
             threading.Thread(target=_look_up, args=(address, new), name="bft resolver", daemon=True).start()
-        except RuntimeError as error:  # the system has no thread left
+        except RuntimeError as error:  # the system cannot start another thread
             new.set_exception(OSError(str(error)))
     return lookup
 
@@ -94,7 +100,7 @@ def _look_up(address: Address, lookup: Future[list[str]]) -> None:
 
 
 def _result(address: Address, lookup: Future[list[str]], timeout_s: float) -> list[str]:
-    """An answer is used once, because the name may move."""
+    """Return the result of a lookup.  It is not cached, because the name may move to another address."""
     try:
         lookup.exception(timeout_s)
     except TimeoutError:

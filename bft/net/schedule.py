@@ -1,12 +1,12 @@
-"""When the next round of a replica, or the strangers' next turns, run."""
+"""Scheduling a replica's rounds, or the strangers' turns, on the event loop."""
 
 import asyncio
 import time
 from collections.abc import Callable
 from typing import Final
 
-# A timer that is so late means that the process was stopped or starved.  The peers' messages still wait in the sockets
-# and are read first.  Otherwise a pause would look like a silent primary.
+# If a timer fires this late, the process was stopped or starved.  The peers' messages are still waiting in the sockets
+# and must be read first.  Otherwise a pause would look like a silent primary.
 _PAUSED_NS: Final = 200_000_000
 _READING_S: Final = 0.001
 
@@ -19,16 +19,16 @@ class Schedule:
     """
 
     def __init__(self, run: Callable[[], int | None]) -> None:
-        """`run` returns when the next round is due, monotonic; 0: at once; None: after `wake`."""
+        """`run` returns the monotonic time of the next round: 0 for immediately, or None to wait for `wake`."""
         self._run = run
         self._loop = asyncio.get_running_loop()
-        self._end: asyncio.Future[None] = self._loop.create_future()  # has the error of the last round
+        self._end: asyncio.Future[None] = self._loop.create_future()  # receives the exception of a failed round
         self._is_next_due = True  # the next round is scheduled; no round runs before `serve`
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_ns = 0
 
     async def serve(self) -> None:
-        """Run rounds until cancelled, or until a round raises an error, which is raised here."""
+        """Run rounds until cancelled.  If a round raises an exception, it is re-raised here."""
         self._begin()
         try:
             await self._end
@@ -37,7 +37,7 @@ class Schedule:
                 self._timer.cancel()
 
     def wake(self) -> None:
-        """Have a round run after the sockets that are ready were read."""
+        """Schedule a round to run after the sockets that are ready have been read."""
         if not self._is_next_due:
             self._is_next_due = True
             self._loop.call_soon(self._begin)
@@ -48,7 +48,7 @@ class Schedule:
         self._is_next_due = False
         try:
             due_ns = self._run()
-        except BaseException as error:  # noqa: BLE001 - `serve` raises it; the event loop would go on after half a round
+        except BaseException as error:  # noqa: BLE001 - `serve` raises it; the loop must not continue after half a round
             self._end.set_exception(error)
             return
         if due_ns == 0:
@@ -57,7 +57,7 @@ class Schedule:
             self._arm(due_ns)
 
     def _arm(self, due_ns: int) -> None:
-        """Wake in time.  An earlier timer stays, and wakes once for nothing, because deadlines mostly move back."""
+        """Set the timer.  Callers leave an earlier timer in place, since deadlines mostly move later; it fires idly."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer_due_ns = due_ns

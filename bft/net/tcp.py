@@ -1,4 +1,4 @@
-"""TCP: connecting, listening, and a line of explanation for each connection error."""
+"""TCP helpers for connecting, listening, and explaining connection errors in one line."""
 
 import asyncio
 import errno
@@ -19,24 +19,24 @@ from bft.config.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
 from bft.errors import EnvironmentFailure, rejection_reason
 from bft.net.resolver import resolve, resolve_blocking
 
-BACKLOG: Final = 4096  # of a listening socket; `socket.SOMAXCONN` is only 128 in a Python built with old headers
+BACKLOG: Final = 4096  # for `listen`; `socket.SOMAXCONN` is only 128 in a Python built with old headers
 _CONNECT_TIMEOUT_S: Final = 10.0
 _ATTEMPT_DELAY_S: Final = 0.25
 _LOOKUP_AGAIN_S: Final = 0.5
 _UNSENT_BYTES: Final = 128 << 10
-# A Python that was built with old headers, as conda-forge's is, lacks the name.  25 is Linux's number.
+# A Python built with old headers, such as conda-forge's, does not define this constant.  Its value on Linux is 25.
 _TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 _ACKNOWLEDGED: Final = struct.Struct("120xQ")  # in Linux's `struct tcp_info`
-_CERTIFICATE_HAS_EXPIRED: Final = 10  # of OpenSSL's verification errors
-_LISTENS: Final = "0A"  # of a socket's states in /proc/net/tcp
+_CERTIFICATE_HAS_EXPIRED: Final = 10  # an OpenSSL verification error code
+_LISTENS: Final = "0A"  # the state of a listening socket in /proc/net/tcp
 
 
 async def connect(address: Address) -> socket.socket:
-    """A socket, not blocking, that is connected to `address`.  The caller passes any exception to `explain`.
+    """Connect to `address` and return a non-blocking socket.  Use `explain` to describe any exception.
 
-    If the name has several IP addresses, the next one is tried as soon as an attempt fails or takes a moment, and the
-    first connection wins (RFC 8305 §5).  While attempts hang, the name is looked up again: a pod that was replaced has
-    a new address, and nothing answers at the old one.
+    If the name has several IP addresses, the next one is tried as soon as an attempt fails or is slow, and the first
+    connection to succeed wins (RFC 8305 §5).  While attempts are hanging, the name is looked up again, because a pod
+    that was replaced has a new address and nothing answers at the old one.
     """
     untried = await resolve(address)
     attempts: dict[str, asyncio.Task[socket.socket]] = {}
@@ -68,7 +68,7 @@ async def connect(address: Address) -> socket.socket:
 async def _first_success(
     attempts: Iterable[asyncio.Task[socket.socket]], timeout_s: float
 ) -> asyncio.Task[socket.socket] | None:
-    """The first attempt that has connected; None if all have failed, or after `timeout_s`."""
+    """Return the first attempt that connects, or None if all attempts fail or `timeout_s` expires."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             pending = set(attempts)
@@ -101,10 +101,10 @@ async def _connect(host: str, port: int) -> socket.socket:
 
 
 def listen(address: Address) -> socket.socket:
-    """A socket, not blocking, that listens at `address`.  Raises OSError.
+    """Create a non-blocking socket that listens at `address`.  Raises OSError if that fails.
 
-    A name stands for the first of its IP addresses that this machine has.  `::` stands for all addresses of IPv6 and
-    IPv4, or of IPv4 alone if the system has no IPv6.
+    For a host name, the socket is bound to the first of its IP addresses that belongs to this machine.  `::` means all
+    IPv6 and IPv4 addresses, or only the IPv4 addresses if the system does not support IPv6.
     """
     *others, last = _own_hosts(address)
     for host in others:
@@ -134,31 +134,34 @@ def _listen(host: str, port: int) -> socket.socket:
 
 @cache
 def _own_hosts(address: Address) -> tuple[str, ...]:
-    """Looked up once, so that a replica can listen again in the next epoch while the name server is down."""
+    """Resolve a listen address.  The result is cached, so that the next epoch can listen even if DNS is down."""
     if address.host == ALL_ADDRESSES:
         return ALL_ADDRESSES, ALL_IPV4_ADDRESSES
     return tuple(resolve_blocking(address))
 
 
 def no_delay(sock: socket.socket) -> None:
-    """Let a socket send small frames at once."""
-    with suppress(OSError):  # no TCP socket, or the first read meets the same error
+    """Disable Nagle's algorithm, so that small frames are sent immediately."""
+    with suppress(OSError):  # either this is not a TCP socket, or the first read will hit the same error
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def local_port(sock: socket.socket) -> int:
-    """0 for a unix socket."""
+    """Return the socket's local port, or 0 for a Unix socket."""
     return 0 if sock.family == socket.AF_UNIX else int(sock.getsockname()[1])
 
 
 def keep_little_unsent(sock: socket.socket, bytes_max: int = _UNSENT_BYTES) -> None:
-    """Otherwise the kernel would keep megabytes for each connection whose other end does not read."""
+    """Limit how many unsent bytes the kernel buffers for a socket.
+
+    Without this, the kernel would keep megabytes for each connection whose other end does not read.
+    """
     with suppress(OSError):
         sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, bytes_max)
 
 
 def acknowledged_bytes(sock: socket.socket) -> int:
-    """How many bytes the other end has acknowledged; 0 if the system does not tell."""
+    """Return how many bytes the other end has acknowledged, or 0 if the system does not report this."""
     if sys.platform != "linux":
         return 0
     try:
@@ -169,19 +172,21 @@ def acknowledged_bytes(sock: socket.socket) -> int:
 
 
 def cannot_listen(port: str, address: Address, error: OSError) -> EnvironmentFailure:
-    """The error for an address in `listen_PORT` that cannot be used."""
+    """Return the error to raise when the address in the setting `listen_PORT` cannot be bound."""
     if error.errno == errno.EADDRINUSE:
         user = _listener(address.port)
         by = f" by {user}" if user else ""
         return EnvironmentFailure(
-            f"{port} port {address} is in use{by}: stop what listens there, or make the cluster with other ports "
-            f"(`bft cluster init --base-port`), or set listen_{port} if the port is mapped"
+            f"{port} port {address} is in use{by}; stop the process that is listening on it, create the cluster with "
+            f"different ports (`bft cluster init --base-port`), or set listen_{port} if the port is mapped"
         )
-    return EnvironmentFailure(f"{port} port {address}: {explain(error)}: set listen_{port}")
+    return EnvironmentFailure(
+        f"could not listen on {port} port {address}: {explain(error)}; set listen_{port} to a usable address"
+    )
 
 
 def _listener(port: int) -> str:
-    """PID and command line of the process that listens on a port; "" if the process is not visible. proc(5)"""
+    """Describe the process that listens on a port by PID and command line, or return "" if it is hidden.  proc(5)"""
     with suppress(OSError, ValueError):
         sockets = {
             f"socket:[{columns[9]}]"
@@ -207,18 +212,18 @@ def allow_open_files(count: int) -> None:
 
 
 def is_expired(error: Exception) -> bool:
-    """Whether a TLS handshake failed because the other end's certificate has expired."""
+    """Check whether a TLS handshake failed because the other end's certificate has expired."""
     return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _CERTIFICATE_HAS_EXPIRED
 
 
 def explain(error: Exception) -> str:
-    """One line on why a connection failed."""
+    """Return a one-line explanation of why a connection failed."""
     if not isinstance(error, OSError):  # TLS errors and timeouts are OSErrors
         return rejection_reason(error)
     if is_expired(error):
         return "the certificate has expired"
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"certificate not accepted ({error.verify_message}): is it of a member's CA?"
+        return f"certificate not accepted ({error.verify_message}); check that it was issued by a member's CA"
     if isinstance(error, ssl.SSLError):
         return f"TLS: {(error.reason or str(error)).lower().replace('_', ' ')}"
     if error.errno and not isinstance(error, socket.gaierror):  # asyncio's own text repeats the address

@@ -1,4 +1,4 @@
-"""Warnings that repeat: logged once, and again when the problem changes or lasts."""
+"""Rate-limited warnings, which are logged once and then again only if the problem changes or persists."""
 
 import time
 from dataclasses import dataclass
@@ -7,8 +7,8 @@ from typing import Final
 import structlog
 
 REPEAT_S: Final = 30.0
-CHANGES_MAX: Final = 8  # in that time: an attacker that fails in ever new ways does not fill the disk
-SUBJECTS_MAX: Final = 64  # in that time; further subjects count as one
+CHANGES_MAX: Final = 8  # per `REPEAT_S`, so that an attacker who keeps failing in new ways cannot fill the disk
+SUBJECTS_MAX: Final = 64  # per `REPEAT_S`; all further subjects are treated as one
 
 
 @dataclass(slots=True)
@@ -22,19 +22,23 @@ class _LastWarning:
 
 
 class WarningLog:
-    """The last warning about each subject.  Bounded, because a subject can be the address of a stranger."""
+    """A logger that suppresses repeated warnings about the same subject.
+
+    The number of subjects is bounded, because a subject can be the address of a stranger.
+    """
 
     def __init__(self) -> None:
         self._log = structlog.get_logger()
         self._last: dict[str, _LastWarning] = {}
 
     def warn(self, subject: str, event: str, **details: object) -> None:
-        """Log a warning about `subject`, unless the warning is a repetition or the subject had many warnings lately."""
+        """Log a warning about `subject`, unless it is a repeat or the subject has had many warnings recently."""
         text = f"{event} {details}"
         now = time.monotonic()
         if subject not in self._last and len(self._last) >= SUBJECTS_MAX:
             self._last = {each: last for each, last in self._last.items() if now - last.at < REPEAT_S}
-            subject = subject if len(self._last) < SUBJECTS_MAX else ""
+            if len(self._last) >= SUBJECTS_MAX:
+                subject = ""
         last = self._last.setdefault(subject, _LastWarning("", 0.0, now))
         if now - last.since >= REPEAT_S:
             last.since = now
@@ -47,5 +51,5 @@ class WarningLog:
         self._log.warning(event, **details)
 
     def resolve(self, subject: str) -> None:
-        """The problem is over: log the next warning about `subject` at once."""
+        """Mark the problem as resolved, so that the next warning about `subject` is logged immediately."""
         self._last.pop(subject, None)

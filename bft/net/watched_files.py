@@ -1,4 +1,4 @@
-"""Certificates and keys that somebody may replace while the process runs."""
+"""Reloading certificates and keys that may be replaced while the process is running."""
 
 import math
 import time
@@ -8,16 +8,16 @@ from typing import Final, Generic, TypeVar
 
 from bft.errors import BftError
 
-RETRY_S: Final = 1.0  # for unusable files that did not change: a certificate may become valid
+RETRY_S: Final = 1.0  # for unusable files that have not changed, because a certificate may become valid later
 
 T = TypeVar("T")
 
 
 class WatchedFiles(Generic[T]):
-    """Loads files again when the files have changed.  A half-written or wrong file changes nothing."""
+    """A value that is reloaded whenever its files change.  Half-written or invalid files are ignored."""
 
     def __init__(self, paths: Sequence[Path], load: Callable[[], T], loaded: T, warn: Callable[[str], object]) -> None:
-        """`load` raises BftError or OSError for unusable files, and `warn` gets each reason once."""
+        """`load` must raise BftError or OSError if the files are unusable.  `warn` is called once for each reason."""
         self._paths = paths
         self._load = load
         self._loaded = loaded
@@ -27,7 +27,7 @@ class WatchedFiles(Generic[T]):
         self._error = ""
 
     def latest(self, depends_on: object = None) -> T:
-        """The result of the last load that succeeded.  Loads also when `depends_on` has changed."""
+        """Return the result of the last successful load, reloading first if the files or `depends_on` have changed."""
         stamps = self._stamps()
         if (stamps, depends_on) == self._stamp and time.monotonic() < self._retry_at:
             return self._loaded
@@ -51,7 +51,7 @@ class WatchedFiles(Generic[T]):
 
 
 def _stamp(path: Path) -> object:
-    """Follows symbolic links: Kubernetes replaces the files of a Secret by turning a link to their directory."""
+    """Identify a file's version.  This follows symbolic links, which Kubernetes switches to update a Secret."""
     try:
         status = path.stat()
     except OSError:

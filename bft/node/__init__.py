@@ -1,6 +1,6 @@
-"""The asyncio shell around the core: one replica as a process."""
+"""The asyncio shell around the core, which runs one replica as a process."""
 
-import bft.node.logs  # noqa: F401 (before the others, because it says what structlog loads)
+import bft.node.logs  # noqa: F401 (imported first, because it controls what structlog loads)
 from bft.node.node import Node, ReplicaFactory, StateFactory
 from bft.node.run import run
 

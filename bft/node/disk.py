@@ -1,4 +1,4 @@
-"""The data directory as the rounds' `Disk`: threads write, and the results come back on the event loop."""
+"""The rounds' `Disk`, backed by the data directory.  Threads do the writing and report back on the event loop."""
 
 import asyncio
 import time
@@ -20,7 +20,11 @@ _log = structlog.get_logger()
 
 
 class DataDisk:
-    """`on_synced` gets the number of each durable write to the WAL; `on_truncated` is called after each cut."""
+    """An implementation of `Disk` on top of a data directory.
+
+    `on_synced` is called with the number of each WAL write once it is durable, and `on_truncated` after each
+    truncation.
+    """
 
     def __init__(self, data: DataDirectory, on_synced: Callable[[int], None], on_truncated: Callable[[], None]) -> None:
         self._data: Final = data
@@ -29,7 +33,7 @@ class DataDisk:
         self._spare_time = SpareTime()
         self._last_write: asyncio.Future[None] | None = None
         self._is_commit_due = asyncio.Event()
-        self._saved: Seq | None = None  # the checkpoint that the next commit has, if it has a new one
+        self._saved: Seq | None = None  # the new checkpoint in the next commit, if any
 
     @property
     def wal_bytes(self) -> int:
@@ -40,13 +44,13 @@ class DataDisk:
         return 0 if self._data.snapshots is None else self._data.snapshots.blocks.unsaved_bytes
 
     def measure(self, *, unstored_bytes: int) -> DiskUse | None:
-        """Raises StorageFailure."""
+        """Measure the disk's space, or return None if no state is saved.  Raises StorageFailure."""
         return None if self._data.snapshots is None else self._data.snapshots.disk_use(unstored_bytes=unstored_bytes)
 
     # --- the WAL
 
     def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
-        """Raises StorageFailure."""
+        """Append records to the WAL.  Raises StorageFailure if writing fails."""
         entries = [self._data.encode(record) for record in records]
         written = self._data.wal.append(entries, spare_ns=self._spare_time.expected_ns() if is_idle else 0)
         if written.done():
@@ -65,12 +69,12 @@ class DataDisk:
         self._on_truncated()
 
     async def drain(self) -> None:
-        """Wait for the writes so far.  Raises StorageFailure."""
+        """Wait until all WAL writes so far have finished.  Raises StorageFailure if one of them failed."""
         if self._last_write is not None:
             await asyncio.shield(self._last_write)
 
     async def fail_with_wal(self) -> NoReturn:
-        """Raise the StorageFailure of the WAL, which may fail while nobody waits for it."""
+        """Wait until the WAL fails and raise its StorageFailure, which might otherwise go unnoticed."""
         raise await asyncio.shield(self._data.wal.failed)
 
     # --- the saved state
@@ -84,7 +88,7 @@ class DataDisk:
         self._is_commit_due.set()
 
     async def run_commits(self, saves: Saves) -> NoReturn:
-        """Commit whenever `saves` asks, until cancelled. Raises StorageFailure or StateDamage."""
+        """Commit the state whenever `saves` asks for it, until cancelled.  Raises StorageFailure or StateDamage."""
         store = self._data.snapshots
         while True:
             await self._is_commit_due.wait()
@@ -99,7 +103,8 @@ class DataDisk:
                 saves.on_disk_full()
                 continue
             if store is not None and seq is not None:
-                self._saved = None if self._saved == seq else self._saved
+                if self._saved == seq:
+                    self._saved = None
                 store.on_durable()
                 _log.debug("snapshot saved", seq=seq, seconds=round(time.monotonic() - began, 3))
             saves.on_committed()

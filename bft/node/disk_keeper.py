@@ -1,4 +1,4 @@
-"""Frees disk space: while the disk is low, when the gaps outgrow the state, and when an administrator asks."""
+"""Freeing disk space when the disk runs low, when unused space outgrows the state, or on an administrator's request."""
 
 import asyncio
 import time
@@ -22,23 +22,26 @@ _log = structlog.get_logger()
 
 
 class DiskKeeper:
-    """Without a saved state (`durability = "memory"`) there is nothing to free."""
+    """The background task that collects garbage and defragments the saved state.
+
+    It does nothing if the replica saves no state (`durability = "memory"`).
+    """
 
     def __init__(self, data: DataDirectory, state: ReplicatedState) -> None:
         self._data: Final = data
         self._state: Final = state
         self._is_asked = False
-        self._failure = ""  # of the latest defragmentation that was asked for
+        self._failure = ""  # why the most recently requested defragmentation failed
 
     def _use(self, store: SnapshotStore) -> DiskUse:
         return store.disk_use(unstored_bytes=self._state.unstored_bytes)
 
     def ask_to_defragment(self) -> None:
-        """Begin a defragmentation soon, unless one is under way."""
+        """Request a defragmentation.  It starts shortly, unless one is already in progress."""
         self._is_asked = self._data.snapshots is not None
 
     def document(self) -> Defragmenting:
-        """For the status."""
+        """Return the state of the requested defragmentation, for the status document."""
         return {"is_running": self._is_asked, "failure": self._failure}
 
     async def run(self) -> None:
@@ -65,14 +68,14 @@ class DiskKeeper:
                 unasked_from_s = time.monotonic() + _UNASKED_RETRY_S
                 _log.warning("the state's file is not defragmented", reason=failure)
             except DiskFull:
-                failure = "the state does not fit the disk: free disk space, or enlarge the disk"
+                failure = "there is not enough disk space for the state; free some space or enlarge the disk"
                 await asyncio.sleep(_RETRY_S)
             if is_asked:
                 self._is_asked = False
                 self._failure = failure
 
     async def _delete_garbage(self, store: SnapshotStore) -> None:
-        """Otherwise only further batches would turn the unused blocks into gaps."""
+        """Free all unused blocks now, which would otherwise only happen as further batches are executed."""
         while True:
             unsaved = store.blocks.unsaved_bytes
             self._state.checkpoints.collect_garbage()

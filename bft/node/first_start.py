@@ -1,4 +1,4 @@
-"""A replica's side of `bft cluster begin` (docs/consensus.md, The first start)."""
+"""A replica's side of `bft cluster begin`.  See "The first start" in docs/consensus.md."""
 
 import hashlib
 import os
@@ -22,10 +22,10 @@ _log = structlog.get_logger()
 
 
 def prepare_volume(config: ReplicaConfig) -> None:
-    """If the data directory is empty, give it an id and the epoch-change proofs that lie beside cluster.toml.
+    """Initialise an empty data directory with an id and with the epoch-change proofs stored next to cluster.toml.
 
-    A replica with a WAL must not take those proofs: it has to carry its amnesia, if any, from epoch to epoch.
-    Raises BftError.
+    A replica that already has a WAL must not adopt those proofs, because it has to carry any amnesia from one epoch to
+    the next.  Raises BftError.
     """
     try:
         Volume(config.data).label_if_empty(Marker(config.first_start))
@@ -37,7 +37,10 @@ def prepare_volume(config: ReplicaConfig) -> None:
 
 
 def begin_volume(config: ReplicaConfig) -> None:
-    """Carry out an accepted order, unless the replica has signed something since.  Raises BftError."""
+    """Carry out an accepted order for a first start, unless the replica has signed something since then.
+
+    Raises BftError.
+    """
     lock = DirectoryLock.acquire(config.data)
     try:
         Volume(config.data).begin()
@@ -48,14 +51,17 @@ def begin_volume(config: ReplicaConfig) -> None:
 
 
 class _Refused(Exception):
-    """The order has no effect; the text is for the administrator."""
+    """Raised when an order is refused.  The message is shown to the administrator."""
 
 
 class FirstStart:
-    """Accepts BEGIN for a blank volume.  Raises StorageFailure if the volume's files cannot be read or changed."""
+    """Handles BEGIN orders for a blank volume.
+
+    Raises StorageFailure if the volume's files cannot be read or changed.
+    """
 
     def __init__(self, config: ReplicaConfig, key: bytes, on_begun: Callable[[], None]) -> None:
-        """`key` is the replica's public key.  `on_begun` has to close the data, and then call `begin_volume`."""
+        """`key` is the replica's public key.  `on_begun` must close the data directory and then call `begin_volume`."""
         self._config = config
         self._key = key
         self._on_begun = on_begun
@@ -69,7 +75,7 @@ class FirstStart:
             raise StorageFailure.of_file(config.data, error) from error
 
     def mark_used(self) -> None:
-        """Call this before the replica signs anything."""
+        """Mark the volume as no longer blank.  Call this before the replica signs anything."""
         self.blank_id = ""
         try:
             self._volume.mark_used()
@@ -77,9 +83,10 @@ class FirstStart:
             raise StorageFailure.of_file(self._config.data, error) from error
 
     def on_begin(self, message: Begin, member: Member, *, may_have_voted: bool) -> dict[str, Any]:
-        """Handle one piece of an order, and return the answer.  `member` runs this replica.
+        """Handle one piece of an order and return the answer.
 
-        `may_have_voted`: the cluster has come so far that the replica may have rejoined on another volume.
+        `member` is the member that runs this replica.  `may_have_voted` means that the cluster has progressed far
+        enough that the replica may already have rejoined using another volume.
         """
         try:
             self._validate(message, member, may_have_voted=may_have_voted)
@@ -95,22 +102,22 @@ class FirstStart:
     def _validate(self, message: Begin, member: Member, *, may_have_voted: bool) -> None:
         cluster = self._config.cluster
         if not self.blank_id:
-            raise _Refused("its volume is in use")
+            raise _Refused("its volume is already in use")
         order = FirstStartOrder(self._key, self.blank_id, message.state_bytes, message.state_digest)
         if not verify(member.administrator, order.signing_input(cluster), message.signature):
-            raise _Refused(f"the administrator's key of {member.name} has not signed the order for this volume")
+            raise _Refused(f"the order for this volume is not signed by the administrator's key of {member.name}")
         if may_have_voted:
-            raise _Refused("the cluster has run too long for a first start")
+            raise _Refused("the cluster has been running too long for a first start")
         if cluster.genesis_root is not None and self._key in cluster.replica_keys and not message.state_bytes:
-            raise _Refused("the order lacks the state that the cluster was restored with")
+            raise _Refused("the order does not include the state that the cluster was restored from")
 
     def _store(self, message: Begin) -> None:
-        """Each piece is synced on its own, so that no call blocks the replica for long."""
+        """Write a piece of the state.  Each piece is synced separately, so that no call blocks the replica for long."""
         if message.offset == 0:
             self._received_bytes = 0
             self._received_hash = hashlib.sha256()
         if message.offset != self._received_bytes or message.offset + len(message.piece) > message.state_bytes:
-            raise _Refused("a piece of the state is out of order")
+            raise _Refused("a piece of the state arrived out of order")
         if not message.piece:
             return
         with self._incomplete.open("r+b" if message.offset else "wb") as file:
@@ -123,7 +130,7 @@ class FirstStart:
 
     def _begin(self, message: Begin) -> None:
         if self._received_hash.digest() != message.state_digest:
-            raise _Refused("the state differs from the one that the order names")
+            raise _Refused("the received state does not match the digest in the order")
         if message.state_bytes:
             rename(self._incomplete, self._config.genesis)
             sync_directory(self._config.genesis.parent)

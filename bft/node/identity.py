@@ -1,4 +1,4 @@
-"""A replica's own key and certificate, checked before any port is opened and whenever the files are replaced."""
+"""A replica's own key and certificate, which are checked before any port is opened and whenever the files change."""
 
 import ssl
 import time
@@ -30,13 +30,14 @@ class _Loaded:
 
 
 class OwnIdentity:
-    """The replica's identity for the life of the process.  Each new connection gets the certificate that is on disk.
+    """The replica's identity for the lifetime of the process.
 
-    The key stays: the members pin the key, so another key is another replica.
+    Each new connection uses the certificate that is currently on disk.  The key cannot change: the members pin it, so
+    a different key would be a different replica.
     """
 
     def __init__(self, config: ReplicaConfig) -> None:
-        """Raises ConfigurationError or EnvironmentFailure."""
+        """Load the key and the certificate.  Raises ConfigurationError or EnvironmentFailure."""
         self._config = config
         self._in_use = _load(config)
         self.key: Final = self._in_use.key
@@ -49,20 +50,20 @@ class OwnIdentity:
         )
 
     def enter_epoch(self, config: ReplicaConfig) -> None:
-        """Admit the members of `config.cluster` from now on."""
+        """Start trusting the CAs of the members in `config.cluster`."""
         self._config = config
         for loaded in (self._in_files(), self._in_use):  # the files may be unusable just now
             tls.trust(loaded.server_context, config.cluster.authorities)
 
     def check_pinned(self) -> None:
-        """Raises ConfigurationError unless the members pinned the key for this replica's number."""
+        """Check that the members have pinned this key for the replica's id.  Raises ConfigurationError if not."""
         config = self._config
         if config.cluster.replica_of(self._in_use.certificate) != config.id:
             raise ConfigurationError(
-                f"{config.certificate} holds another key than cluster.toml pins for replica {config.id}: "
-                "give every replica its own files, and the same cluster.toml"
+                f"the key in {config.certificate} is not the one that cluster.toml pins for replica {config.id}; "
+                "make sure that every replica has its own key and certificate, and the same cluster.toml"
             )
-        if reason := _issuer_doubt(self._in_use, config.cluster):  # no reason to stop: a later epoch may have the CA
+        if reason := _issuer_doubt(self._in_use, config.cluster):  # not fatal, because a later epoch may have the CA
             _log.warning(
                 "the peers of this epoch refuse the replica's certificate: copy the one from `bft member rotate ca`",
                 reason=reason,
@@ -70,24 +71,26 @@ class OwnIdentity:
             )
 
     def doubt_in(self, cluster: ClusterConfig) -> str:
-        """Why the members of another epoch would refuse the certificate that is on disk; empty if they would not."""
+        """Return why the members of another epoch would reject the certificate on disk, or "" if they would not."""
         return _issuer_doubt(self._in_files(), cluster)
 
     def server_context(self) -> ssl.SSLContext:
-        """The context for the next connection that the replica accepts."""
+        """Return the TLS context for the next connection that the replica accepts."""
         self._in_files()
         return self._in_use.server_context
 
     def client_contexts(self) -> list[ssl.SSLContext]:
-        """The contexts with which to dial, in turn.
+        """Return the TLS contexts to cycle through when dialling.
 
-        A replica that missed a whole rotation of the CA gets the epoch-change proofs only with the new certificate.
+        A replica that missed an entire CA rotation can only get the epoch-change proofs with its new certificate.
         """
         in_files = self._in_files()
-        return [self._in_use.client_context] + [in_files.client_context] * (in_files is not self._in_use)
+        if in_files is self._in_use:
+            return [self._in_use.client_context]
+        return [self._in_use.client_context, in_files.client_context]
 
     def _in_files(self) -> _Loaded:
-        """The latest usable files, which are in use from now on unless this epoch has no CA for a new certificate."""
+        """Return the latest usable files, and switch to them unless no CA of this epoch issued the new certificate."""
         found = self._files.latest(self._config.cluster.authorities)
         if found.certificate == self._in_use.certificate:
             self._in_use = found
@@ -100,7 +103,8 @@ class OwnIdentity:
         loaded = _load(self._config)
         if (loaded.key.public, loaded.certificate.subject_identity) != (self.key.public, self.subject):
             raise ConfigurationError(
-                f"{self._config.certificate} is of another replica: `bft cluster reconfigure --replace` changes a key"
+                f"{self._config.certificate} belongs to a different replica; to change a replica's key, use "
+                "`bft cluster reconfigure --replace`"
             )
         return loaded
 
@@ -120,15 +124,21 @@ def _load(config: ReplicaConfig) -> _Loaded:
         raise ConfigurationError(f"{config.certificate}: {error}") from error
     subject = certificate.subject_identity
     now_ns = time.time_ns()
-    if now_ns < certificate.not_before:  # as after a boot, until the clock is set; try again then
+    if now_ns < certificate.not_before:  # happens after a boot until the clock is set, so a later start may succeed
         today = datetime.fromtimestamp(now_ns // 10**9, UTC).date()
-        raise EnvironmentFailure(f"the clock is wrong: it says {today}, when {config.certificate} was not made yet")
+        raise EnvironmentFailure(
+            f"the clock is wrong: it shows {today}, which is before {config.certificate} was issued"
+        )
     if subject.role is not Role.REPLICA:
-        raise ConfigurationError(f"{config.certificate} is the certificate of a {subject.role}, not of a replica")
+        raise ConfigurationError(
+            f"{config.certificate} is not a replica's certificate: expected the role replica, got {subject.role}"
+        )
     try:
         key = PrivateKey.load(config.key)
         if key.public != certificate.public_key:
-            raise ConfigurationError(f"{config.key} is not the key of {config.certificate}")
+            raise ConfigurationError(
+                f"the private key {config.key} does not match the certificate {config.certificate}"
+            )
         authorities = config.cluster.authorities
         server = tls.server_context(
             certificate=config.certificate, key=config.key, authorities=authorities, protocols=alpn_protocols()

@@ -1,9 +1,9 @@
-"""Structured logs: readable lines on a terminal, JSON lines anywhere else."""
+"""Structured logging, with human-readable lines on a terminal and JSON lines anywhere else."""
 
 import logging
 import sys
 
-# structlog loads rich, if installed, for unwanted tracebacks: 4 MiB in each replica.
+# If rich is installed, structlog loads it for tracebacks that we do not want, which costs 4 MiB in each replica.
 if "rich" not in sys.modules:
     sys.modules["rich"] = None  # type: ignore[assignment]  # `import rich` fails until this is deleted
     import structlog
@@ -33,5 +33,5 @@ def configure(level: str) -> None:
         logger_factory=structlog.PrintLoggerFactory(stream),
         cache_logger_on_first_use=True,
     )
-    # Warnings of libraries that log the standard way (asyncio) go to the same stream.
+    # Warnings from libraries that use the standard logging module, such as asyncio, go to the same stream.
     logging.basicConfig(stream=stream, level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s", force=True)

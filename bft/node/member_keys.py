@@ -1,4 +1,4 @@
-"""The executor's `MemberKeys` with real keys: the verdict on certificates, lists, approvals and cards."""
+"""The executor's `MemberKeys` with real cryptography, verifying certificates, revocation lists, approvals and cards."""
 
 from contextlib import suppress
 
@@ -14,7 +14,7 @@ from bft_crypto.revocation import verify_revocations
 
 
 class CertifiedMemberKeys:
-    """A pure function of the members of one epoch; see `bft.governance.ports.MemberKeys`."""
+    """An implementation of `bft.governance.ports.MemberKeys` that depends only on the members of one epoch."""
 
     def __init__(self, cluster: ClusterConfig) -> None:
         self._cluster = cluster

@@ -1,7 +1,7 @@
-"""The memory that a replica needs whatever its clients and f peers do: the table in docs/operating/disks.md.
+"""The upper bound on a replica's memory, whatever its clients and f peers do.  See docs/operating/disks.md.
 
-Each part is the sum of its own limits.  No attack reaches all limits at once, which leaves room for what the allocator
-wastes.
+Each part is the sum of its own limits.  No attack reaches all limits simultaneously, which leaves room for the
+allocator's overhead.
 """
 
 from typing import Final
@@ -30,17 +30,18 @@ from bft.storage.wal import SEGMENT_BYTES
 # The interpreter with the libraries takes 47 MiB.  The caches of keys and certificates, the lists of revoked
 # certificates, the members' proposals and the audit trail have fixed limits.
 _PROGRAM_BYTES: Final = 72 << 20
-_ID_BYTES: Final = 256  # of a request's id in a set
-# An operation holds its writes until it ends.  The key-value service writes only bytes of the request and bytes that it
-# has read, and to read and to write a byte is a unit of work.
+_ID_BYTES: Final = 256  # the memory of a request's id in a set
+# An operation holds its writes until it ends.  The key-value service only writes bytes from the request and bytes that
+# it has read, and reading and writing a byte costs one unit of work.
 _OPERATION_BYTES: Final = OPERATION_WORK_MAX
 _TRUNCATION_BYTES: Final = 3 * SEGMENT_BYTES  # the entries of a new base, and two copies
 
 
 def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int]:
-    """The most anonymous memory of each part.
+    """Return the maximum anonymous memory, in bytes, that each part of a replica can use.
 
-    For a replica of the key-value service with a WAL, in a cluster where so many ``tenants`` have sessions.
+    The figures apply to a replica of the key-value service with a WAL, in a cluster where at most ``tenants`` tenants
+    have sessions.
     """
     sizes = sizes_max(limits)
     frames = Limits.of(limits)
@@ -63,24 +64,25 @@ def memory_bytes(limits: Parameters, *, tenants: int = TENANTS) -> dict[str, int
 
 
 def _evicted_bytes(limits: Parameters) -> int:
-    """Of the batches in the WAL: three in each slot, and those that the next primary fetched for f + 1 choices."""
+    """Bound the batches evicted to the WAL: three per slot, plus those the next primary fetched for f + 1 choices."""
     each = MESSAGE_FOOTPRINT_BYTES + limits.batch_requests_max * REQUEST_ID.size
     return (3 + (limits.n + 2) // 3) * limits.window * each
 
 
 def _votes_bytes(limits: Parameters) -> int:
-    """The statements in the message log and the archive, the early ones, and those remembered for evidence."""
+    """Bound the statements: in the message log, with executed batches, received early, or remembered for evidence."""
     n = limits.n
     window = limits.window
     in_log = 6 * n * window + n * sizes_max(limits)["archived"]
     remembered = (n - 1) * (2 * limits.held_messages_max + 18 * window)
-    # Of each replica the latest, the acknowledged, one in each recent NEW-VIEW, and those for evidence; two in a proof.
+    # For each replica: the latest, the acknowledged one, one per recent NEW-VIEW, and those kept for evidence.  A proof
+    # contains two.
     view_changes = n * (2 + NEW_VIEWS_MAX) + (n - 1) * 2 * VIEW_CHANGES_MAX + 2 * ((n - 1) // 3)
     return (in_log + remembered) * footprint.STATEMENT_BYTES + view_changes * footprint.of_view_change_max(limits)
 
 
 def _step_bytes(limits: Parameters, tenants: int) -> int:
-    """A message, a batch that is read back, one operation's writes, and the results with their copy in the state."""
+    """Bound one step: a message, a batch read back, an operation's writes, and the results with their stored copy."""
     batches = max(answer_bytes_max(limits), 2 * footprint.of_batch_max(limits))
     within_cost = limits.batch_cost_max // RESULT_BYTE_COST + limits.result_bytes_max + RESULT_BYTES_MAX
     results = within_cost + min(tenants, limits.batch_requests_max) * 2 * SMALL

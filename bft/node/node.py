@@ -1,4 +1,4 @@
-"""A replica's node: the rounds of one epoch, on real sockets, files and clocks."""
+"""The node, which runs the rounds of one replica for one epoch on real sockets, files and clocks."""
 
 import asyncio
 import secrets
@@ -63,26 +63,26 @@ from bft_crypto.verifier import verify
 
 @dataclass(frozen=True, slots=True)
 class EpochHandoff:
-    """The resources that a node passes to the next epoch's node in the same process, so that clients hardly wait.
+    """The resources that a node passes to the next epoch's node in the same process, so that clients barely wait.
 
-    Opening the data again would take time that grows with the state.
+    Reopening the data directory would take time proportional to the size of the state.
     """
 
     state: ReplicatedState  # the next epoch's initial state, already on disk
     data: DataDirectory
-    ports: dict[str, socket.socket]  # go on listening, so that no connection is refused between the two nodes
+    ports: dict[str, socket.socket]  # still listening, so that no connection is refused between the two nodes
     is_first: bool  # no later epoch had begun when this process asked the peers for the replica's earlier votes
     history: Timeline
 
     async def close(self) -> None:
-        """Release the resources, because no next node follows."""
+        """Release the resources when there is no next node to take them over."""
         for port in self.ports.values():
             port.close()
         await self.data.close()
 
 
 class NextEpoch(Exception):
-    """The replica's epoch is over: a node for `epochs.current` replaces the running node."""
+    """Raised when the replica's epoch is over, so that a node for `epochs.current` replaces the running one."""
 
     def __init__(self, epochs: Epochs, handoff: EpochHandoff | None, *, amnesiac: bool) -> None:
         super().__init__(f"epoch {epochs.current.epoch} has begun")
@@ -92,10 +92,10 @@ class NextEpoch(Exception):
 
 
 class FirstStartOrdered(Exception):
-    """The administrator has ordered the first start: a new node for the same epoch replaces the running node."""
+    """Raised when the administrator has ordered the first start, so that a new node replaces the running one."""
 
 
-ReplicaFactory: TypeAlias = Callable[..., Replica]  # called as Replica is
+ReplicaFactory: TypeAlias = Callable[..., Replica]  # takes the same arguments as Replica
 StateFactory: TypeAlias = Callable[[StateMachine], ReplicatedState]
 
 _UNOBSERVED: Final = frozenset({fx.Useful, fx.Proposed, fx.Send, fx.Broadcast, fx.SendReply})  # most effects
@@ -108,11 +108,12 @@ _log = structlog.get_logger()
 
 
 class Node:
-    """A running replica. `run` serves until cancelled or until the replica must stop; `close` flushes the WAL.
+    """A running replica, which also acts as the `Process` of its rounds.
 
-    The node is the rounds' `Process`.
+    `run` serves until it is cancelled or the replica must stop, and `close` flushes the WAL.
 
-    Tests and benchmarks make faulty replicas with subclasses of core and state, through a separate entry point.
+    Tests and benchmarks create faulty replicas by passing subclasses of the core and the state, through a separate
+    entry point.
     """
 
     def __init__(
@@ -126,10 +127,10 @@ class Node:
         handoff: EpochHandoff | None = None,
         code: LoadedService | None = None,
     ) -> None:
-        """Read keys, load the service, recover.  Raises the errors of `bft.errors`; needs a running event loop.
+        """Read the keys, load the service and recover from disk.  This requires a running event loop.
 
-        `epochs` end with that of `config.cluster`.  `handoff` is there if the epoch before ended in this process just
-        now.  `code` is the service, if this process has loaded it already.
+        `epochs` must end with the epoch of `config.cluster`.  Pass `handoff` if the previous epoch has just ended in
+        this process, and `code` if this process has already loaded the service.  Raises the errors in `bft.errors`.
         """
         self.config: Final = config
         cluster = config.cluster
@@ -144,16 +145,19 @@ class Node:
         self.executor: Final = BatchExecutor(cluster.parameters, CertifiedMemberKeys(cluster), self._state)
         verified = VerifiedStatements(cluster.parameters)
         self.data, recovered = _open_data(config, handoff, limits)
+        signer = KeySigner(identity.key, cluster.domain, verified)
         self.core: Final = make_replica(
             id=config.id,
             parameters=config.own_parameters,
-            signer=(signer := KeySigner(identity.key, cluster.domain, verified)),
+            signer=signer,
             executor=self.executor,
             state=self._state,
             wal=self.data.batches,
         )
         self._releases = ReleaseKeeper(code, self._state, config.data, saved=_saved_seq(recovered))
-        if handoff is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
+        if (
+            handoff is None
+        ):  # not earlier: with data in another format, the versions in cluster.toml mean something else
             self._state.set_initial_versions(cluster.versions, cluster.release)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
         self._schedule = Schedule(self._run_round)
@@ -235,19 +239,19 @@ class Node:
         self._results.end_replay()
         self._releases.start()
         if self.core.last_executed < config.cluster.parameters.begins.seq:
-            self.executor.admin_commands.load()  # an earlier epoch's state says who may see the status
+            self.executor.admin_commands.load()  # an earlier epoch's state determines who may see the status
 
     # --- lifecycle
 
     def bind(self) -> None:
-        """Listen for peers and for clients.  Raises EnvironmentFailure."""
+        """Listen on the peer port and the client port.  Raises EnvironmentFailure if a port cannot be bound."""
         self.network.bind(None if self._handoff is None else self._handoff.ports)
 
     async def run(self) -> None:
         """Serve until cancelled.
 
-        Raises StorageFailure or DataDirectoryError when the replica must stop, StateDamage when the replica must start
-        anew, NextEpoch when a new epoch begins, and FirstStartOrdered.
+        Raises StorageFailure or DataDirectoryError if the replica must stop, StateDamage if it must restart, NextEpoch
+        when a new epoch begins, and FirstStartOrdered when the administrator orders the first start.
         """
         with self.watch.blaming():
             self.rounds.start(self._start())
@@ -266,7 +270,10 @@ class Node:
             raise following
 
     async def transfer_leadership(self) -> None:
-        """Before a planned stop: return once another replica leads, or when the peers alone are no quorum."""
+        """Hand the leadership over before a planned stop.
+
+        Returns once another replica leads, when the peers alone do not form a quorum, or after a few seconds.
+        """
         if self.rounds.blocks_shutdown:
             await asyncio.sleep(_JOINT_STOP_S)
         if not self.rounds.blocks_shutdown:
@@ -278,7 +285,7 @@ class Node:
         await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)  # the requests that waited here go to the new primary
 
     async def close(self) -> None:
-        """Write the pending records, close all connections, release the data directory."""
+        """Write the pending records, close all connections and release the data directory."""
         self.watch.close()
         self._roll_caller.close()
         self._results.close()
@@ -316,7 +323,7 @@ class Node:
             if type(effect) not in _UNOBSERVED:
                 if type(effect) in (fx.Diverged, fx.CannotRepair):
                     self._results.disown()
-                elif type(effect) is fx.Rejoined:  # the step's messages have not left yet
+                elif type(effect) is fx.Rejoined:  # this step's messages have not been sent yet
                     self._first_start.mark_used()
                 self._observations.note(effect, in_view=self.core.view)
 
@@ -324,11 +331,11 @@ class Node:
         self._observations.phases.passed(seq, Phase.REPLIED)
 
     def status(self) -> dict[str, Any]:
-        """The replica's status document, for administrators."""
+        """Return the replica's complete status document."""
         return self.figures() | {"state_root": self.core.state_root.hex()}
 
     def figures(self) -> dict[str, Any]:
-        """The status without the state's root, for which all changes since the last root would have to be hashed."""
+        """Return the status without the state's root, which would require hashing all changes since the last root."""
         return dict(self._status.document())
 
     def why_not_ready(self) -> str:
@@ -361,9 +368,8 @@ class Node:
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
         in_force = self._state.in_force
-        self._roll_caller.ask_newcomers(
-            proposal, in_force.versions, in_force.approved_codes if in_force.is_bound else ()
-        )
+        releases = in_force.approved_codes if in_force.is_bound else ()
+        self._roll_caller.ask_newcomers(proposal, in_force.versions, releases)
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
         return StateProof.of(self.config.cluster, stable, state, key, self._state.reads.referred_key).encode()
@@ -408,7 +414,7 @@ class Node:
     # --- start
 
     def _start(self) -> Start:
-        """Every process asks the peers for this replica's earlier votes, because the files may be an old copy."""
+        """Build the start event.  A new process always asks its peers for earlier votes: its files may be outdated."""
         if self._handoff is not None and self._handoff.is_first:
             return Start()
         if self._is_amnesiac:
@@ -437,7 +443,7 @@ def _saved_seq(recovered: Recovered | None) -> Seq:
 
 
 def load_code(config: ReplicaConfig) -> LoadedService:
-    """Import the service from its release.  Raises ConfigurationError."""
+    """Import the service from its release.  Raises ConfigurationError if that fails."""
     cluster = config.cluster
     is_bound = bool(cluster.release or ReleaseNote.read(config.data).approved)
     try:

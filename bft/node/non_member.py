@@ -1,9 +1,9 @@
-"""A replica that is not a member of the current epoch: it will join, or was replaced or removed.
+"""A replica that is not part of the current epoch, because it has yet to join or was replaced or removed.
 
-A non-member never votes, and dials the members until epoch-change proofs show an epoch that includes it.  A former
-member serves epoch-change proofs for a while, because some clients may know no other replica.  A joining replica
-answers the members' roll call, tells an administrator which versions of execution it knows, and accepts the order of
-its first start.
+A non-member never votes.  It dials the members until epoch-change proofs show an epoch that includes it.  A former
+member keeps serving epoch-change proofs for a while, because some clients may not know any other replica.  A joining
+replica answers the members' roll call, tells administrators which versions of execution it knows, and accepts the order
+for its first start.
 """
 
 import asyncio
@@ -43,12 +43,12 @@ from bft_crypto.certificates import Role
 REMOVED_GRACE_S: Final = 600.0
 WAITING_TO_JOIN: Final = "waiting to be added to the cluster"  # the `recovery_state` in the status of a joining replica
 _ADMINISTRATORS_MAX: Final = 8  # connections
-_NO_PART: Final = "this replica is no part of the current epoch"
+_NO_PART: Final = "this replica is not part of the current epoch"
 _log = structlog.get_logger()
 
 
 def _own_member(config: ReplicaConfig, identity: OwnIdentity) -> Member | None:
-    """The member that runs the replica.  Until that member is admitted, only its card tells.  Raises BftError."""
+    """Return the member that runs the replica, from its card if that member is not admitted yet.  Raises BftError."""
     if config.member_card.exists():
         card = Card.load(config.member_card)
         if any(replica.public_key == identity.key.public.raw for replica in card.replicas):
@@ -57,7 +57,10 @@ def _own_member(config: ReplicaConfig, identity: OwnIdentity) -> Member | None:
 
 
 class NonMember:
-    """Serves until another epoch is known.  Also the handler of administrators' connections."""
+    """Runs a replica that is outside the current epoch until it learns of a later one.
+
+    It is also the handler of its own connections.
+    """
 
     def __init__(self, config: ReplicaConfig, identity: OwnIdentity, epochs: Epochs, code: LoadedService) -> None:
         self._known = Versions(NEWEST, code.cls.version)
@@ -69,7 +72,7 @@ class NonMember:
         self._asking: dict[bytes, TlsConnection] = {}  # each replica's latest connection, by its key
         self._member = _own_member(config, identity)
         self._first_start = FirstStart(config, identity.key.public.raw, self._on_first_start)
-        self._administrators: list[TlsConnection] = []  # that may order the first start, the oldest first
+        self._administrators: list[TlsConnection] = []  # those that may order the first start, oldest first
         with_own_member = config.cluster
         if self._member is not None and self._member not in config.cluster.members:
             with_own_member = replace(config.cluster, members=(*config.cluster.members, self._member))
@@ -91,7 +94,7 @@ class NonMember:
         )
 
     async def run(self) -> Epochs:
-        """Return a later epoch, as soon as one is known.  Raises Removed, or EnvironmentFailure."""
+        """Serve until a later epoch is known, and return the epochs.  Raises Removed or EnvironmentFailure."""
         if self._was_member:
             _log.warning("replaced or removed: serving only epoch-change proofs", seconds=REMOVED_GRACE_S)
         else:
@@ -112,8 +115,8 @@ class NonMember:
             if self._found in done:
                 return self._found.result()
             raise Removed(
-                f"replica {self._config.id} is no part of cluster {self._config.cluster.cluster} any more: epoch "
-                f"{self._epochs.current.epoch} has other replicas; its files can be deleted"
+                f"replica {self._config.id} is no longer part of cluster {self._config.cluster.cluster}: epoch "
+                f"{self._epochs.current.epoch} does not include it, and its files can be deleted"
             )
 
     def _client_refusal(self, remote: Remote) -> str:
@@ -123,10 +126,11 @@ class NonMember:
         return _NO_PART if self._was_member or remote.replica is None else ""
 
     def on_open(self, connection: TlsConnection) -> None:
-        """Unless it may order the first start, an administrator gets the status unasked, and nothing is read.
+        """Handle a newly opened connection.
 
-        A replica has one connection at a time.  Otherwise a faulty one could use up the sockets, and keep the others
-        from asking.
+        An administrator who may not order the first start is sent the status unprompted, and nothing is read from it.
+        Each replica may have only one connection at a time.  Otherwise a faulty replica could use up the sockets and
+        prevent the others from asking.
         """
         if self._may_order_first_start(connection.remote):
             self._administrators.append(connection)
@@ -159,7 +163,7 @@ class NonMember:
         try:
             for kind, body in connection.read():
                 if connection.unsent_bytes or kind not in (MessageType.BEGIN, MessageType.INSPECT):
-                    raise InvalidMessage("a question that a joining replica does not answer")
+                    raise InvalidMessage("a joining replica only answers BEGIN and INSPECT, one at a time")
                 question = decode_body(kind, body, self._limits).unverified
                 if isinstance(question, Begin) and self._member is not None:
                     answer = self._first_start.on_begin(question, self._member, may_have_voted=self._was_member)
@@ -173,7 +177,7 @@ class NonMember:
             asyncio.get_running_loop().call_soon(self.on_readable, connection)
 
     def on_readable(self, connection: TlsConnection) -> None:
-        """A replica of the present epoch asks one question."""
+        """Answer an administrator, or the single question from a replica of the current epoch."""
         if connection.remote.subject.role is Role.ADMIN:
             self._serve_administrator(connection)
         elif frames := connection.read():
@@ -187,17 +191,24 @@ class NonMember:
             asyncio.get_running_loop().call_soon(self.on_readable, connection)
 
     def _answer(self, question: object) -> list[Authenticated[Request]]:
-        """The READY, after one that names the release if that matters.  Raises InvalidMessage or ValueError."""
+        """Return the READY for the roll call, preceded by one that identifies the release if that is required.
+
+        Raises InvalidMessage or ValueError if the replica cannot join.
+        """
         cluster = self._config.cluster
         key = self._key.public.raw
         if not isinstance(question, AskReady):
-            raise InvalidMessage("a replica asks something else")
+            raise InvalidMessage("unexpected message from a replica: expected ASK_READY")
         if key not in approved_change(question.record, cluster).apply(cluster).replica_keys:
-            raise InvalidMessage("the change does not add this replica")
-        if not self._known.includes(versions := Versions.parse(question.versions)):
-            raise InvalidMessage(f"the cluster executes by version {versions}: install a newer bft or service")
+            raise InvalidMessage("the approved change does not add this replica")
+        versions = Versions.parse(question.versions)
+        if not self._known.includes(versions):
+            raise InvalidMessage(
+                f"the cluster uses execution version {versions}, but this replica only supports up to {self._known}; "
+                "install a newer bft or service"
+            )
         if self._first_start.blank_id:  # it would join as an amnesiac, which the roll call is there to prevent
-            raise InvalidMessage("the replica has had no first start: `bft cluster begin` orders it")
+            raise InvalidMessage("the replica has not had its first start; run `bft cluster begin`")
         subjects = [PendingCommand.decode_signed(question.record).digest]
         if self._release and RULES[versions.bft].binds_release:
             subjects.insert(0, Runs(self._release, versions).encode())
@@ -212,7 +223,7 @@ class NonMember:
             self._administrators.remove(connection)
 
     def _follow(self, proofs: bytes) -> None:
-        """Raises InvalidMessage."""
+        """Follow a peer's proofs to a later epoch.  Raises InvalidMessage if they are invalid."""
         epochs = self._epochs.follow(proofs)
         if not self._found.done():
             self._found.set_result(epochs)

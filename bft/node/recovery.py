@@ -1,4 +1,4 @@
-"""Starts a replica with the state in the data directory, or with the genesis state of a restored cluster."""
+"""Starting a replica from the state in its data directory, or from the genesis state of a restored cluster."""
 
 import structlog
 
@@ -17,7 +17,7 @@ _log = structlog.get_logger()
 def recover(
     config: ReplicaConfig, data: DataDirectory, recovered: Recovered, state: ReplicatedState, rounds: Rounds
 ) -> bool:
-    """Recover the replicated state and a new core from the data directory; False if there was nothing to recover.
+    """Recover the replicated state and a new core from the data directory.  Returns False if there was nothing to do.
 
     Raises DataDirectoryError if the snapshot's head is damaged, or if this version cannot read the snapshot.
     """
@@ -38,7 +38,7 @@ def recover(
     if genesis_root is not None:
         _begin_restored(config, state, genesis_root)
     elif config.cluster.epoch > 0 and config.genesis.exists():
-        _restore(config, state)  # a recent state, so that less is to be fetched
+        _restore(config, state)  # a recent state, so that less has to be fetched
     if recovered.record_count or genesis_root is not None:
         rounds.recover(recovered.records, GENESIS)
         return True
@@ -46,30 +46,31 @@ def recover(
 
 
 def _open(store: SnapshotStore, saved: Saved, state: ReplicatedState) -> bool:
-    """Adopt the saved state; False if the state lacks blocks."""
+    """Adopt the saved state.  Returns False if some of its blocks are missing."""
     try:
-        root = (state.checkpoints.open_salvaged if saved.is_salvaged else state.checkpoints.open)(
-            saved.certificate.seq, saved.name
-        )
+        if saved.is_salvaged:
+            root = state.checkpoints.open_salvaged(saved.certificate.seq, saved.name)
+        else:
+            root = state.checkpoints.open(saved.certificate.seq, saved.name)
     except ValueError as error:
         raise ForeignDataError(
-            f"{store.path}: the saved state is what was written, but this version cannot read it ({error}): "
+            f"{store.path}: the saved state is intact, but this version cannot read it ({error}); "
             "run the version that wrote it"
         ) from error
     return root is not None
 
 
 def _begin_restored(config: ReplicaConfig, state: ReplicatedState, genesis_root: bytes) -> None:
-    """Begin with the state that the cluster was restored with."""
+    """Adopt the state that the cluster was restored from, and check its root."""
     if _restore(config, state) != genesis_root:
         raise DataDirectoryError(
-            f"{config.genesis}: not the state whose genesis_root cluster.toml names: copy it again"
+            f"{config.genesis}: the state in this file does not match genesis_root in cluster.toml; copy it again"
         )
 
 
 def _restore(config: ReplicaConfig, state: ReplicatedState) -> bytes:
-    """Adopt the state in the genesis file, and return the root."""
+    """Adopt the state in the genesis file and return its root."""
     try:
         return state.checkpoints.restore(0, read_genesis(config.genesis))
     except ValueError as error:
-        raise DataDirectoryError(f"{config.genesis}: the file is damaged: {error}: copy it again") from error
+        raise DataDirectoryError(f"{config.genesis}: the file is damaged ({error}); copy it again") from error

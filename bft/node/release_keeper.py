@@ -1,4 +1,4 @@
-"""Tells the replicated state which release this process runs, and keeps the replica's `ReleaseNote` up to date."""
+"""Telling the replicated state which release this process runs, and keeping the replica's `ReleaseNote` up to date."""
 
 import shutil
 from pathlib import Path
@@ -20,9 +20,10 @@ _log = structlog.get_logger()
 
 
 class ReleaseKeeper:
-    """For a service of one's own.  `data` is the locked data directory, and `saved` the checkpoint that is on disk.
+    """Tracks the release of a custom service on one replica.
 
-    Raises ServiceError if the code contradicts the declarations in force.  No file changes before `start`.
+    `data` is the locked data directory, and `saved` is the checkpoint that is on disk.  The constructor raises
+    ServiceError if the code contradicts the declarations in force.  No file is changed until `start` is called.
     """
 
     def __init__(self, code: LoadedService, state: ReplicatedState, data: Path, *, saved: Seq) -> None:
@@ -49,16 +50,16 @@ class ReleaseKeeper:
             return
         refusal = refusal_for(conflicts, declared.version)
         if declared.is_binding:
-            raise ServiceError(f"the start is refused, and nothing was changed: {refusal}")
+            raise ServiceError(f"refusing to start, and nothing was changed: {refusal}")
         _log.warning("version 2 of execution would refuse this start", reason=refusal)
 
     def start(self) -> None:
-        """The replica has recovered, and is going to serve."""
+        """Start tracking the approved releases.  Call this after recovery, just before the replica starts serving."""
         if self._code.release is None:
             return
         for objection in self._code.objections:
             _log.warning("version 2 of execution refuses this service", reason=objection)
-        for copy in self._data.glob(f"{COPY_PREFIX}*"):  # of processes that were killed
+        for copy in self._data.glob(f"{COPY_PREFIX}*"):  # left behind by processes that were killed
             if copy != self._code.copy:
                 shutil.rmtree(copy, ignore_errors=True)
         self._state.in_force.on_release_change = self._on_change
@@ -99,13 +100,16 @@ class ReleaseKeeper:
             in_force.use_release(in_force.own._replace(overridden_since=None))
 
     def code_in_force(self) -> str:
-        """The digest in force.  A replica that executes nothing may have noted a later one than its state has."""
+        """Return the digest of the release in force.
+
+        On a replica that is not executing, the note may contain a later digest than the state does.
+        """
         if self._state.position.seq < self._note.seq and self._note.approved:
             return self._note.approved[0]
         return self._state.in_force.approved_code
 
     def status(self) -> ReleaseStatus | None:
-        """For the replica's status; None for the built-in service."""
+        """Return the release's part of the replica's status, or None for the built-in service."""
         in_force = self._state.in_force
         if self._code.release is None:
             return None

@@ -1,7 +1,7 @@
-"""A node's part in a roll call: whether the replica could begin the next epoch, and the questions to newcomers.
+"""A node's part in a roll call: checking that the replica could begin the next epoch, and asking the newcomers.
 
-A newcomer has no connection yet, so each replica asks it at the address on its card, and with the CAs of the next
-epoch.  An answer therefore shows that the two could connect in that epoch.
+A newcomer has no connections yet, so each replica dials it at the address on its card, trusting the CAs of the next
+epoch.  An answer therefore proves that the two will be able to connect in that epoch.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ _ANSWERS_MAX: Final = 2  # a newcomer that has only one closes the connection af
 
 
 class RollCaller:
-    """Of one node, until `close`.  `submit` gets the verified statements of newcomers."""
+    """Answers roll calls for one node and asks the newcomers, passing their verified statements to `submit`."""
 
     def __init__(
         self, config: ReplicaConfig, identity: OwnIdentity, submit: Callable[[Authenticated[Request]], None]
@@ -48,7 +48,7 @@ class RollCaller:
             task.cancel()
 
     def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
-        """The replica's statement, if the call lacks it and the replica could begin the epoch as it runs now."""
+        """Sign a READY if the roll call still needs one and the replica, as it runs now, could begin the epoch."""
         config = self._config
         key = self._identity.key
         if proposal.roll_call is None or key.public.raw not in proposal.roll_call.missing:
@@ -69,7 +69,10 @@ class RollCaller:
         return KeySigner(key, self._config.cluster.domain).sign(statement)
 
     def ask_newcomers(self, proposal: PendingCommand, versions: Versions, releases: Sequence[str]) -> None:
-        """Begin to ask the new replicas that the call lacks.  They have to run one of the `releases`, if any."""
+        """Start asking the new replicas that have not answered the roll call yet.
+
+        If `releases` is not empty, each newcomer must be running one of them.
+        """
         cluster = self._config.cluster
         missing = set(proposal.roll_call.missing if proposal.roll_call else ()) - set(cluster.replica_keys)
         missing = {key for key in missing if (proposal.digest, key) not in self._asking}
@@ -97,11 +100,11 @@ class RollCaller:
             *before, statement = [opener.open_request(entry.public_key, body) for body in bodies]
             runs = subject_of(before[0].message) if before else None
             if releases and (runs is None or runs.code not in releases):
-                raise InvalidMessage(f"it does not run an approved release, such as {releases[0]}")
+                raise InvalidMessage(f"it is not running an approved release, such as {releases[0]}")
             if statement.message != ready_statement(entry.public_key, proposal.digest, statement.message.number):
-                raise InvalidMessage("it answers something else")
+                raise InvalidMessage("its answer is not a READY for this change")
             if abs(statement.message.number - time.time_ns()) > Spans.of(expected.parameters).age_ns_max:
-                raise InvalidMessage("its clock is wrong")
+                raise InvalidMessage("its clock differs too much from this replica's clock")
             self._submit(statement)
         except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             reason = str(error) if isinstance(error, InvalidMessage) else explain(error)
@@ -111,7 +114,10 @@ class RollCaller:
             del self._asking[proposal.digest, entry.public_key]
 
     async def _exchange(self, expected: ClusterConfig, entry: ReplicaEntry, question: AskReady) -> list[bytes]:
-        """The bodies of the newcomer's REQUESTs.  Raises InvalidMessage, or what `TlsConnection.dial` raises."""
+        """Send the question and return the bodies of the newcomer's REQUEST frames.
+
+        Raises InvalidMessage if there are none, and passes on any exception from `TlsConnection.dial`.
+        """
         settings = ConnectionSettings(
             expected,
             self._identity.subject,
@@ -127,7 +133,7 @@ class RollCaller:
         finally:
             connection.close()
         if not handler.answers:
-            raise InvalidMessage(connection.reason or "it is not ready, and its log says why")
+            raise InvalidMessage(connection.reason or "it is not ready; see its log for the reason")
         return handler.answers
 
 

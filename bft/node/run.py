@@ -1,4 +1,4 @@
-"""The life of a replica's process, from reading the directory to the exit code."""
+"""The lifecycle of a replica's process, from reading its directory to returning an exit code."""
 
 import asyncio
 import faulthandler
@@ -41,8 +41,8 @@ from bft.storage.wal import FileWal
 # The WAL's writer thread needs the interpreter after each system call.  With the default of 5 ms the thread would wait
 # that long twice for each commit while the protocol is busy.
 _SWITCH_INTERVAL_S: Final = 0.0005
-# Reference counts free the messages, which are trees, so a full collection is hardly ever needed.  A collection pauses
-# the replica, and all replicas together because replicas allocate alike: so each collection covers few objects.
+# Messages are trees, which reference counting frees, so a full collection is hardly ever needed.  A collection pauses
+# the replica, and since replicas allocate alike they all pause together.  Each collection must therefore be small.
 _COLLECTOR_THRESHOLDS: Final = (2_000, 5, 5_000)
 # 512 client connections, plus half-open connections, peers and administrators, come near 1024, the default of many
 # systems.  If the next segment of the WAL cannot be opened then, the replica stops.
@@ -54,9 +54,9 @@ _log = structlog.get_logger()
 def run(
     directory: Path, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
 ) -> ExitCode:
-    """Run the replica configured in `directory` until SIGTERM or SIGINT; returns the exit code."""
+    """Run the replica configured in `directory` until SIGTERM or SIGINT, and return the exit code."""
     protect_output()
-    # SIGHUP comes when a terminal closes or logs are rotated, and by default ends a process silently.
+    # SIGHUP is sent when a terminal closes or logs are rotated, and by default it silently kills the process.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         config = load_replica(directory)
@@ -69,7 +69,7 @@ def run(
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     collect_in_small_steps()
     _report_crashes(config.data)
-    faulthandler.register(STACK_SIGNAL, file=2, all_threads=False)  # `sys.stderr` may be no file
+    faulthandler.register(STACK_SIGNAL, file=2, all_threads=False)  # `sys.stderr` may not be a real file
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(serve(config, make_replica=make_replica, make_state=make_state))
@@ -79,15 +79,15 @@ def run(
         return _fail(_start_anew(config.data, damage), directory)
     except UnknownVersion as error:
         return _fail(_outdated(error), directory)
-    except Exception:  # noqa: BLE001 (the top of the process: our own bug stops the replica, and is told in full)
+    except Exception:  # noqa: BLE001 (the top level: our own bug stops the replica, and is logged in full)
         _log.critical("stopped by a bug", exc_info=True)
         return ExitCode.FAILED
     return ExitCode.OK
 
 
 def _report_crashes(data: Path) -> None:
-    """A damaged page or an unreadable sector may crash LMDB, so the start after a crash checks the whole state."""
-    with suppress(OSError):  # opening the data directory meets the same error, and reports it
+    """Record crashes, so that the next start checks the whole state.  A damaged page or sector can crash LMDB."""
+    with suppress(OSError):  # opening the data directory will hit the same error and report it
         data.mkdir(mode=0o700, exist_ok=True)
         create = 0 if FileWal.exists(data) else os.O_CREAT  # data of another format stays untouched
         report = os.open(data / DAMAGE_REPORT, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC | create, 0o600)
@@ -95,9 +95,9 @@ def _report_crashes(data: Path) -> None:
 
 
 def _start_anew(data: Path, damage: StateDamage) -> BftError:
-    """Replace the process by a new replica, which heals the state; returns only if the replica has to stop.
+    """Replace this process with a new replica that heals the state.  Returns only if the replica has to stop.
 
-    The damage interrupted the core somewhere, so the replica goes on as after a crash.
+    The damage interrupted the core at an unknown point, so the replica continues as it would after a crash.
     """
     _log.error("the state on disk is damaged", damage=str(damage))
     try:
@@ -106,18 +106,18 @@ def _start_anew(data: Path, damage: StateDamage) -> BftError:
             os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 (this very program)
     except OSError as error:
         return StorageFailure.of_file(data, error)
-    return StorageFailure(f"{data}: the state is damaged again while it is healed ({damage}): replace the disk")
+    return StorageFailure(f"{data}: the state was damaged again while it was being healed ({damage}); replace the disk")
 
 
 def collect_in_small_steps() -> None:
-    """Let the garbage collector look at about 10,000 objects at a time, in some 10 ms."""
+    """Configure the garbage collector to examine about 10,000 objects at a time, which takes roughly 10 ms."""
     gc.set_threshold(*_COLLECTOR_THRESHOLDS)
 
 
 async def serve(
     config: ReplicaConfig, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
 ) -> None:
-    """Serve until SIGTERM or SIGINT, epoch after epoch.
+    """Serve one epoch after another until SIGTERM or SIGINT.
 
     Raises the BftError, the StateDamage or the bug that stopped the replica.
     """
@@ -163,7 +163,7 @@ async def _serve_epochs(config: ReplicaConfig, code: LoadedService, new_node: Ca
 
 
 async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> Epochs | None:
-    """The epochs that are found; None if the replica is to stop first."""
+    """Wait for `finding` and return its epochs, or return None if `stop` is set first."""
     found = asyncio.ensure_future(finding)
     stopped = asyncio.ensure_future(stop.wait())
     try:
@@ -176,7 +176,7 @@ async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> 
 
 
 async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
-    """Serve until told to stop.  Raises also NextEpoch and FirstStartOrdered."""
+    """Serve one epoch until told to stop.  Also raises NextEpoch and FirstStartOrdered."""
     config = node.config
     admin = MonitoringServer(
         config.listen_admin,
@@ -207,11 +207,14 @@ async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
 
 
 async def _collect_earlier_node(config: ReplicaConfig) -> None:
-    """Free the requests, batches and results of the epoch before.
+    """Free the requests, batches and results of the previous epoch.
 
-    Its node has cycles, so only a full collection frees it, and only once its last timer or thread has let go of it.
+    The old node contains reference cycles, so only a full collection frees it, and only after its last timer or thread
+    has released it.
     """
-    for pause_s in _COLLECTION_PAUSES_S if config.cluster.epoch else ():
+    if not config.cluster.epoch:
+        return
+    for pause_s in _COLLECTION_PAUSES_S:
         await asyncio.sleep(pause_s)
         gc.collect()
 
@@ -234,7 +237,7 @@ async def _until(stop: asyncio.Event, node: Node) -> None:
 
 
 def _cause(error: BaseException) -> BaseException:
-    """The error that stopped the group of tasks; an error for the user takes precedence."""
+    """Return the error that stopped a task group, preferring one that is meant for the user."""
     if not isinstance(error, BaseExceptionGroup):
         return error
     causes = [_cause(inner) for inner in error.exceptions]
@@ -246,17 +249,15 @@ def _outdated(error: UnknownVersion) -> Outdated:
     known = error.known
     missing = "bft" if agreed.bft > known.bft else "service"
     return Outdated(
-        f"the cluster executes by version {agreed}, this replica knows {known}: install a newer {missing} and start "
-        "it again; it goes on where it stopped"
+        f"the cluster uses execution version {agreed}, but this replica only supports up to {known}; install a newer "
+        f"{missing} and restart the replica, which will resume where it stopped"
     )
 
 
 def _fail(error: BftError, directory: Path) -> ExitCode:
     text = f"error: {error}\n"
-    for command in (
-        "`bft replica repair",
-        "`bft replica accept-results",
-    ):  # their callers know only the data's directory
+    # The code that suggests these commands only knows the data directory, so the replica's directory is added here.
+    for command in ("`bft replica repair", "`bft replica accept-results"):
         text = text.replace(command, f"{command} {quote(str(directory))}")
     sys.stderr.write(text)
     return error.exit_code

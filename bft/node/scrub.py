@@ -1,4 +1,4 @@
-"""Hashes the state's blocks again in the background, to find silent damage."""
+"""Rehashing the state's blocks in the background to detect silent corruption."""
 
 import asyncio
 import time
@@ -7,15 +7,15 @@ from typing import Final
 from bft.execution.replicated_state import ReplicatedState
 from bft.storage.snapshot import SnapshotStore
 
-_SLICE_S: Final = 0.001  # between two rounds of the protocol; by the clock, because a block may come from the disk
-_PAUSE_FACTOR: Final = 50  # so the scrub takes a fiftieth of the replica's time
+_SLICE_S: Final = 0.001  # elapsed time between two rounds, not CPU time, because a block may come from the disk
+_PAUSE_FACTOR: Final = 50  # limits the scrub to 2% of the replica's time
 _PAUSE_FACTOR_AFTER_GARBAGE: Final = 5  # a crash or a state transfer may have left a whole state behind
 _PASS_INTERVAL_S: Final = 60.0  # between passes
 _GARBAGE_INTERVAL_S: Final = 1.0
 
 
 class Scrubber:
-    """Checks the whole state again and again.  Also collects the garbage that an idle replica would keep."""
+    """Repeatedly verifies the whole state, and collects the garbage that an idle replica would otherwise keep."""
 
     def __init__(self, state: ReplicatedState, store: SnapshotStore | None) -> None:
         self._state = state

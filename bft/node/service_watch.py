@@ -1,6 +1,6 @@
-"""Tells the operator when the service's code fails, hangs, or stops the replica: for which request, and at which line.
+"""Telling the operator for which request, and at which line, the service's code failed, hung or stopped the replica.
 
-Clients and the replicated state learn nothing of it.
+None of this information reaches clients or the replicated state.
 """
 
 import os
@@ -31,12 +31,12 @@ from bft.service.typed import timer_in
 
 STACK_SIGNAL: Final = signal.SIGUSR2  # makes a replica log where it is, even if the service blocks all threads
 EXECUTING: Final = "executing"  # in the data directory: what the service is doing, in case the process ends there
-# All replicas, because one that has not got to the request yet would meet it with the old code.
-CORRECT_FIRST: Final = "first let the service refuse it, and then `bft cluster restart --together --override`"
+# All replicas must be restarted, because one that has not reached the request yet would execute it with the old code.
+CORRECT_FIRST: Final = "first change the service to refuse it, then run `bft cluster restart --together --override`"
 _RECORD_BYTES: Final = 256  # overwritten in place, so that a full disk does not matter
 _IDLE: Final = bytes(_RECORD_BYTES)
 _LOOK_S: Final = 0.5
-_LOOKS: Final = 6  # so many in a row find a hanging service at the same request; a paused process gets no look
+_LOOKS: Final = 6  # consecutive checks that must find the same request; a paused process makes no checks
 _TEXT_MAX: Final = 200
 _FRAMES: Final = 4
 _OURS: Final = f"{Path(__file__).parents[1]}{os.sep}"
@@ -45,21 +45,24 @@ _log = structlog.get_logger()
 
 
 class LastActivity(NamedTuple):
-    """The content of the file EXECUTING."""
+    """The contents of the file EXECUTING: what the service was last doing, and in which process."""
 
-    activity: Activity  # only the first bytes of its operation are true
-    is_repeated: bool  # the process before ended there
+    activity: Activity  # only the first bytes of its operation are real
+    is_repeated: bool  # the previous process also ended during this activity
     pid: int
 
 
 class ServiceWatch:
-    """Watches the state's calls into the service, until `close`.  Without `data` it only counts the exceptions."""
+    """Monitors the state's calls into the service for exceptions and hangs, until `close` is called.
+
+    If `data` is None, it only counts the exceptions.
+    """
 
     def __init__(self, state: ReplicatedState, data: Path | None) -> None:
         self._activity: Activity | None = None
         self._counts: Counter[Occasion] = Counter()
         self._latest: dict[Occasion, tuple[str, float]] = {}  # what failed, and when
-        self._logged: set[str] = set()  # bounded by the lines of the service
+        self._logged: set[str] = set()  # bounded by the number of lines in the service
         self._descriptor: int | None = None
         self._pid = os.getpid()
         self._closed = threading.Event()
@@ -96,7 +99,7 @@ class ServiceWatch:
     # --- exceptions
 
     def _on_bug(self, bug: BaseException) -> None:
-        """Each place is logged once: otherwise a client could fill the disk with one bad operation."""
+        """Count an exception.  Each location is logged only once, or a client could fill the disk with one bad call."""
         activity = self._activity
         where = _where(walk_tb(bug.__traceback__))
         occasion: Occasion = "query" if activity is None else activity.occasion
@@ -111,7 +114,7 @@ class ServiceWatch:
             _log.error("the service failed", error=text, where=where, during=during)
 
     def failures(self) -> list[Failures]:
-        """For the status.  It has no exception's text, which may show stored data."""
+        """Return the failures for the status, omitting the exceptions' messages, which may reveal stored data."""
         now = time.monotonic()
         latest = {each: self._latest.get(each, ("", now)) for each in get_args(Occasion)}
         return [
@@ -121,7 +124,7 @@ class ServiceWatch:
 
     @contextmanager
     def blaming(self) -> Iterator[None]:
-        """Raise ServiceError in place of a MemoryError in the service."""
+        """Convert a MemoryError inside the service into a ServiceError that says where it happened."""
         try:
             yield
         except MemoryError as error:
@@ -130,7 +133,7 @@ class ServiceWatch:
                 raise
             raise ServiceError(
                 f"the service ran out of memory at {_where(walk_tb(error.__traceback__))}, in {activity.describe()}; "
-                f"every start executes that again, so give the replica more memory, or {CORRECT_FIRST}"
+                f"it is executed again on every start, so either give the replica more memory, or {CORRECT_FIRST}"
             ) from error
 
     # --- hanging
@@ -140,7 +143,11 @@ class ServiceWatch:
         looks = 0
         while not self._closed.wait(_LOOK_S):
             activity = self._activity
-            seen, looks = activity, looks + 1 if activity is seen else 1
+            if activity is seen:
+                looks += 1
+            else:
+                seen = activity
+                looks = 1
             if activity is None or looks < _LOOKS:
                 self.hang = ""
             elif not self.hang:
@@ -150,7 +157,7 @@ class ServiceWatch:
 
 
 def last_activity(data: Path) -> LastActivity | None:
-    """What the service of this data directory is doing, or was doing when the process ended."""
+    """Return what the service in this data directory is doing, or was doing when its process ended."""
     try:
         record = (data / EXECUTING).read_bytes()
         activity, length, is_repeated, pid = _read_record(record[1 : 1 + record[0]])
@@ -160,11 +167,9 @@ def last_activity(data: Path) -> LastActivity | None:
 
 
 def _is_same(now: Activity, before: Activity | None) -> bool:
-    return before is not None and (now.seq, now.client_name, now.number) == (
-        before.seq,
-        before.client_name,
-        before.number,
-    )
+    if before is None:
+        return False
+    return (now.seq, now.client_name, now.number) == (before.seq, before.client_name, before.number)
 
 
 def _where(frames: Iterable[tuple[FrameType, int]]) -> str:
@@ -172,12 +177,12 @@ def _where(frames: Iterable[tuple[FrameType, int]]) -> str:
 
 
 def place_in(stack: list[tuple[str, int]]) -> str:
-    """The last lines of a stack that are the service's own or, if none is, the last lines."""
+    """Format the innermost frames of a stack that belong to the service or, if none does, the innermost frames."""
     inside = list(dropwhile(lambda each: not each[0].startswith(_OURS), stack))
     own = [(file, line) for file, line in inside if not file.startswith(_OURS) and not _is_standard(file)]
     return " > ".join([f"{PurePath(file).name}:{line}" for file, line in (own or stack)[-_FRAMES:]])
 
 
 def _is_standard(file: str) -> bool:
-    """Whether the file belongs to Python's own library, which may have the installed packages below it."""
+    """Check whether a file belongs to the standard library, whose directory may also contain installed packages."""
     return file.startswith(("<", sysconfig.get_path("stdlib"))) and "-packages" not in file

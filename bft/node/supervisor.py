@@ -1,4 +1,4 @@
-"""Tells systemd whether the replica is ready, so that `systemctl restart` returns once it votes.  sd_notify(3)"""
+"""Reporting readiness to systemd, so that `systemctl restart` returns once the replica is voting.  See sd_notify(3)."""
 
 import asyncio
 import os
@@ -11,7 +11,7 @@ _POLL_S: Final = 0.5
 
 
 async def report_readiness(why_not_ready: Callable[[], str]) -> None:
-    """Report each change until cancelled; return immediately if no supervisor listens."""
+    """Report each change in readiness until cancelled.  Returns immediately if no supervisor is listening."""
     address = os.environ.get("NOTIFY_SOCKET")
     if not address:
         return

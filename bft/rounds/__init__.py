@@ -1,1 +1,4 @@
-"""Everything that a replica decides around the core.  Pure: the process and the simulator both run this code."""
+"""Everything that a replica decides outside the protocol core.
+
+This package performs no I/O, so the real process and the simulator run the same code.
+"""

@@ -1,11 +1,12 @@
-"""One account for each tenant and each peer: the time that the replica spends on that party, and the bytes it keeps.
+"""Accounts that track how much time and memory a replica spends on each tenant and each peer.
 
-**At a limit the party waits.**  The replica reads nothing more from the party, and answers nothing on a connection that
-cannot be written.  TCP then slows the party down, and nobody else.  A frame's bytes are reserved when it begins, so a
-frame that has begun can finish.
+**A party that reaches a limit has to wait.**  The replica stops reading from that party, and does not answer on a
+connection that is not writable.  TCP then slows down that party without affecting anybody else.  A frame's bytes are
+reserved when it starts to arrive, so a frame that has started can always finish.
 
-**All tenants together have a limit too.**  There, the tenant that holds most loses a connection to a tenant that would
-still hold less, and otherwise the newcomer waits.  Peers stand outside that limit, so no tenant delays their votes.
+**There is also a limit for all tenants together.**  At that limit, the tenant that uses the most loses a connection in
+favour of a tenant that would still use less.  Otherwise the newcomer waits.  Peers are not subject to this limit, so no
+tenant can delay their votes.
 """
 
 from collections import Counter, OrderedDict, deque
@@ -25,12 +26,12 @@ from bft_crypto.names import tenant_of
 
 
 class Resource(IntEnum):
-    """What an account holds.  Each has a limit of its own, so that waiting for one never keeps another full."""
+    """The resources that an account uses.  Each has its own limit, so waiting for one never keeps another full."""
 
     CONNECTIONS = 0
-    INCOMING = 1  # bytes of frames that have begun, and are not handled yet
-    WAITING = 2  # bytes of queries and watches that wait
-    OUTGOING = 3  # bytes of frames that wait for the disk or for the connection
+    INCOMING = 1  # bytes of frames that have started to arrive but have not been handled yet
+    WAITING = 2  # bytes of waiting queries and watches
+    OUTGOING = 3  # bytes of frames that are waiting for the disk or for the connection
 
 
 CONNECTIONS, INCOMING, WAITING, OUTGOING = Resource
@@ -38,38 +39,38 @@ CONNECTIONS, INCOMING, WAITING, OUTGOING = Resource
 TENANT_MAX: Final = (512, 8 << 20, 12 << 20, 8 << 20)  # by resource
 TENANTS_MAX: Final = (512, 40 << 20, 16 << 20, 32 << 20)
 PEER_MAX: Final = (2, 12 << 20, 0, 12 << 20)
-CONNECTION_BYTES: Final = 128 << 10  # of a client's connection: TLS, and a piece in each direction
-_NOTICED_BYTES: Final = 16 << 10  # if less is freed, the connections that wait for room are not looked at
+CONNECTION_BYTES: Final = 128 << 10  # memory per client connection: TLS, plus one piece in each direction
+_NOTICED_BYTES: Final = 16 << 10  # freeing less than this does not wake the blocked connections
 
 
 class Frame(Struct, frozen=True, gc=False):
-    """A frame that is read and not handled yet."""
+    """A frame that has been read but not handled yet."""
 
     type: int
     body: bytes
-    arrived_ns: int  # monotonic, less the account's `charged_ns` then: a party's own waste is no delay of the replica
+    arrived_ns: int  # monotonic, minus the account's `charged_ns` at that time, to exclude delays caused by the sender
     receiving_ns: int  # from the first byte to the last
 
 
 class Account:
-    """A peer, or a tenant with all its names, keys and connections."""
+    """The resource usage of one peer, or of one tenant across all its names, keys and connections."""
 
     def __init__(self, name: str, replica: ReplicaId | None, limits: tuple[int, ...], total: list[int]) -> None:
         self.name: Final = name
-        self.replica: Final = replica  # None: a tenant
+        self.replica: Final = replica  # None for a tenant
         self.limits: Final = limits  # by resource
         self.used: Final = [0] * len(Resource)
-        self.total: Final = total  # of all accounts that share a limit with this one
-        self.charged_ns = 0  # the time that the party has paid for
-        self.allowance: Final = Allowance()  # of a peer; a tenant has a `FairShare`
-        self.connections: Final[dict[AccountedConnection, None]] = {}  # the oldest first
+        self.total: Final = total  # the usage of all accounts that share a limit with this one
+        self.charged_ns = 0  # the time charged to this party so far
+        self.allowance: Final = Allowance()  # only used for peers; tenants are throttled by `FairShare`
+        self.connections: Final[dict[AccountedConnection, None]] = {}  # oldest first
         self.ready: Final[OrderedDict[AccountedConnection, None]] = OrderedDict()  # may have work, in serving order
-        self.ready_ns = 0  # since when, monotonic
-        self.blocked: Final[dict[AccountedConnection, None]] = {}  # have work, but no room for it
+        self.ready_ns = 0  # monotonic: when the account became ready
+        self.blocked: Final[dict[AccountedConnection, None]] = {}  # connections that have work but no room for it
 
 
 class AccountedConnection:
-    """An open connection, and its part of an account."""
+    """An open connection, together with the resources that it uses in its account."""
 
     def __init__(self, transport: Transport, account: Account) -> None:
         self.transport: Final = transport
@@ -78,15 +79,15 @@ class AccountedConnection:
         self.used: Final = [0] * len(Resource)
         self.is_open = True
         self.frames: Final[deque[Frame]] = deque()
-        self.reserved_bytes = 0  # of INCOMING, for the unfinished frame
-        self.unsent_bytes = 0  # of OUTGOING, in the transport
-        self.readable_ns = 0  # monotonic: when the unread bytes began to wait
-        self.frame_began_ns: int | None = None  # likewise, the unfinished frame
-        self.is_answering = False  # the last turn went to a question that waited
+        self.reserved_bytes = 0  # the part of INCOMING that is reserved for the unfinished frame
+        self.unsent_bytes = 0  # the part of OUTGOING that is buffered in the transport
+        self.readable_ns = 0  # monotonic: when the unread bytes started to wait
+        self.frame_began_ns: int | None = None  # monotonic: when the unfinished frame started to arrive
+        self.is_answering = False  # whether the last turn answered a waiting question
 
 
 class Accounts:
-    """The accounts of one replica.  `evict` closes a connection."""
+    """All accounts of one replica.  `evict` is called to close a connection when room is needed."""
 
     def __init__(
         self, peers: Iterable[ReplicaId], limits: Limits, ports: Ports, evict: Callable[[AccountedConnection], None]
@@ -97,7 +98,7 @@ class Accounts:
         self._tenant_max, self._tenants_max, peer_max = _limits_of(limits)
         self.total: Final = [0] * len(Resource)  # of all tenants
         self.peers: Final = {peer: Account(str(peer), peer, peer_max, [0] * len(Resource)) for peer in peers}
-        self.tenants: Final[dict[Tenant, Account]] = {}  # that have a connection
+        self.tenants: Final[dict[Tenant, Account]] = {}  # only tenants that have a connection
         self.ready_peers: Final[OrderedDict[Account, None]] = OrderedDict()  # with ready connections, in serving order
         self.ready_tenants: Final[OrderedDict[Account, None]] = OrderedDict()
         self.is_any_blocked = False  # since the last `retry_blocked`
@@ -105,7 +106,7 @@ class Accounts:
     # --- connections
 
     def open(self, transport: Transport) -> AccountedConnection | None:
-        """Enter a connection in the account of its other end; None if there is no room."""
+        """Add a connection to the account of its remote end.  Returns None if there is no room for it."""
         remote = transport.remote
         if remote.replica is not None:
             account = self.peers[remote.replica]
@@ -121,7 +122,7 @@ class Accounts:
         return connection
 
     def close(self, connection: AccountedConnection) -> None:
-        """Free all that the connection holds."""
+        """Release all resources that the connection uses."""
         account = connection.account
         account.blocked.pop(connection, None)
         self.rest(connection)
@@ -136,7 +137,7 @@ class Accounts:
     # --- room
 
     def has_room(self, account: Account, resource: Resource, size: int = 0) -> bool:
-        """Whether the account may hold so much more.  May close connections of another tenant."""
+        """Check whether the account may use `size` more of a resource.  This may evict other tenants' connections."""
         wanted = account.used[resource] + size
         if wanted > account.limits[resource]:
             return False
@@ -148,7 +149,7 @@ class Accounts:
         return True
 
     def add(self, connection: AccountedConnection, resource: Resource, size: int) -> None:
-        """The connection holds so much more, or less."""
+        """Add `size`, which may be negative, to the connection's usage of a resource."""
         if connection.is_open:
             account = connection.account
             connection.used[resource] += size
@@ -160,30 +161,37 @@ class Accounts:
     # --- which connections have work
 
     def make_ready(self, connection: AccountedConnection) -> None:
-        """The connection may have work."""
+        """Schedule a turn for a connection that may have work."""
         account = connection.account
         if not account.ready:
-            (self.ready_tenants if account.replica is None else self.ready_peers)[account] = None
+            if account.replica is None:
+                self.ready_tenants[account] = None
+            else:
+                self.ready_peers[account] = None
             account.ready_ns = self._clock.monotonic_ns()
         account.ready[connection] = None
         self._wake()
 
     def rest(self, connection: AccountedConnection) -> None:
-        """The connection has no work."""
+        """Stop giving turns to a connection that has no work."""
         account = connection.account
         account.ready.pop(connection, None)
-        if not account.ready:
-            (self.ready_tenants if account.replica is None else self.ready_peers).pop(account, None)
+        if account.ready:
+            return
+        if account.replica is None:
+            self.ready_tenants.pop(account, None)
+        else:
+            self.ready_peers.pop(account, None)
 
     def block(self, connection: AccountedConnection) -> None:
-        """The connection waits until its account frees room, or for `retry_blocked`."""
+        """Suspend a connection until its account frees some room, or until `retry_blocked` is called."""
         self.rest(connection)
         if connection.is_open:
             connection.account.blocked[connection] = None
             self.is_any_blocked = True
 
     def retry_blocked(self) -> None:
-        """Look at all blocked connections again, because other tenants may have freed room."""
+        """Give all blocked connections another turn, because other tenants may have freed some room."""
         self.is_any_blocked = False
         for account in (*self.peers.values(), *self.tenants.values()):
             self._unblock(account)
@@ -195,23 +203,23 @@ class Accounts:
 
 
 def clients_bytes_max(limits: Limits) -> int:
-    """The most memory that the tenants' accounts and the strangers' account hold."""
+    """Return the maximum memory that the tenants' accounts and the strangers' account can use."""
     tenants_max = _limits_of(limits)[1]
     return STRANGERS_BYTES_MAX + tenants_max[CONNECTIONS] * CONNECTION_BYTES + sum(tenants_max[INCOMING:])
 
 
 def peers_bytes_max(limits: Limits) -> int:
-    """Likewise the peers' accounts, and the frame at hand.
+    """Return the maximum memory that the peers' accounts and the frame being handled can use.
 
-    A frame is queued while the account is within its limit, so one frame may exceed each limit.  A frame has a second
-    copy while it is decoded, and a third while the answer is encoded.
+    A frame is queued as long as the account is within its limit, so each limit can be exceeded by one frame.  A second
+    copy of a frame exists while it is being decoded, and a third while the answer is being encoded.
     """
     longest = max(limits.peer.values())
     return (limits.n - 1) * (sum(_limits_of(limits)[2][INCOMING:]) + longest) + 3 * longest
 
 
 def _limits_of(limits: Limits) -> list[tuple[int, ...]]:
-    """The limits of a tenant, of all tenants and of a peer.  They grow where the settings allow very long frames."""
+    """Return the limits for one tenant, for all tenants and for one peer, raised if frames can be very long."""
     of_client = max(limits.client.values())
     of_peer = max(limits.peer.values())
     fitting = ((TENANT_MAX, 2 * of_client), (TENANTS_MAX, 12 * of_client), (PEER_MAX, of_peer + (2 << 20)))
@@ -219,7 +227,7 @@ def _limits_of(limits: Limits) -> list[tuple[int, ...]]:
 
 
 def _largest_connection(account: Account, resource: Resource) -> AccountedConnection:
-    """The connection that holds most, of the name that holds most; the oldest among equals."""
+    """Return the largest connection of the client name that uses the most.  Ties go to the oldest connection."""
     of_name: Counter[str] = Counter()
     for connection in account.connections:
         of_name[connection.remote.subject.name] += connection.used[resource]

@@ -1,7 +1,7 @@
-"""Answers that one replica gives without ordering: queries, proofs, backups, the journal.  For watches see `watches`.
+"""Answers that a single replica gives without ordering: queries, proofs, backups and journal reads.
 
-A query waits until the batches that were prepared when it came are executed.  It waits at its tenant's cost, and is
-answered in its tenant's turns.
+A query waits until all batches that were prepared when it arrived have been executed.  While it waits, it is charged
+to its tenant's account, and it is answered in one of that tenant's turns.  Watches are handled in `watches`.
 """
 
 import json
@@ -48,12 +48,15 @@ from bft.rounds.watches import Watches
 from bft.service.results import abridge
 from bft_crypto.certificates import Role
 
-_QUESTION_BYTES: Final = 512  # of memory for a question that waits, besides its operations
+_QUESTION_BYTES: Final = 512  # the memory of a waiting question, excluding its operations
 _OPERATION_BYTES: Final = 48
 
 
 class Answers:
-    """Reads the current state.  The caller has checked that the connection can be written, and is still admitted."""
+    """Answers clients' questions from the current state.
+
+    The caller must have checked that the connection is writable and that the client is still admitted.
+    """
 
     def __init__(
         self,
@@ -76,14 +79,13 @@ class Answers:
         self._receipts = Receipts(core, state, journal, Limits.of(parameters))
         self._process = process
         self._post = post
-        self.waiting: Final[
-            dict[AccountedConnection, deque[tuple[Seq, Query]]]
-        ] = {}  # each with the batch that it waits for
+        # The waiting queries, each with the batch that it waits for.
+        self.waiting: Final[dict[AccountedConnection, deque[tuple[Seq, Query]]]] = {}
         self.watches: Final = Watches(core, state, accounts=accounts, outgoing=outgoing)
-        self._announced: Seq | None = None  # the last executed batch at the last `announce`; None: not readable
-        self.queries = 0  # questions so far
+        self._announced: Seq | None = None  # the last executed batch at the last `announce`; None if unreadable
+        self.queries = 0  # the number of questions so far
 
-    # --- a question that has just come
+    # --- new questions
 
     def on_question(self, connection: AccountedConnection, question: Question, now: Instant) -> None:
         self.queries += 1
@@ -129,7 +131,10 @@ class Answers:
             self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.NO_JOURNAL_RIGHT))
 
     def _operate(self, connection: AccountedConnection, order: Begin | Defragment | Resume) -> None:
-        """No member decides for another: each order spends the replica's disk, its vote or its first start."""
+        """Carry out an administrator's order, but only for the member that runs this replica.
+
+        No member may decide for another, because each order uses up the replica's disk, its vote or its first start.
+        """
         if connection.remote.subject.member != self._process.member:
             self._outgoing.answer_at_once(connection, Refusal(0, 0, Rejection.OTHER_MEMBER))
             return
@@ -144,33 +149,40 @@ class Answers:
         self._inspect(connection, order.nonce)
 
     def _inspect(self, connection: AccountedConnection, nonce: int) -> None:
-        """Answer at once, because the disk that the round waits for may be the problem."""
+        """Send the status without waiting for the disk, because the disk may be the problem."""
         self._outgoing.answer_at_once(connection, Inspection(nonce, json.dumps(self._process.status()).encode()))
 
     def _on_query(self, connection: AccountedConnection, query: Query) -> None:
-        """Answer once everything is executed that was prepared before, so that no quorum of answers misses a write."""
+        """Answer once all previously prepared batches are executed, so that no quorum of answers misses a write."""
         until = self._core.last_prepared
         if until <= self._core.last_executed:
             self._answer_query(connection, query)
-        elif self._accounts.has_room(connection.account, WAITING, size := _size(query.operations)):
+            return
+        size = _size(query.operations)
+        if self._accounts.has_room(connection.account, WAITING, size):
             self._accounts.add(connection, WAITING, size)
             self.waiting.setdefault(connection, deque()).append((until, query))
 
-    # --- questions that wait
+    # --- waiting questions
 
     def announce(self, *, sweep: bool) -> None:
-        """Give a turn to the connections that may have an answer now.  `sweep`: also forget the closed connections."""
+        """Schedule a turn for each connection whose queries may now be answerable.
+
+        With `sweep`, closed connections are forgotten even if nothing new was executed.
+        """
         executed = self._core.last_executed if self._core.readable else None
         is_news = executed != self._announced
         self._announced = executed
-        for connection, waiting in tuple(self.waiting.items()) if is_news or sweep else ():
+        if not (is_news or sweep):
+            return
+        for connection, waiting in tuple(self.waiting.items()):
             if not (connection.is_open and waiting):
                 del self.waiting[connection]
             elif is_news:
                 self._accounts.make_ready(connection)
 
     def answer_query(self, connection: AccountedConnection) -> bool:
-        """Answer the connection's next query whose batch is executed; False if there is none."""
+        """Answer the connection's next query if its batch has been executed.  Returns False if none is due."""
         waiting = self.waiting.get(connection)
         if not waiting or waiting[0][0] > self._core.last_executed:
             return False
@@ -183,7 +195,7 @@ class Answers:
     # --- reading the state
 
     def _answer_query(self, connection: AccountedConnection, query: Query) -> None:
-        """The answer leaves after the records of the state that it shows are on disk."""
+        """Run a query.  The answer is sent only after the WAL records behind the state that it shows are on disk."""
         remote = connection.remote
         results = self._state.reads.query_all(
             query.operations, client=remote.key, client_name=remote.subject.name, budget=self._result_bytes_max
@@ -192,12 +204,12 @@ class Answers:
         self._outgoing.answer(connection, QueryAnswer(query.nonce, self._core.last_executed, sent))
 
     def _proof(self, connection: AccountedConnection, key: bytes) -> bytes:
-        """A proof of the key at the latest stable checkpoint; empty if there is no such state or the key is private."""
+        """Prove a key at the latest stable checkpoint.  Returns b"" if that state is missing or the key is private."""
         stable = self._core.stable
         name = connection.remote.subject.name
-        state = (
-            self._state.checkpoints.snapshot_at(stable.seq) if stable.checkpoints else None
-        )  # an epoch begins without votes
+        if not stable.checkpoints:  # an epoch begins without votes
+            return b""
+        state = self._state.checkpoints.snapshot_at(stable.seq)
         if state is None or state.root != stable.root or not self._state.reads.provable(key, client_name=name):
             return b""
         return self._process.prove(stable, state, key)

@@ -1,7 +1,8 @@
-"""The open connections of a replica: which are admitted, which replaces which, and where an answer goes.
+"""A replica's open connections: admitting them, replacing them, and routing answers to them.
 
-Each replica dials every peer and sends only on the connections that it dialled.  So two replicas that dial each other
-at once need not agree on a connection, and a replica can still receive from a peer that it cannot dial.
+Each replica dials every peer and sends only on the connections that it dialled.  Two replicas that dial each other
+simultaneously therefore need not agree on a connection, and a replica can still receive from a peer that it cannot
+dial.
 """
 
 from collections import OrderedDict
@@ -18,13 +19,13 @@ from bft.rounds.ports import Ports, Remote, Transport
 from bft_crypto.certificates import Role
 
 CONNECTIONS_PER_CLIENT_MAX: Final = 64  # the default session limit: a connection for each process of a pool
-REPLACED: Final = "the peer connected again"
-EVICTED: Final = "evicted: the replica is at a limit, and this tenant held most"
+REPLACED: Final = "replaced by a newer connection from the same peer"
+EVICTED: Final = "evicted because the replica reached a resource limit and this tenant was using the most"
 _SESSIONS_PER_CLIENT_MAX: Final = 256  # answers to further sessions go to all connections of the client
 
 
 class _Client:
-    """A client's key, with all its connections."""
+    """The connections and sessions that belong to one client key."""
 
     __slots__ = ("connections", "sessions")
 
@@ -34,14 +35,14 @@ class _Client:
 
 
 class Connections:
-    """The handler of every transport whose greeting succeeded.
+    """The handler for all transports that have completed their greeting.
 
-    While the replica does not know who is admitted, it serves only the status and BEGIN, and only to administrators
-    that its last state admits.
+    While the replica does not know which clients are admitted, it serves only the status and BEGIN, and only to
+    administrators that were admitted in its last known state.
     """
 
     def __init__(self, own: ReplicaId, limits: Limits, ports: Ports, post: Callable[[Event], None]) -> None:
-        """`post` takes events for the core."""
+        """`post` is called to queue an event for the core."""
         self._clock = ports.clock
         self._encode = ports.encode
         self._post = post
@@ -60,11 +61,11 @@ class Connections:
         return [connection for client in self._clients.values() for connection in client.connections]
 
     def is_connected(self, peer: ReplicaId) -> bool:
-        """Whether there are connections in both directions."""
+        """Check whether this replica is connected to `peer` in both directions."""
         return peer in self.inbound and peer in self.outbound
 
     def wire_version(self, peer: ReplicaId) -> int | None:
-        """The wire version of the connection on which this replica sends to `peer`; None if there is none."""
+        """Return the wire version of the outbound connection to `peer`, or None if there is no such connection."""
         connection = self.outbound.get(peer)
         return None if connection is None else connection.transport.wire_version
 
@@ -90,21 +91,24 @@ class Connections:
             self.accounts.make_ready(connection)
 
     def on_written(self, transport: Transport) -> None:
-        """The transport's unsent bytes have changed."""
+        """Update the connection's account after the number of unsent bytes in its transport has changed."""
         connection = self._open.get(transport)
-        if connection and (grown := transport.unsent_bytes - connection.unsent_bytes):
+        if connection is None:
+            return
+        if grown := transport.unsent_bytes - connection.unsent_bytes:
             connection.unsent_bytes += grown
             self.accounts.add(connection, OUTGOING, grown)
 
     def on_closed(self, transport: Transport) -> None:
-        """Forget the connection with its unhandled frames; idempotent."""
+        """Forget a connection and its unhandled frames.  It is safe to call this more than once."""
         connection = self._open.pop(transport, None)
         if connection is None:
             return
         self.accounts.close(connection)
         remote = connection.remote
         if remote.replica is not None:
-            del (self.inbound if transport.dialled is None else self.outbound)[remote.replica]
+            side = self.inbound if transport.dialled is None else self.outbound
+            del side[remote.replica]
             return
         client = self._clients[remote.key]
         client.connections.remove(connection)
@@ -121,39 +125,44 @@ class Connections:
         client = self._clients.get(remote.key) or _Client()
         if reason := self._refusal(remote):
             self.refuse(transport, reason)
-        elif len(client.connections) >= CONNECTIONS_PER_CLIENT_MAX:
+            return
+        if len(client.connections) >= CONNECTIONS_PER_CLIENT_MAX:
             self.refuse(transport, Rejection.CLIENT_CONNECTIONS)
-        elif (connection := self.accounts.open(transport)) is None:
+            return
+        connection = self.accounts.open(transport)
+        if connection is None:
             self.refuse(transport, Rejection.ALL_CONNECTIONS)
-        else:
-            client.connections.append(connection)
-            self._clients[remote.key] = client
-            self._open[transport] = connection
+            return
+        client.connections.append(connection)
+        self._clients[remote.key] = client
+        self._open[transport] = connection
 
     def admit_by(self, revoked: Mapping[bytes, RevokedCertificates], *, is_known: bool) -> None:
-        """From now on, refuse the certificates that their own CA revoked; `revoked` is by the CA's key.
+        """Start refusing the certificates that their CA has revoked.  `revoked` is keyed by the CA's public key.
 
-        Open connections with such a certificate are told the reason and closed.  When the replica ceases to know who is
-        admitted (`is_known`), all connections of clients are closed, so that no watch or backup goes on.
+        Open connections that use such a certificate are told the reason and closed.  If `is_known` is false, the
+        replica no longer knows which clients are admitted, and closes all client connections so that no watch or
+        backup continues.
         """
         if revoked is self._revoked and is_known == self.knows_admitted:
             return
         self._revoked = revoked
         self.knows_admitted = is_known
         for connection in self.of_clients:
-            if reason := self._refusal(connection.remote) if is_known else Rejection.ADMISSION_UNKNOWN:
+            reason = self._refusal(connection.remote) if is_known else Rejection.ADMISSION_UNKNOWN
+            if reason:
                 self.refuse(connection.transport, reason)
 
     def _refusal(self, remote: Remote) -> Rejection | None:
-        """Why a client with this valid certificate is refused, or None."""
+        """Return the reason for refusing a client with this valid certificate, or None if it is admitted."""
         listed = self._revoked.get(remote.authority)
         is_revoked = listed is not None and remote.serial in listed.serials
-        if not self.knows_admitted:  # a client would take the other reason as final
+        if not self.knows_admitted:  # do not report REVOKED, which the client would treat as final
             return None if remote.subject.role is Role.ADMIN and not is_revoked else Rejection.ADMISSION_UNKNOWN
         return Rejection.REVOKED if is_revoked else None
 
     def refuse(self, transport: Transport, reason: Rejection) -> None:
-        """Close a client's connection, after a REFUSAL that names no request."""
+        """Send a REFUSAL that refers to no particular request, and close the client's connection."""
         transport.send(self._encode(Refusal(0, 0, reason)))
         transport.close(reason)
         self.on_closed(transport)
@@ -166,7 +175,7 @@ class Connections:
         for connection in tuple(self._open.values()):
             self.close(connection)
 
-    # --- where answers go
+    # --- routing answers
 
     def remember(self, session: int, connection: AccountedConnection) -> None:
         """Route the session's answers to `connection` from now on."""
@@ -179,11 +188,16 @@ class Connections:
     def on_registered(self, client: ClientKey, nonce: int, session: int) -> None:
         """Route a new session's answers to the connection that sent the registration, if this replica received it."""
         known = self._clients.get(client)
-        if known is not None and (connection := known.sessions.get(nonce)):
+        if known is None:
+            return
+        if connection := known.sessions.get(nonce):
             self.remember(session, connection)
 
     def route(self, client: ClientKey, session: int) -> Collection[AccountedConnection]:
-        """Where an answer goes: to the connection that the session used last, or to all connections of the client."""
+        """Return the connections on which to answer a session.
+
+        This is the connection that the session used last or, if that is unknown, all connections of the client.
+        """
         known = self._clients.get(client)
         if known is None or not self.knows_admitted:
             return ()

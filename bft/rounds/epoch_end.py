@@ -1,4 +1,7 @@
-"""When a replica leaves its epoch, and what it may assume in the next one (docs/consensus.md, "Another replica")."""
+"""Deciding when a replica leaves its epoch, and what it may assume in the next one.
+
+See "Another replica" in docs/consensus.md.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -11,7 +14,7 @@ from bft.rounds.saves import Saves
 
 @dataclass(frozen=True, slots=True)
 class Succession:
-    """How the process continues in a later epoch."""
+    """A description of how the process continues in a later epoch."""
 
     keeps_state: bool  # the state in memory is the next epoch's initial state; otherwise the data is opened again
     is_first: bool  # no earlier process of this replica can have signed anything in the next epoch
@@ -19,7 +22,7 @@ class Succession:
 
 
 class EpochEnd:
-    """Reads the core and the saves of one epoch."""
+    """Detects the end of an epoch by observing the core and the saved checkpoints."""
 
     def __init__(self, core: Replica, saves: Saves, post: Callable[[Event], None]) -> None:
         self._core = core
@@ -32,15 +35,15 @@ class EpochEnd:
 
     @property
     def is_reached(self) -> bool:
-        """Whether the next epoch may begin: the last checkpoint of this epoch is certified and on disk."""
+        """Whether the next epoch may begin, which requires this epoch's last checkpoint to be certified and on disk."""
         core = self._core
         return core.is_over and not core.repairing and self._saves.durable >= core.stable.seq >= core.last_executed
 
     def advance(self) -> Succession:
-        """Leave the epoch, whose end `is_reached`.
+        """Leave the epoch.  Call this only once `is_reached` is true.
 
-        Files of an earlier epoch hide the votes of later epochs.  So the replica asks its peers for its votes in the
-        next epoch, unless it knows that the next epoch had not begun when this process started.
+        Files from an earlier epoch say nothing about votes in later epochs.  The replica therefore asks its peers for
+        its own votes in the next epoch, unless it knows that the next epoch had not begun when the process started.
         """
         core = self._core
         if core.is_amnesiac:
@@ -49,10 +52,10 @@ class EpochEnd:
         return Succession(keeps_state=True, is_first=is_first, is_amnesiac=False)
 
     def follow(self, certificate: CheckpointCertificate) -> Succession | None:
-        """A peer has proven that the epoch ended with this checkpoint.  Returns None if the replica stays for now.
+        """Handle a peer's proof that the epoch ended at this checkpoint.  Returns None if the replica stays for now.
 
-        The next epoch may need this replica's copy of the final state, so that state goes to disk first.  The peers
-        have left the epoch and no longer announce the checkpoint as stable, so the certificate comes from the proof.
+        The next epoch may need this replica's copy of the final state, so that state is written to disk first.  The
+        certificate comes from the proof, because the peers have left the epoch and no longer announce the checkpoint.
         """
         core = self._core
         if not core.is_over or core.is_amnesiac or core.repairing:

@@ -1,17 +1,18 @@
-"""Throttling: a tenant that keeps a replica busy for long waits while a tenant that needs much less is active.
+"""Throttling of tenants that keep a replica busy while a much lighter tenant is active.
 
-Turns alone are not fair.  A correct client that waits for each answer has an empty queue most of the time, and hostile
-tenants fill that time with the most expensive requests that the limits allow.  So each tenant has `TURN_NS` of a
-replica's time free in each turn, which lasts about as long as a commit.  A tenant that takes more is *heavy*, and
-pays for the whole turn.  While a lighter tenant is active, all heavy tenants together get a fifth of the time.
+Taking turns is not fair on its own.  A correct client that waits for each answer has an empty queue most of the time,
+and hostile tenants can fill that time with the most expensive requests that the limits allow.  Each tenant therefore
+gets `TURN_NS` of a replica's time for free in each turn, which lasts about as long as a commit.  A tenant that uses
+more is *heavy* and is charged for the whole turn.  While a lighter tenant is active, all heavy tenants together get a
+fifth of the time.
 
-Example: a request of tenant A takes 1 ms, and requests of B and C take 20 ms each.  Served in turn, A gets 2 % of the
-time.  Here B and C are throttled for 200 ms after each request, and A has four fifths of the time.  Without A
-nobody is throttled.
+For example, suppose that a request from tenant A takes 1 ms, and requests from B and C take 20 ms each.  If they were
+simply served in turn, A would get 2% of the time.  Instead, B and C are throttled for 200 ms after each request, which
+leaves four fifths of the time to A.  If A is not active, nobody is throttled.
 
-A client sends the next request a moment after an answer, so the queues may be empty although a client is busy. Disk
-schedulers know the problem as deceptive idleness (Iyer and Druschel, SOSP 2001), and wait a little as well.  Throttling
-ends when no lighter tenant has asked for anything during that moment.
+A client sends its next request shortly after it gets an answer, so its queue may be empty even though it is busy.  Disk
+schedulers know this problem as deceptive idleness (Iyer and Druschel, SOSP 2001), and also solve it by waiting briefly.
+Throttling ends when no lighter tenant has sent anything during that wait.
 """
 
 from __future__ import annotations
@@ -27,55 +28,59 @@ from bft.scheduling.cost import UNIT_NS, Tenant
 
 TURN_NS: Final = SMALL * UNIT_NS
 THROTTLE_MAX_NS: Final = 15 * SECOND
-QUIET_NS: Final = 30 * MS  # from an answer until a busy client asks for the next thing
+QUIET_NS: Final = 30 * MS  # the time from an answer until a busy client sends its next request
 _HEAVY_PART: Final = 5
 _COMMIT_MAX_NS: Final = 250 * MS
-_MEASURED_NS: Final = 100 * MS  # the slowdown is that of about so much CPU time
+_MEASURED_NS: Final = 100 * MS  # the slowdown is averaged over about this much CPU time
 
 
 class HeavyTenant(Struct, gc=False):
-    """A tenant that exceeded `TURN_NS` lately."""
+    """The throttling state of a tenant that has recently exceeded `TURN_NS`."""
 
     turn_ns: int = 0  # the tenant's longest recent turn
     until_ns: int = 0  # throttled until then, if a lighter tenant stays active
 
 
 class FairShare:
-    """Of one replica's CPU time.  All times are monotonic, in nanoseconds."""
+    """Divides one replica's CPU time fairly among its tenants.  All times are monotonic and in nanoseconds."""
 
     def __init__(self, waiting: Container[Tenant] = ()) -> None:
-        """``waiting``: a live view of the tenants with requests that are not executed yet."""
+        """``waiting`` is a live view of the tenants that have requests waiting to be executed."""
         self._waiting = waiting
         self._took_ns: dict[Tenant, int] = {}  # in this turn
         self._tenants = 1  # in the last turn
-        self._turn_began_ns = self._turn_ends_ns = 0  # the end, unless a batch ends the turn
+        self._turn_began_ns = self._turn_ends_ns = 0  # a batch may end the turn earlier
         self._heavy: dict[Tenant, HeavyTenant] = {}
-        self._lightest: tuple[Tenant, int, int] = ("", 0, -SECOND)  # of the active: its turn, and when it asked
-        self._commit_ns = 0  # of recent batches, from the proposal to the execution
-        self._worked_ns = self._cpu_ns = _MEASURED_NS // 2  # of recent work: by the clock, and in CPU time
+        self._lightest: tuple[Tenant, int, int] = ("", 0, -SECOND)  # the lightest active tenant, its turn, last ask
+        self._commit_ns = 0  # the average time from proposal to execution of recent batches
+        self._worked_ns = self._cpu_ns = _MEASURED_NS // 2  # the elapsed time and the CPU time of recent work
         self._slowdown = 1.0
 
     def on_work(self, took_ns: int, cpu_ns: int) -> None:
-        """Learn how much of a core the replica gets, because pauses have to grow when other processes take the core."""
+        """Record the elapsed time and the CPU time of some work, to estimate how much of a core the replica gets.
+
+        Pauses must be longer when other processes compete for the core.
+        """
         self._worked_ns += min(took_ns, cpu_ns + _MEASURED_NS)  # more means that the process was stopped
         self._cpu_ns += cpu_ns
         if self._cpu_ns > _MEASURED_NS:
-            self._worked_ns, self._cpu_ns = self._worked_ns // 2, self._cpu_ns // 2
+            self._worked_ns //= 2
+            self._cpu_ns //= 2
         self._slowdown = max(1.0, self._worked_ns / self._cpu_ns)
 
     def on_executed(self, commit_ns: int, now_ns: int) -> None:
-        """A batch was executed, ``commit_ns`` after its proposal."""
+        """Record that a batch was executed ``commit_ns`` after it was proposed."""
         self._commit_ns += (min(commit_ns, _COMMIT_MAX_NS) - self._commit_ns) // 4
         if now_ns >= self._turn_began_ns + self._commit_ns:
             self.next_turn(now_ns)
 
     @property
     def _quiet_ns(self) -> int:
-        """By then a client that waits for each answer has been seen again."""
+        """The time within which a client that waits for each answer is expected to send something again."""
         return QUIET_NS + 2 * self._commit_ns
 
     def next_turn(self, now_ns: int) -> None:
-        """A batch was executed, or there was time for four full turns of each tenant."""
+        """Start a new turn.  This happens after a batch, or once there was time for four full turns of each tenant."""
         self._tenants = max(1, len(self._took_ns))
         self._took_ns = {}
         self._turn_began_ns = now_ns
@@ -85,10 +90,10 @@ class FairShare:
             self._heavy = {tenant: heavy for tenant, heavy in self._heavy.items() if heavy.until_ns > recent_ns}
 
     def charge(self, tenant: Tenant, took_ns: int, *, now_ns: int, asked: bool = True) -> None:
-        """Charge the tenant for ``took_ns``.
+        """Charge a tenant for ``took_ns`` of work.
 
-        ``asked``: a client asked for the work or got an answer just now, and so may soon ask for more.  False for a
-        watch that is notified of another client's write.
+        ``asked`` means that a client has just requested the work or received an answer, and so may soon ask for more.
+        It is false when a watch is notified of another client's write.
         """
         if now_ns >= self._turn_ends_ns:
             self.next_turn(now_ns)
@@ -112,15 +117,23 @@ class FairShare:
 
     @property
     def is_contended(self) -> bool:
-        """More than one tenant was served lately."""
+        """Whether more than one tenant has been served recently."""
         return self._tenants > 1 or len(self._took_ns) > 1
 
     def throttled(self, now_ns: int) -> dict[Tenant, int]:
-        """The tenants that are throttled now, and until when."""
-        return {tenant: until_ns for tenant in self._heavy if (until_ns := self.throttled_until_ns(tenant)) > now_ns}
+        """Return the tenants that are currently throttled, each with the time at which its throttling ends."""
+        throttled = {}
+        for tenant in self._heavy:
+            until_ns = self.throttled_until_ns(tenant)
+            if until_ns > now_ns:
+                throttled[tenant] = until_ns
+        return throttled
 
     def throttled_until_ns(self, tenant: Tenant) -> int:
-        """When the tenant may be served again, unless a lighter tenant asks meanwhile; in the past if not throttled."""
+        """Return when the tenant may be served again, assuming that no lighter tenant sends anything meanwhile.
+
+        The result is in the past if the tenant is not throttled.
+        """
         heavy = self._heavy.get(tenant)
         lightest, lightest_ns, asked_ns = self._lightest
         if heavy is None or tenant == lightest or 2 * lightest_ns > heavy.turn_ns:

@@ -1,4 +1,4 @@
-"""Turns frames into events and questions: decodes them and verifies their signatures."""
+"""Decoding frames and verifying their signatures, to turn them into events and questions."""
 
 from collections import Counter
 from typing import Final, NamedTuple, TypeAlias
@@ -50,12 +50,12 @@ _ANSWERS: Final[dict[int, type]] = {  # large, and useful only if this replica a
     MessageType.REPLY_STABLE: ReplyStable,
 }
 _ADMIN_ONLY: Final[dict[int, str]] = {
-    MessageType.INSPECT: "reads the status",
-    MessageType.FETCH_STATE: "reads the whole state",
-    MessageType.DEFRAGMENT: "defragments",
-    MessageType.EXAMINE: "examines the execution",
-    MessageType.RESUME: "ends a halt",
-    MessageType.BEGIN: "orders a first start",
+    MessageType.INSPECT: "read the status",
+    MessageType.FETCH_STATE: "read the whole state",
+    MessageType.DEFRAGMENT: "start a defragmentation",
+    MessageType.EXAMINE: "examine the execution",
+    MessageType.RESUME: "end a halt",
+    MessageType.BEGIN: "order a first start",
 }
 _JOURNAL_READS: Final = (MessageType.FETCH_ENTRIES, MessageType.FETCH_RECORDS, MessageType.FETCH_HASHES)
 _JOURNAL: Final = frozenset(
@@ -96,9 +96,10 @@ Question: TypeAlias = (
 
 
 class Gate:
-    """Authenticates frames. A refused frame is counted, and the connection is closed.
+    """Authenticates incoming frames.  If a frame is invalid, it is counted and its connection is closed.
 
-    Open a frame only after the core consumed the previous frame, which decides whether a vote is redundant.
+    Do not open a frame until the core has consumed the previous one, because that determines whether a vote is
+    redundant.
     """
 
     def __init__(self, opener: Opener, connections: Connections, core: Replica) -> None:
@@ -107,21 +108,21 @@ class Gate:
         self._core = core
         # Large requests that are still referenced, by client and hash of the frame.
         self._large: WeakValueDictionary[tuple[ClientKey, int], Authenticated[Request]] = WeakValueDictionary()
-        self.invalid: Counter[str] = Counter()  # frames that were refused, by type
-        self.received: Counter[str] = Counter()  # frames that came, by type
-        self.redundant = 0  # votes after the quorum, answers to no question, NEW-VIEWs that cannot be rebuilt
+        self.invalid: Counter[str] = Counter()  # rejected frames, by type
+        self.received: Counter[str] = Counter()  # received frames, by type
+        self.redundant = 0  # votes after the quorum, unsolicited answers, and NEW-VIEWs that cannot be rebuilt
 
     def open(
         self, connection: AccountedConnection, frame: Frame
     ) -> Received | JournalFrame | ClientRequest | Question | None:
-        """The content of the frame; None if the frame is refused or redundant."""
+        """Decode and verify a frame, and return its content.  Returns None if the frame is invalid or redundant."""
         name = _NAMES[frame.type]
         sender = connection.account.replica
         self.received[name] += 1
         try:
-            return (
-                self._open_client(connection, frame) if sender is None else self._open_peer(connection, frame, sender)
-            )
+            if sender is None:
+                return self._open_client(connection, frame)
+            return self._open_peer(connection, frame, sender)
         except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
             self.invalid[name] += 1
             self._connections.close(connection, f"{name}: {rejection_reason(error)}")
@@ -131,7 +132,7 @@ class Gate:
         self, connection: AccountedConnection, frame: Frame, sender: ReplicaId
     ) -> Received | JournalFrame | None:
         if connection.transport.dialled is not None:
-            raise InvalidMessage("a frame on a connection that only sends")
+            raise InvalidMessage("received a frame on a send-only connection")
         if frame.type in _JOURNAL:
             return JournalFrame(sender, self._opener.open_question(frame.type, frame.body))
         if frame.type in _VOTES:
@@ -151,22 +152,21 @@ class Gate:
         if frame.type == MessageType.REQUEST:
             request = self._open_request(connection.remote.key, frame.body)
             message = request.message
-            self._connections.remember(
-                message.number if message.kind is RequestKind.REGISTER else message.session, connection
-            )
+            session = message.number if message.kind is RequestKind.REGISTER else message.session
+            self._connections.remember(session, connection)
             return ClientRequest(request, connection.account.name, connection.remote.subject.role is Role.ADMIN)
         if frame.type not in _QUESTIONS:
-            raise InvalidMessage("a client sends requests, queries and watches")
+            raise InvalidMessage("unexpected frame type from a client: expected a request, a query or a watch")
         if frame.type in _ADMIN_ONLY and connection.remote.subject.role is not Role.ADMIN:
-            raise InvalidMessage(f"only an administrator {_ADMIN_ONLY[frame.type]}")
+            raise InvalidMessage(f"only an administrator may {_ADMIN_ONLY[frame.type]}")
         question: Question = self._opener.open_question(frame.type, frame.body)
         return question
 
     def _open_request(self, client: ClientKey, body: bytes) -> Authenticated[Request]:
-        """A client may retransmit a request until answered; while a large request waits, copies are not decoded."""
+        """Decode a request.  Retransmitted copies of a large request that is still waiting are not decoded again."""
         if len(body) < _LARGE_BYTES:
             return self._opener.open_request(client, body)
-        # The hash is salted anew in each process.  A collision would harm only the client that made both frames.
+        # The hash has a different salt in each process.  A collision would only harm the client that sent both frames.
         key = client, hash(body)
         request = self._large.get(key)
         if request is None:

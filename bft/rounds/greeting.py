@@ -1,13 +1,13 @@
-"""The exchange of HELLOs that opens a connection, after TLS has shown each end the other's certificate.
+"""The exchange of HELLO messages that opens a connection, once both ends have seen each other's TLS certificate.
 
-A HELLO opens a connection, and a peer's new connection replaces its old one.  So **a dialler greets only the replica
-that it dialled**, and TLS binds the HELLO to that replica.  Example: replica 0 dials replica 3, which is faulty and
-forwards the bytes to replica 2.  If replica 0 greeted whoever answers, replica 3 could deliver that HELLO at any time,
-and so cut the true connection from 0 to 2.
+A HELLO opens a connection, and a peer's new connection replaces its old one.  For that reason **a dialler greets only
+the replica that it dialled**, and TLS binds the HELLO to that replica.  For example, replica 0 dials replica 3, which
+is faulty and forwards the bytes to replica 2.  If replica 0 greeted whoever answered, replica 3 could deliver that
+HELLO at any time, and thereby cut the real connection from 0 to 2.
 
-Keys change with the epoch, so an end of an earlier epoch may know nobody and be known to nobody.  Such a dialler waits
-for the listener's HELLO, and answers only if that names a later epoch.  The answer opens nothing, because the epochs
-differ, and the listener returns the epoch-change proofs.
+Keys change between epochs, so an end that is in an earlier epoch may neither recognise anybody nor be recognised.  Such
+a dialler waits for the listener's HELLO, and answers only if that HELLO is from a later epoch.  Because the epochs
+differ, the answer does not open the connection.  Instead, the listener replies with the epoch-change proofs.
 """
 
 from collections.abc import Callable
@@ -23,11 +23,11 @@ _DIFFERENCES_NAMED: Final = 2
 
 
 class ConnectionRefused(Exception):
-    """The other end may not have this connection; `args[0]` says why, in a single line."""
+    """Raised when the other end is not allowed to open this connection.  `args[0]` is the reason, in one line."""
 
 
 class Stage(Enum):
-    """How far a greeting has come."""
+    """The stages of a greeting."""
 
     BEGUN = auto()
     OPEN = auto()
@@ -36,10 +36,13 @@ class Stage(Enum):
 
 
 class Greeting:
-    """One end's part.  Each method returns the messages to send, and may raise ConnectionRefused."""
+    """One end's side of the greeting.  Each method returns the messages to send, and may raise ConnectionRefused."""
 
     def __init__(self, own: Hello, dialled: ReplicaId | None, proofs_since: Callable[[int], bytes]) -> None:
-        """`dialled` is None at a listener.  `proofs_since` leads from an earlier epoch here; empty if unknown."""
+        """`dialled` is the replica that this end dialled, or None if this end is the listener.
+
+        `proofs_since` returns the proofs that lead from an earlier epoch to this one, or b"" if they are unknown.
+        """
         self._own = own
         self._dialled = dialled
         self._proofs_since = proofs_since
@@ -48,9 +51,13 @@ class Greeting:
         self.stage = Stage.BEGUN
 
     def on_certificate(self, remote: Remote | None, refusal: str) -> list[FrameMessage]:
-        """TLS is done.  `refusal` says why no member vouches for the certificate, or why the port does not take it."""
+        """Handle the end of the TLS handshake.
+
+        If `refusal` is not empty, it explains why no member vouches for the certificate, or why this port does not
+        accept it.
+        """
         if remote is not None and self._dialled is not None and remote.replica != self._dialled:
-            refusal = f"at its address answers {remote.subject.uri}, and not the key that the members pinned"
+            refusal = f"{remote.subject.uri} answered, but its key is not the one pinned for replica {self._dialled}"
         self._remote = remote
         self.refusal = refusal
         if refusal and self._dialled is not None:
@@ -67,19 +74,22 @@ class Greeting:
             return [own] if self.refusal else []
         if (hello.cluster, hello.epoch) != (own.cluster, own.epoch):
             self.refusal = self.refusal or (
-                f"the peer is in epoch {hello.epoch} of cluster {hello.cluster}, this end in epoch {own.epoch} of "
-                f"{own.cluster}"
+                f"the peer is in epoch {hello.epoch} of cluster {hello.cluster}, but this end is in epoch {own.epoch} "
+                f"of cluster {own.cluster}"
             )
         is_ahead = is_listener and hello.cluster == own.cluster and hello.epoch < own.epoch
-        if is_ahead and (proofs := self._proofs_since(hello.epoch)):
-            self.stage = Stage.AHEAD
-            return [EpochProofs(proofs)]
+        if is_ahead:
+            proofs = self._proofs_since(hello.epoch)
+            if proofs:
+                self.stage = Stage.AHEAD
+                return [EpochProofs(proofs)]
         if self.refusal or self._remote is None:
             raise ConnectionRefused(self.refusal)
         subject = self._remote.subject
         if (hello.role, hello.name) != (subject.role, subject.name):
             raise ConnectionRefused(
-                f"its certificate is of {subject.role} {subject.name}, its HELLO of {hello.role} {hello.name}"
+                f"its certificate belongs to {subject.role} {subject.name}, but its HELLO claims to be from "
+                f"{hello.role} {hello.name}"
             )
         if differences := differences_between(own.first_values, hello.first_values, "here", "there"):
             raise ConnectionRefused(f"the copies of cluster.toml differ: {differences}; use the founders' file")
@@ -88,7 +98,7 @@ class Greeting:
 
 
 def differences_between(own: FirstValues, other: FirstValues, own_place: str, other_place: str) -> str:
-    """The first few keys whose values differ, in words; empty if none does."""
+    """Describe the first few settings that differ between two copies of cluster.toml.  Returns "" if none do."""
     ours = dict(own)
     theirs = dict(other)
     keys = sorted([key for key in ours.keys() | theirs.keys() if ours.get(key) != theirs.get(key)])
@@ -96,19 +106,24 @@ def differences_between(own: FirstValues, other: FirstValues, own_place: str, ot
         f"{key} is {ours.get(key, 'not set')} {own_place} and {theirs.get(key, 'not set')} {other_place}"
         for key in keys[:_DIFFERENCES_NAMED]
     ]
-    return ", ".join(named) + f", and {len(keys) - len(named)} more" * (len(keys) > len(named))
+    if len(keys) > len(named):
+        named.append(f"and {len(keys) - len(named)} more")
+    return ", ".join(named)
 
 
 def peer_refusal(own: ReplicaId, remote: Remote) -> str:
-    """Why the replicas' port of replica `own` does not take the certificate; empty if it does."""
+    """Return the reason why the peer port of replica `own` rejects a certificate, or "" if it is accepted."""
     subject = remote.subject
     if subject.role is not Role.REPLICA:
-        return f"{subject.role} {subject.name} is not a replica: this is the replicas' port"
-    return f"the members pinned the key of {subject.uri} for no other replica" if remote.replica in (None, own) else ""
+        return f"{subject.role} {subject.name} is not a replica, but connected to the peer port"
+    if remote.replica in (None, own):
+        return f"the key of {subject.uri} is not pinned for any other replica in the cluster"
+    return ""
 
 
 def client_refusal(remote: Remote) -> str:
-    """Why the clients' port does not take the certificate; empty if it does."""
+    """Return the reason why the client port rejects a certificate, or "" if it is accepted."""
     subject = remote.subject
-    is_client = subject.role in (Role.CLIENT, Role.ADMIN)
-    return "" if is_client else f"{subject.role} {subject.name} is no client: this is the clients' port"
+    if subject.role in (Role.CLIENT, Role.ADMIN):
+        return ""
+    return f"{subject.role} {subject.name} is not a client, but connected to the client port"

@@ -1,8 +1,8 @@
-"""Checks the upper levels of the journal's tree, and fills in what is missing or damaged.
+"""Verifying the upper levels of the journal's tree, and filling in missing or damaged hashes.
 
-The work goes backwards from a certified tree, because the tree at the end of a run of hashes proves the run and the
-tree before it.  Each run comes from the replica's own file, from a segment that it keeps, or else from a peer.  A pass
-ends at a run that nobody has, as in history that release 0.1 has dropped.
+A pass works backwards from a certified tree, because the tree at the end of a run of hashes proves both the run and the
+tree before it.  Each run comes from the replica's own file, from one of its segments or, failing that, from a peer.  A
+pass ends when it reaches a run that nobody has, for example in history that release 0.1 has dropped.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,20 +21,23 @@ from bft_crypto.merkle import Edge
 _PAUSE_NS: Final = 50 * MS  # after a step, which takes about 3 ms
 _SEGMENTS_PER_STEP: Final = 8
 _RETRY_NS: Final = SECOND  # after a pass that has failed; doubles each time
-_REST_NS: Final = 60 * SECOND  # between two passes, at least
+_REST_NS: Final = 60 * SECOND  # the minimum pause between two passes
 _REST_FACTOR: Final = 4  # times the length of a pass
 _STRETCHES_MAX: Final = 8
 
 
 class _Stretch(NamedTuple):
-    """The hashes from batch `since` up to a trusted tree are still to be checked."""
+    """A range of hashes that remains to be verified, from batch `since` up to the trusted tree `end`."""
 
     since: int
     end: Edge
 
 
 class HashFetch:
-    """`peers` gives the connected peers that know FETCH_HASHES.  Times are monotonic."""
+    """The background task that verifies and completes the file of hashes.
+
+    `peers` returns the connected peers that support FETCH_HASHES.  All times are monotonic.
+    """
 
     def __init__(
         self,
@@ -45,9 +48,9 @@ class HashFetch:
         self._kept = kept
         self._peers = peers
         self._send = send
-        self._stretches: list[_Stretch] = []  # the last one first
+        self._stretches: list[_Stretch] = []  # processed from the end of the list
         self._asked: ReplicaId | None = None
-        self._failed: set[ReplicaId] = set()  # for the present run
+        self._failed: set[ReplicaId] = set()  # the peers that failed to provide the current run
         self._turns = 0
         self._began_ns = 0
         self._retry_ns = _RETRY_NS
@@ -55,7 +58,7 @@ class HashFetch:
         self.due_ns = 0
 
     def on_certified(self, since: int) -> None:
-        """The replica has reached a stable checkpoint; the one before was at `since`."""
+        """Verify the hashes between the previous stable checkpoint, at `since`, and the one just reached."""
         certified = self._kept.certified
         run = self._from_file(_Stretch(since, certified))
         if run is not None and run.before.size == since:
@@ -73,7 +76,7 @@ class HashFetch:
         self._began_ns = self.due_ns = 0
 
     def run(self, now_ns: int) -> None:
-        """Take a step, or give up a silent peer.  To be called from `due_ns` on."""
+        """Take the next step, giving up on a peer that has not answered.  Call this once `due_ns` is reached."""
         if self._asked is not None:
             self._failed.add(self._asked)
             self._asked = None
@@ -90,7 +93,7 @@ class HashFetch:
             self._ask(stretch.end.size, now_ns)
 
     def on_answer(self, sender: ReplicaId, answer: Hashes, now_ns: int) -> bool:
-        """Take a peer's answer; False unless it brought the pass forward."""
+        """Handle a peer's answer.  Returns whether it advanced the pass."""
         if sender != self._asked or answer.size != self._stretches[-1].end.size:
             return False
         self._asked = None
@@ -111,7 +114,7 @@ class HashFetch:
         return None
 
     def _take_segments(self, now_ns: int) -> bool:
-        """Returns whether the replica keeps the segment that is due."""
+        """Take the next hashes from the replica's own segments.  Returns whether it has the next segment."""
         count = len(self._stretches)
         for taken in range(_SEGMENTS_PER_STEP):
             end = self._stretches[-1].end
@@ -127,7 +130,7 @@ class HashFetch:
         return True
 
     def _ask(self, size: int, now_ns: int) -> None:
-        """The peers take turns, so that a peer with short or slow answers gets only its part."""
+        """Ask the next peer in turn, so that a peer with short or slow answers can only delay its own share."""
         self.is_whole = False
         peers = [peer for peer in self._peers() if peer not in self._failed]
         if not peers:

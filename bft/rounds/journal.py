@@ -1,4 +1,4 @@
-"""A replica's work on its journal: it seals and signs at stable checkpoints, answers readers, fetches and scrubs."""
+"""A replica's work on its journal: sealing and signing at checkpoints, answering readers, fetching and scrubbing."""
 
 from collections.abc import Iterator
 from typing import Final, TypeAlias
@@ -24,15 +24,15 @@ from bft.state.snapshot import Snapshot
 FIRST_SCRUB_NS: Final = 10 * SECOND  # after the first round
 _SCRUB_INTERVAL_NS: Final = 60 * SECOND  # between two passes
 _REPORTS_SAVED_EVERY_NS: Final = 10 * SECOND
-_SCRUB_PAUSE_NS: Final = 50 * MS  # after a step, at least
-_SCRUB_PAUSE_FACTOR: Final = 100  # so the scrub takes a hundredth of the replica's time at most
+_SCRUB_PAUSE_NS: Final = 50 * MS  # the minimum pause after a step
+_SCRUB_PAUSE_FACTOR: Final = 100  # limits the scrub to 1% of the replica's time
 
 JournalQuestion: TypeAlias = FetchEntries | FetchRecords | FetchHashes
 JournalMessage: TypeAlias = JournalSignature | JournalQuestion | Entries | Records | Hashes
 
 
 class JournalKeeper:
-    """Times are monotonic."""
+    """Coordinates all of a replica's work on its journal.  All times are monotonic."""
 
     def __init__(
         self, core: Replica, executor: BatchExecutor, connections: Connections, outgoing: Outgoing, ports: Ports
@@ -59,7 +59,7 @@ class JournalKeeper:
             lambda peer, question: outgoing.send((peer,), question),
         )
         self.archives: Final = ArchiveReports(journal.files.load_reports())
-        self._reports_ns = 0  # they are not saved again before
+        self._reports_ns = 0  # the earliest time at which the archives' reports are saved again
         self._repeat_every_ns = parameters.thresholds.journal_repeat_ns  # for a peer that was away
         self._repeat_ns = 0
         self._scrub: Iterator[None] | None = None
@@ -67,7 +67,7 @@ class JournalKeeper:
         executor.journal.on_entry = self.kept.on_entry
 
     def on_certified(self, state: Snapshot) -> None:
-        """The replica has the state of a stable checkpoint.  Call this before that state is saved."""
+        """Seal and sign the journal up to the state of a stable checkpoint.  Call this before saving that state."""
         edge = edge_in(state)
         kept = self.kept
         if edge.size <= kept.certified.size:
@@ -77,12 +77,12 @@ class JournalKeeper:
         if any(first not in kept.files.sizes for first in range(since + 1, edge.size, kept.segments.interval)):
             self.fetch.look_again()
         self.hash_fetch.on_certified(since)
-        if edge.size >= self._begins:  # an earlier state is another epoch's to sign
+        if edge.size >= self._begins:  # an earlier state must be signed by the replicas of its own epoch
             self.signatures.sign(edge)
             self._repeat_ns = 0
 
     def run_if_due(self, now_ns: int) -> int:
-        """Do a little of the work in the background; returns when to call again."""
+        """Do a small step of any background work that is due, and return when to call again."""
         if now_ns >= self._repeat_ns:
             self._repeat_ns = now_ns + self._repeat_every_ns
             if self.signatures.latest is not None:
@@ -105,7 +105,7 @@ class JournalKeeper:
         return min(due_ns, self.hash_fetch.due_ns)
 
     def _scrub_step(self) -> int:
-        """Returns the pause before the next step."""
+        """Advance the scrub by one step, and return how long to pause before the next."""
         began_ns = self._clock.monotonic_ns()
         self._scrub = self._scrub or self.kept.scrub()
         for _ in self._scrub:
@@ -114,7 +114,7 @@ class JournalKeeper:
         return _SCRUB_INTERVAL_NS
 
     def on_peer(self, sender: ReplicaId, message: JournalMessage, now_ns: int) -> bool:
-        """Handle a peer's message; True if this replica needed it, so that the peer pays nothing."""
+        """Handle a peer's message.  Returns True if this replica needed it, in which case the peer is not charged."""
         if isinstance(message, JournalSignature):
             self.signatures.on_signature(sender, message)
         elif isinstance(message, Entries | Records):
@@ -126,7 +126,10 @@ class JournalKeeper:
         return False
 
     def read(self, question: JournalQuestion) -> Entries | Records | Hashes:
-        """The answer for a peer, or for a client that may read the whole journal; empty if that part is not kept."""
+        """Answer a journal read from a peer, or from a client that may read the whole journal.
+
+        The answer is empty if this replica does not keep the requested part.
+        """
         segments = self.kept.segments
         if isinstance(question, FetchHashes):
             try:

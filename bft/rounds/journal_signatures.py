@@ -1,7 +1,7 @@
-"""Signs the journal at each stable checkpoint, and joins the replicas' signatures to a journal checkpoint.
+"""Signing the journal at each stable checkpoint, and combining the replicas' signatures into a journal checkpoint.
 
-A replica signs only a tree that it has read from a certified state.  So it never signs two histories, whatever its own
-execution or its journal's files have done.
+A replica only signs a tree that it has read from a certified state.  It therefore never signs two different histories,
+even if its own execution went wrong or its journal files are damaged.
 """
 
 from collections.abc import Callable
@@ -13,11 +13,11 @@ from bft.protocol.messages import ReplicaId
 from bft.rounds.ports import JournalPorts
 from bft_crypto.merkle import Edge
 
-_KEPT: Final = 4  # signatures of each replica, because replicas reach a checkpoint at different times
+_KEPT: Final = 4  # signatures per replica, because replicas reach a checkpoint at different times
 
 
 class JournalSignatures:
-    """The latest signatures of all replicas of one epoch."""
+    """The most recent journal signatures from all replicas of one epoch."""
 
     def __init__(self, own: ReplicaId, weak: int, ports: JournalPorts, on_note: Callable[[bytes], None]) -> None:
         self._own = own
@@ -25,18 +25,19 @@ class JournalSignatures:
         self._ports = ports
         self._on_note = on_note
         self._signed: list[dict[int, JournalSignature]] = [{} for _ in ports.keys]  # by size
-        self._signers = 0  # of the note
+        self._signers = 0  # the number of signatures in `note`
         self.latest: JournalSignature | None = None  # this replica's own
-        self.size = 0  # of the note
-        self.note = b""  # the latest checkpoint that f + 1 replicas have signed, this one among them
+        self.size = 0  # the tree size in `note`
+        self.note = b""  # the latest checkpoint signed by f + 1 replicas, including this one
 
     def sign(self, certified: Edge) -> None:
-        text = JournalCheckpoint(self._ports.origin, certified.size, root := certified.root).text
+        root = certified.root
+        text = JournalCheckpoint(self._ports.origin, certified.size, root).text
         self.latest = JournalSignature(certified.size, root, self._ports.sign(text))
         self._keep(self._own, self.latest)
 
     def on_signature(self, sender: ReplicaId, signed: JournalSignature) -> None:
-        """Take a peer's signature, if it is valid: other verifiers refuse a whole note for one bad line."""
+        """Keep a peer's signature if it is valid.  Other verifiers reject a whole note if a single line is bad."""
         if signed.size >= self.size and signed.size not in self._signed[sender]:
             text = JournalCheckpoint(self._ports.origin, signed.size, signed.root).text
             if self._ports.verify(self._ports.keys[sender], text, signed.signature):

@@ -1,8 +1,8 @@
-"""Persist before sending: a round's messages leave after its records, and all earlier ones, are on disk.
+"""Persist before sending: a round's messages are sent only after its records and all earlier ones are on disk.
 
-Only late records (`Persist.is_late`) are not waited for: they are written with the next record that is not late.  The
-disk writes a round while the core processes the next ones.  Messages keep the order of the core's effects, and count
-towards their receiver's account from the moment they are encoded.
+The only exception is late records (`Persist.is_late`), which nothing waits for.  They are written together with the
+next record that is not late.  The disk writes one round while the core processes the following ones.  Messages keep the
+order of the core's effects, and are charged to their receiver's account from the moment they are encoded.
 """
 
 from collections import Counter, deque
@@ -20,23 +20,24 @@ from bft.rounds.connections import Connections
 from bft.rounds.ports import Ports
 
 SYNCS_MAX: Final = 4  # if more writes wait for the disk, the core waits too
-LATE_BYTES_MAX: Final = 4 << 20  # of memory, for the late records that are not written yet
-_RECORD_BYTES: Final = 16 << 10  # of memory, besides a batch
+LATE_BYTES_MAX: Final = 4 << 20  # the memory for late records that have not been written yet
+_RECORD_BYTES: Final = 16 << 10  # the memory of a record, excluding any batch in it
 _LARGE_BYTES: Final = 4096  # larger results travel alone, so that a frame of many replies stays bounded
-# A connection that holds more gets no reply, so that one stuck process leaves its tenant room.  The client asks again.
+# A connection with more unsent bytes gets no reply, so that one stuck process cannot use up its tenant's whole limit.
+# The client will retransmit its request.
 _REPLIES_BYTES_MAX: Final = TENANT_MAX[OUTGOING] // 2
 
 
 class _Held(Struct):
-    """The frames of one round, encoded already, so that encoding overlaps the disk's work."""
+    """The frames of one round.  They are already encoded, so that encoding overlaps with the disk's work."""
 
     frames: list[tuple[AccountedConnection, bytes]] = field(default_factory=list)
     executed: Seq = 0  # the last batch that the round executed; 0: none
-    awaited: int = 0  # the number of the write to the WAL after which the frames may leave
+    awaited: int = 0  # the number of the WAL write after which the frames may be sent
 
 
 class Outgoing:
-    """The records and messages of the present round, and the rounds that wait for the disk."""
+    """The records and messages of the current round, and the earlier rounds that are waiting for the disk."""
 
     def __init__(self, connections: Connections, ports: Ports) -> None:
         self._connections = connections
@@ -44,10 +45,10 @@ class Outgoing:
         self._disk = ports.disk
         self._encode = ports.encode
         self._process = ports.process
-        self._records: list[Record] = []  # not written yet, in order, so that a COMMIT on disk has its batch on disk
-        self._record_bytes = 0  # of memory
-        self._is_urgent = False  # one of the records is not late
-        self._is_quiet = True  # no urgent record came since the last tick
+        self._records: list[Record] = []  # unwritten and in order, so that a COMMIT on disk has its batch on disk
+        self._record_bytes = 0  # the memory that those records use
+        self._is_urgent = False  # at least one of the records is not late
+        self._is_quiet = True  # no urgent record has arrived since the last tick
         self._truncated: Seq | None = None
         self._present = _Held()
         self._waiting: deque[_Held] = deque()
@@ -61,28 +62,32 @@ class Outgoing:
 
     @property
     def is_full(self) -> bool:
-        """So much waits for the disk that no further round may run."""
+        """Whether so many writes are waiting for the disk that no further round may run."""
         return self._written - self._synced > SYNCS_MAX
 
-    # --- the present round
+    # --- the current round
 
     def persist(self, record: Record, *, is_late: bool) -> None:
         self._records.append(record)
-        self._record_bytes += _RECORD_BYTES + (footprint.of_batch(found[1]) if (found := batch_in(record)) else 0)
-        self._is_urgent |= not is_late
+        self._record_bytes += _RECORD_BYTES
+        if found := batch_in(record):
+            self._record_bytes += footprint.of_batch(found[1])
+        if not is_late:
+            self._is_urgent = True
 
     def truncate(self, seq: Seq) -> None:
-        """Cut the WAL after this round's records, which may have the certificate that allows the cut."""
+        """Truncate the WAL after writing this round's records, which may contain the certificate that allows it."""
         self._truncated = seq
 
     def on_executed(self, seq: Seq) -> None:
         self._present.executed = seq
 
     def send(self, peers: Iterable[ReplicaId], message: FrameMessage) -> None:
-        """Add a message to peers.  Without a connection or room it is dropped; the protocol retransmits.
+        """Queue a message for some peers.
 
-        It is also dropped for a peer whose connection has an older wire version than the message.  That is not a bug
-        of the caller, because a peer may reconnect with a lower version at any time.
+        The message is dropped for a peer that has no connection or no room; the protocol will retransmit it.  It is
+        also dropped if the peer's connection uses an older wire version than the message requires.  That is not a bug
+        in the caller, because a peer may reconnect with a lower version at any time.
         """
         frame = self._frame(message)
         version = introduced_in(message)
@@ -92,17 +97,20 @@ class Outgoing:
                 self.dropped[peer] += 1
 
     def answer(self, connection: AccountedConnection, message: FrameMessage) -> None:
-        """Add the answer to a question."""
+        """Queue the answer to a question, to be sent once this round's records are on disk."""
         self._hold(connection, self._frame(message))
 
     def answer_at_once(self, connection: AccountedConnection, message: FrameMessage) -> None:
-        """As `answer`, for a message that depends on no record."""
+        """Send an answer without waiting for the disk.  The message must not depend on any unwritten record."""
         connection.transport.send(self._frame(message))
         self._connections.on_written(connection.transport)
         self._unflushed[connection] = None
 
     def reply(self, answers: Iterable[SendReply]) -> None:
-        """Add answers for connected clients; a session's answers under one signature and name share a frame."""
+        """Queue replies for connected clients.
+
+        A session's replies share a frame if they have the same signature and name.
+        """
         together: dict[tuple[ClientKey, int, str, bytes], list[Reply]] = {}
         route = self._connections.route
         for answer in answers:
@@ -129,7 +137,9 @@ class Outgoing:
         frame = None
         for connection in connections:
             if connection.used[OUTGOING] <= _REPLIES_BYTES_MAX:
-                self._hold(connection, frame := frame or self._frame(message))
+                if frame is None:
+                    frame = self._frame(message)
+                self._hold(connection, frame)
 
     def _frame(self, message: FrameMessage) -> bytes:
         frame = self._encode(message)
@@ -146,7 +156,7 @@ class Outgoing:
     # --- the disk
 
     def submit(self, *, is_idle: bool = False) -> None:
-        """End the round: its messages leave once its records are on disk.  `is_idle`: see `Disk.append`."""
+        """End the round.  Its messages are sent once its records are on disk.  For `is_idle`, see `Disk.append`."""
         self._flush()
         held = self._present
         if self._is_urgent:
@@ -172,7 +182,7 @@ class Outgoing:
             self._truncated = None
 
     def on_tick(self) -> None:
-        """Write the late records, unless urgent records keep coming: a separate sync would delay the next vote.
+        """Write the late records, unless urgent ones keep arriving and a separate sync would delay the next vote.
 
         The last late record of a burst waits for the second tick: up to 1.2 s with the default status intervals.
         """
@@ -181,7 +191,7 @@ class Outgoing:
         self._is_quiet = True
 
     def stop(self, last: Record) -> None:
-        """Write the last record.  The frames of a round that an error has interrupted never leave."""
+        """Write the final record.  The frames of a round that was interrupted by an error are never sent."""
         self._present = _Held()
         self.persist(last, is_late=False)
         self.submit()
@@ -194,7 +204,7 @@ class Outgoing:
         self._disk.append(records, self._written, is_idle=is_idle)
 
     def on_synced(self, number: int) -> None:
-        """The writes to the WAL up to this number are durable."""
+        """Send the messages that were waiting for WAL writes up to `number`, which are now durable."""
         was_full = self.is_full
         self._synced = max(self._synced, number)
         while self._waiting and self._waiting[0].awaited <= self._synced:

@@ -1,4 +1,7 @@
-"""What the rounds ask of their surroundings: clocks, connections and a disk.  `bft.node` and `bft.sim` provide them."""
+"""The interfaces that the rounds need from their environment: clocks, connections and a disk.
+
+Both `bft.node` and `bft.sim` implement them.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -29,7 +32,7 @@ from bft_crypto.certificates import Subject
 
 
 class Clock(Protocol):
-    """The clocks of the module `time`."""
+    """The clock functions that the rounds use, as provided by the `time` module."""
 
     def monotonic_ns(self) -> int: ...
 
@@ -40,64 +43,73 @@ class Clock(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Remote:
-    """The other end of a connection, as the verified certificate describes it."""
+    """The identity of the other end of a connection, according to its verified certificate."""
 
     subject: Subject
     key: bytes
     authority: bytes  # the key of the CA
     serial: int
-    replica: ReplicaId | None  # for which the members pinned the key
-    not_after: int = 0  # the certificate's end in ns since 1970, only for the status
+    replica: ReplicaId | None  # the replica for which the members pinned this key, if any
+    not_after: int = 0  # when the certificate expires, in ns since 1970; only used for the status
 
 
 class Transport(Protocol):
-    """An open connection.  It reads only when it is told to, so that the reader knows whom to charge."""
+    """An open connection that reads only on request, so that the reader knows which party to charge."""
 
     @property
     def remote(self) -> Remote: ...
 
     @property
     def dialled(self) -> ReplicaId | None:
-        """The replica that this end dialled; None if the other end dialled."""
+        """The replica that this end dialled, or None if the other end dialled."""
         ...
 
     @property
     def wire_version(self) -> int:
-        """The newest wire version that both ends speak.  It never changes, but the next connection's may be lower."""
+        """The newest wire version that both ends support.
+
+        It is fixed for the life of the connection, but a later connection may use a lower one.
+        """
         ...
 
     @property
     def is_readable(self) -> bool:
-        """Whether `read` may find something.  The handler is told when that becomes true."""
+        """Whether `read` may find any input.  The handler is notified when this becomes true."""
         ...
 
     @property
     def unfinished_bytes(self) -> int:
-        """The whole length of the frame that has begun to come in; 0 between frames."""
+        """The total length of the frame that is currently arriving, or 0 between frames."""
         ...
 
     @property
     def unsent_bytes(self) -> int:
-        """The bytes that `send` took and the system has not.  The handler is told when they leave after `flush`."""
+        """The number of bytes passed to `send` that the operating system has not accepted yet.
+
+        The handler is notified if they are sent after `flush` has returned.
+        """
         ...
 
     def read(self) -> list[tuple[int, bytes]]:
-        """Decrypt one piece of bounded size; returns type and body of the frames that are complete now."""
+        """Decrypt one piece of bounded size, and return the type and body of each frame that it completes."""
         ...
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for `flush`.  A frame of a newer version than `wire_version` is dropped."""
+        """Queue a frame for the next `flush`.  A frame that requires a newer `wire_version` is dropped."""
         ...
 
     def flush(self) -> None: ...
 
     def close(self, reason: str = "") -> None:
-        """Close at once.  Only the frames that the system takes now are still sent."""
+        """Close the connection immediately.  Queued frames are only sent if the system accepts them right away."""
         ...
 
 
 class Opener(Protocol):
-    """Decodes frames and verifies their signatures: see `bft.codec.auth.Authenticator`.  Raises for a bad frame."""
+    """Decodes frames and verifies their signatures, raising an exception if a frame is invalid.
+
+    See `bft.codec.auth.Authenticator`.
+    """
 
     def open_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage: ...
 
@@ -115,44 +127,47 @@ class Opener(Protocol):
 
 
 class Disk(Protocol):
-    """The WAL and the saved state.  A failure of the disk ends the replica, and nothing is reported any more."""
+    """Storage for the WAL and the saved state.  A disk failure stops the replica, and no further callbacks are made."""
 
     @property
     def wal_bytes(self) -> int:
-        """The bytes that the WAL has written so far."""
+        """The number of bytes written to the WAL so far."""
         ...
 
     @property
     def unsaved_bytes(self) -> int:
-        """About the space that the blocks in memory will take."""
+        """An estimate of the disk space needed for the blocks that are still in memory."""
         ...
 
     def measure(self, *, unstored_bytes: int) -> DiskUse | None:
-        """The space on the disk, if so many further bytes are to be saved; None if nothing is ever saved."""
+        """Measure the disk's space, given that another `unstored_bytes` remain to be saved.
+
+        Returns None if the replica never saves its state.
+        """
         ...
 
     def append(self, records: Sequence[Record], number: int, *, is_idle: bool) -> None:
-        """Write to the WAL, and call `Outgoing.on_synced(number)` when these and all earlier records are durable.
+        """Append records to the WAL, and call `Outgoing.on_synced(number)` once they and all earlier ones are durable.
 
-        `is_idle`: the replica has nothing else to do, so the call may wait for the disk.
+        If `is_idle` is true, the replica has nothing else to do, so the call may block on the disk.
         """
         ...
 
     def truncate(self, seq: Seq) -> None:
-        """Once the records so far are durable, the WAL may drop those that the state of checkpoint `seq` covers."""
+        """Allow the WAL to drop the records covered by checkpoint `seq`, once all records so far are durable."""
         ...
 
     def save(self, certificate: CheckpointCertificate, name: bytes) -> None:
-        """Make the snapshot with this name the saved state, from the next `commit` on."""
+        """Make the snapshot with this name the saved state.  This takes effect with the next `commit`."""
         ...
 
     def commit(self) -> None:
-        """Make the state's writes so far durable; then call `Saves.on_committed`, or `Saves.on_disk_full`."""
+        """Make all writes to the state durable, and then call `Saves.on_committed` or `Saves.on_disk_full`."""
         ...
 
 
 class Process(Protocol):
-    """The process around the rounds."""
+    """The services that the surrounding process provides to the rounds."""
 
     @property
     def member(self) -> str:
@@ -160,27 +175,27 @@ class Process(Protocol):
         ...
 
     def wake(self) -> None:
-        """Call `Rounds.run` soon."""
+        """Schedule a call to `Rounds.run` as soon as possible."""
         ...
 
     def on_step(self, event: Event | None, effects: list[Effect]) -> None:
-        """The core has consumed an event, or has settled (None)."""
+        """Observe the effects of an event that the core has consumed.  `event` is None if the core has settled."""
         ...
 
     def on_replied(self, seq: Seq) -> None:
-        """The replies to the batches up to `seq` have left."""
+        """Note that the replies for all batches up to `seq` have been sent."""
         ...
 
     def status(self) -> Any:
-        """The status for administrators, fit for JSON."""
+        """Return the status for administrators, as a JSON-serialisable value."""
         ...
 
     def examine(self, question: Examine, name: str, member: str) -> Any:
-        """The answer for the administrator `name` of `member`, fit for JSON."""
+        """Answer EXAMINE for the administrator `name` of `member`, with a JSON-serialisable value."""
         ...
 
     def say_ready(self, proposal: PendingCommand) -> Authenticated[Request] | None:
-        """The replica's READY, if the proposal's roll call lacks it and the replica could begin that epoch."""
+        """Sign a READY if the proposal's roll call still needs one and this replica could begin that epoch."""
         ...
 
     @property
@@ -189,41 +204,41 @@ class Process(Protocol):
         ...
 
     def sign_statement(self, subject: bytes) -> Authenticated[Request]:
-        """The replica's READY about a release: see `bft.governance.releases`."""
+        """Sign a READY that makes a statement about a release.  See `bft.governance.releases`."""
         ...
 
     def ask_newcomers(self, proposal: PendingCommand) -> None:
-        """Ask the new replicas that the roll call lacks, and pass their statements to `Readiness.submit`."""
+        """Ask the new replicas that have not answered the roll call, and pass their answers to `Readiness.submit`."""
         ...
 
     def begin(self, order: Begin) -> Any:
-        """Handle the order of a first start, and return the answer, fit for JSON."""
+        """Handle an order for a first start, and return the answer as a JSON-serialisable value."""
         ...
 
     def defragment(self) -> None:
-        """Give the gaps in the state's files back to the file system, soon."""
+        """Schedule a defragmentation, which returns the unused space in the state's files to the file system."""
         ...
 
     def prove(self, stable: CheckpointCertificate, state: Snapshot, key: bytes) -> bytes:
-        """An encoded `StateProof`."""
+        """Build and encode a `StateProof` for `key`."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JournalPorts:
-    """Where a replica keeps its journal, and how the replicas sign it."""
+    """The storage for a replica's journal, and the keys and functions for signing it."""
 
     files: JournalFiles
     bytes_max: int
     origin: str
-    keys: Sequence[bytes]  # of the replicas
+    keys: Sequence[bytes]  # the replicas' public keys
     sign: Callable[[bytes], bytes]
     verify: Callable[[bytes, bytes, bytes], bool]  # key, text, signature
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ports:
-    """All surroundings of one replica."""
+    """Everything that one replica's rounds need from their environment."""
 
     process: Process
     clock: Clock

@@ -1,7 +1,7 @@
-"""Makes the replica answer the roll call of an approved change of members; see `bft.governance.roll_call`.
+"""Answering the roll call for an approved membership change.  See `bft.governance.roll_call`.
 
-A statement goes to all backups, and each waits for it as for a client's request.  Otherwise a faulty primary could
-leave out one replica's statement, lose only that replica's trust, and so prevent its own removal.
+A statement is sent to all backups, and each waits for it to be ordered as it would for a client's request.  Otherwise
+a faulty primary could omit one replica's statement, lose only that replica's trust, and so prevent its own removal.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from bft.rounds.ports import Process
 
 
 class Readiness:
-    """Does nothing while no change waits."""
+    """Sends this replica's READY statements and relays those of others.  It is idle while no change is pending."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class Readiness:
         self._paused_until_ns: dict[tuple[ReplicaId, Digest], int] = {}  # for each peer and change, after a READY
 
     def answer_if_due(self, now_ns: int) -> int | None:
-        """Returns when to call again; times are monotonic."""
+        """Answer the roll calls that are due, and return when to call again.  Times are monotonic."""
         if not (self._proposals.waiting or self._due_ns):
             return None
         core = self._core
@@ -49,18 +49,22 @@ class Readiness:
             if self._due_ns[name] > now_ns:
                 continue
             self._due_ns[name] = now_ns + self._repeat_ns
-            if not core.readable:  # the state may be of an earlier epoch, whose changes do not fit the present members
+            if not core.readable:  # the state may be from an earlier epoch, whose changes do not fit today's members
                 continue
             self._process.ask_newcomers(proposal)
-            if not core.recovery_state and (own := self._process.say_ready(proposal)):
+            if core.recovery_state:
+                continue
+            if own := self._process.say_ready(proposal):
                 self.submit(core.id, own)
-                self._outgoing.send(
-                    [peer for peer in range(core.quorums.n) if peer not in (core.id, core.primary)], own
-                )
+                backups = [peer for peer in range(core.quorums.n) if peer not in (core.id, core.primary)]
+                self._outgoing.send(backups, own)
         return min(self._due_ns.values(), default=None)
 
     def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now: Instant) -> None:
-        """As a backup, take a peer's READY if it would count.  A correct primary orders it, whatever it says."""
+        """Accept a peer's READY on a backup, if it would count towards the roll call.
+
+        A correct primary orders the statement regardless of its content.
+        """
         message = statement.message
         now_ns = now.monotonic_ns
         self._paused_until_ns = {name: until for name, until in self._paused_until_ns.items() if until > now_ns}
@@ -73,5 +77,5 @@ class Readiness:
             self.submit(sender, statement)
 
     def submit(self, source: ReplicaId, statement: Authenticated[Request]) -> None:
-        """Have a verified READY ordered.  Each source is a tenant of its own, with a name that no client has."""
+        """Submit a verified READY for ordering.  Each source is a separate tenant, with a name no client can have."""
         self._post(ClientRequest(statement, f"replica {source}"))

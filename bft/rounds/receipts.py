@@ -1,7 +1,7 @@
-"""Receipts afterwards: a replica cuts one request or one event out of its journal, with the whole proof.
+"""Receipts for past calls and events, which a replica extracts from its journal together with the complete proof.
 
-A question reads one record at most, and nothing of it stays in memory.  That happens in the asker's turn, so the
-asker's tenant pays.  The answer has one request with its results, or one event.
+A question reads at most one journal record, and none of it stays in memory.  The work is done in the asking tenant's
+turn, so that tenant is charged for it.  The answer contains either one request with its results, or one event.
 """
 
 from bisect import bisect_right
@@ -64,7 +64,7 @@ class Receipts:
         return Unproven.DENIED
 
     def _of_event(self, remote: Remote, question: AskEventReceipt) -> EventReceipt | Unproven:
-        """The refusal is the same for an offset without an event as for an event that the client may not see."""
+        """Prove an event.  An offset without an event gets the same refusal as an event that the client may not see."""
         core = self._core
         state = self._state
         offset = question.offset
@@ -72,7 +72,10 @@ class Receipts:
             return Unproven.NOT_HAPPENED
         if offset < state.position.lost_offsets.stop:  # before a restore, so in another cluster's journal
             return Unproven.NOT_KEPT
-        if offset >= state.next_offset_at(core.stable.seq) or (seq := self._batch_of(offset)) > self._signatures.size:
+        if offset >= state.next_offset_at(core.stable.seq):
+            return Unproven.NOT_SIGNED
+        seq = self._batch_of(offset)
+        if seq > self._signatures.size:
             return Unproven.NOT_SIGNED
         signed, batch = self._read(seq)
         for place, event in enumerate(batch.events):
@@ -82,14 +85,14 @@ class Receipts:
         return Unproven.NOT_KEPT if is_after_gap else Unproven.DENIED
 
     def _may_see(self, remote: Remote, topic: bytes, prefix: bytes) -> bool:
-        """Whether a subscription to `prefix`, or to the whole topic, would bring the event now."""
+        """Check whether a subscription to `prefix`, or to the whole topic, would currently deliver the event."""
         return topic.startswith(prefix) and any(
             self._state.reads.may_subscribe(each, client=remote.key, client_name=remote.subject.name)
             for each in (prefix, topic)
         )
 
     def _batch_of(self, offset: int) -> Seq:
-        """The first kept batch that ends after the offset.  Raises NotKept."""
+        """Return the first kept batch that ends after `offset`.  Raises NotKept if there is none."""
         firsts = self._files.firsts
         head = self._segments.head
         place = bisect_right(firsts, offset, key=lambda first: head(first).entries[-1].next_offset)
@@ -98,7 +101,7 @@ class Receipts:
         return firsts[place] + bisect_right(head(firsts[place]).entries, offset, key=lambda entry: entry.next_offset)
 
     def _read(self, seq: Seq) -> tuple[SignedEntry, JournalBatch]:
-        """Evidence is left out, because it may name replicas of another epoch.  Raises NotKept."""
+        """Read a batch and its proof, without evidence, which may refer to another epoch.  Raises NotKept."""
         inclusion = self._segments.inclusion_proof(seq, self._signatures.size)
         entry, record = self._segments.record(seq)
         batch = read_batch(entry, record, self._limits, with_evidence=False)

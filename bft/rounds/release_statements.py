@@ -1,10 +1,11 @@
-"""What replicas tell each other about releases, each time in a READY: see `bft.governance.releases`.
+"""The statements that replicas exchange about releases, each carried in a READY.  See `bft.governance.releases`.
 
-A replica says that it runs a successor, or that its operator has overridden the approval, until the state records it.
+A replica that runs a successor, or whose operator has overridden the approval, keeps announcing this until the state
+records it.
 
-A replica that was down while its release was approved does not know of the approval.  It would have to wait for the
-next stable checkpoint, which may need its own vote.  So it asks its peers.  If f + 1 of them say that their states
-approve the release, one of them is correct, and the replica executes the batches up to there.
+A replica that was down while its release was approved does not know about the approval.  It would have to wait for the
+next stable checkpoint, which may need its own vote, so it asks its peers instead.  If f + 1 of them say that their
+states approve the release, at least one of them is correct, and the replica executes the batches up to that point.
 """
 
 from collections.abc import Callable
@@ -21,7 +22,10 @@ from bft.rounds.ports import Process
 
 
 class ReleaseStatements:
-    """Does nothing for the built-in service.  `submit` has a statement from that replica ordered."""
+    """Sends and handles statements about releases.  It is idle for the built-in service.
+
+    `submit` is called to have a replica's statement ordered.
+    """
 
     def __init__(
         self,
@@ -40,10 +44,10 @@ class ReleaseStatements:
         self._repeat_ns: Final = executor.parameters.thresholds.roll_call_repeat_ns
         self._said: tuple[bytes, int] | None = None  # the latest subject, and when to repeat it
         self._paused_until_ns: dict[tuple[ReplicaId, bool], int] = {}  # for each peer's questions, and its statements
-        self._approved_at: dict[ReplicaId, Seq] = {}  # by the word of each peer
+        self._approved_at: dict[ReplicaId, Seq] = {}  # according to each peer
 
     def say_if_due(self, now_ns: int) -> int | None:
-        """Returns when to call again; times are monotonic."""
+        """Send this replica's statement if one is due, and return when to call again.  Times are monotonic."""
         core = self._core
         in_force = self._in_force
         if not in_force.own.code:
@@ -66,7 +70,10 @@ class ReleaseStatements:
         return self._said[1]
 
     def on_statement(self, sender: ReplicaId, statement: Authenticated[Request], now: Instant) -> None:
-        """Take a peer's READY about a release.  A backup waits for it as for a client's request, if it would count."""
+        """Handle a peer's READY about a release.
+
+        If the statement would have an effect, a backup waits for it to be ordered, as it would for a client's request.
+        """
         subject = subject_of(statement.message)
         if not isinstance(subject, IsApproved):
             spans = Spans.of(self._executor.parameters)
@@ -85,7 +92,7 @@ class ReleaseStatements:
         return is_sound and in_force.is_bound and code in in_force.approved_codes
 
     def _takes(self, sender: ReplicaId, now_ns: int, *, is_question: bool) -> bool:
-        """A peer can make up any number of statements, so each is followed by a pause."""
+        """Rate-limit a peer's statements, because a peer can make up any number of them."""
         if now_ns < self._paused_until_ns.get((sender, is_question), 0):
             return False
         self._paused_until_ns[sender, is_question] = now_ns + self._repeat_ns // 2

@@ -1,10 +1,12 @@
-"""A replica between its connections and its disk.  One *round* reads, lets the core settle, writes and sends.
+"""The loop that connects a replica's core to its connections and its disk.
 
-1. The peers and the tenants get their turns (`turns`).  Each frame passes the `gate`, and goes to the core or to
-   `answers`.
-2. The core gets the replica's own events, settles, and looks at its timers.
-3. The round's records go to the WAL, and its messages wait for them (`outgoing`).
-4. A stable checkpoint goes to the disk (`saves`), after its part of the `journal`.
+One pass through the loop is a *round*, which reads input, lets the core settle, writes to disk and sends:
+
+1. The peers and the tenants get their turns (`turns`).  Each frame passes through the `gate` and goes to the core or
+   to `answers`.
+2. The core consumes the replica's own events, settles, and checks its timers.
+3. The round's records are written to the WAL, and its messages wait until they are durable (`outgoing`).
+4. A stable checkpoint is written to disk (`saves`), after its part of the `journal`.
 """
 
 from collections.abc import Iterable
@@ -34,16 +36,18 @@ from bft.rounds.saves import Saves
 from bft.rounds.turns import Turns, Work
 from bft.scheduling.cost import UNIT_NS, Tenant
 
-SWEEP_NS: Final = 250 * MS  # between two looks at the watches' progress, and at the connections that wait for room
+SWEEP_NS: Final = 250 * MS  # the interval for checking the watches' progress and retrying blocked connections
 _NEED_NO_STATE: Final = frozenset({MessageType.INSPECT, MessageType.BEGIN})  # served while admission is unknown
 _PROGRESS: Final = frozenset({fx.Useful, fx.Executed, fx.CatchingUp})  # a peer's frame with such an effect was useful
 
 
 class Rounds:
-    """One replica in one epoch.  Call `recover` if the disk has anything, then `start`, then `run` whenever it is due.
+    """The rounds of one replica in one epoch.
 
-    Transports report to `connections`, and the disk reports to `outgoing` and `saves`.  Every method may raise what the
-    core, the state or the disk raises; the replica then stops.
+    Call `recover` if the disk contains any data, then `start`, and then `run` whenever a round is due.
+
+    Transports report to `connections`, and the disk reports to `outgoing` and `saves`.  Every method propagates
+    exceptions from the core, the state and the disk, after which the replica must stop.
     """
 
     def __init__(self, core: Replica, executor: BatchExecutor, parameters: Parameters, ports: Ports) -> None:
@@ -53,11 +57,11 @@ class Rounds:
         self._process = ports.process
         self._clock = ports.clock
         self._local: list[Event] = []  # the replica's own events, for the next round
-        self._is_lost = False  # the saved state lacks blocks
+        self._is_lost = False  # blocks of the saved state are missing
         self._now = Instant(0, 0)  # when the round began
-        self._throttled: frozenset[Tenant] = frozenset()  # as the core was told
+        self._throttled: frozenset[Tenant] = frozenset()  # as last reported to the core
         self._sweep_ns = 0  # monotonic
-        self.count = 0  # of the rounds so far
+        self.count = 0  # the number of rounds so far
         self.connections: Final = Connections(core.id, Limits.of(parameters), ports, self.post)
         self.accounts: Final = self.connections.accounts
         self.shares: Final = FairShare(core.waiting_tenants)
@@ -92,22 +96,28 @@ class Rounds:
         is_salvaged: bool = False,
         is_lost: bool = False,
     ) -> None:
-        """Continue from the saved state, which the replicated state holds unless it `is_lost`, and from the WAL."""
+        """Recover from the saved state and the WAL's records.
+
+        The replicated state must already contain the saved state, unless `is_lost` is true.
+        """
         self._is_lost = is_lost
         self.saves.on_recovered(saved)
         if is_salvaged and not is_lost:
-            self.saves.want(saved.seq)  # the save ends the healing
+            self.saves.want(saved.seq)  # saving the state completes the healing
         with self._state.checkpoints.replaying():
             self._core.recover(records, saved, is_lost=is_lost)
 
     def start(self, start: Start) -> None:
-        """The first round, before any connection is open."""
+        """Run the first round.  Call this before any connection is open."""
         self.epoch_end.on_start(start)
         self.saves.on_stable(self._core.stable)  # a new replica also saves the initial state of its first epoch
-        self.step(*((start, StateDamaged()) if self._is_lost else (start,)))
+        if self._is_lost:
+            self.step(start, StateDamaged())
+        else:
+            self.step(start)
 
     def step(self, *events: Event) -> None:
-        """A round for events that have to precede every frame."""
+        """Run a round for events that must be handled before any frame."""
         self._now = self._read_clock()
         for event in events:
             self._gather(event, self._core.step(event, self._now))
@@ -115,24 +125,30 @@ class Rounds:
         self._process.wake()
 
     def post(self, event: Event) -> None:
-        """Have the next round pass an event to the core."""
+        """Queue an event, which the next round passes to the core."""
         self._local.append(event)
         self._process.wake()
 
     @property
     def blocks_shutdown(self) -> bool:
-        """Whether a planned stop has to wait: this replica leads, and the connected peers alone are a quorum."""
+        """Whether a planned stop must wait, because this replica leads and its connected peers alone form a quorum."""
         connected = sum(map(self.connections.is_connected, self.accounts.peers))
         return self._core.blocks_shutdown and connected >= self._core.quorums.quorum
 
     def stop(self) -> None:
-        """Stop in order: write the last record.  The earlier rounds' messages still leave, but no round may follow."""
+        """Write the final record for a clean shutdown.
+
+        The messages of earlier rounds are still sent, but no further round may run.
+        """
         self.outgoing.stop(self._core.last_record())
 
     # --- one round
 
     def run(self) -> int | None:
-        """Run a round; returns when the next one is due, monotonic: 0 at once, None after `Process.wake`."""
+        """Run one round, and return the monotonic time at which the next one is due.
+
+        A result of 0 means immediately, and None means not until `Process.wake` is called.
+        """
         self._state.calls.require_intact()  # the status reads the state between the rounds
         if self.outgoing.is_full or self.saves.lags:
             return self.saves.commit_if_due(self._clock.monotonic_ns())  # the disk wakes the process
@@ -177,14 +193,15 @@ class Rounds:
         self._disconnect_revoked()
 
     def _disconnect_revoked(self) -> None:
-        """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
+        """Disconnect revoked clients.  Also called before each read: a round may execute a revocation, then writes."""
         self.connections.admit_by(self._executor.admin_commands.revocations.lists, is_known=self._core.knows_admitted)
 
     def _plan_next(self, now_ns: int, *planned_ns: int | None) -> int | None:
         due = [self._core.next_deadline_ns, *planned_ns, self.saves.commit_if_due(now_ns)]
         watches = self.answers.watches
         if self.answers.waiting or watches.watchers or self.accounts.is_any_blocked:
-            if sweep := self._sweep_ns <= now_ns:
+            sweep = self._sweep_ns <= now_ns
+            if sweep:
                 self._sweep_ns = now_ns + SWEEP_NS
                 self.accounts.retry_blocked()
             self.answers.announce(sweep=sweep)
@@ -197,7 +214,7 @@ class Rounds:
     # --- the work of a turn
 
     def on_frame(self, connection: AccountedConnection, frame: Frame) -> Work:
-        """Handle a frame.  The effects are encoded at once, so that the time for an answer counts for the question."""
+        """Handle a frame.  Its effects are encoded immediately, so the sender is charged for the cost of the answer."""
         is_unknown = not self.connections.knows_admitted and connection.account.replica is None
         if is_unknown and frame.type not in _NEED_NO_STATE:
             self.connections.refuse(connection.transport, Rejection.ADMISSION_UNKNOWN)
@@ -222,7 +239,7 @@ class Rounds:
         return Work.ASKED
 
     def _took_statement(self, received: Received) -> bool:
-        """Handle a peer's READY; False for any other request, and for a READY that the primary takes as a relay."""
+        """Handle a peer's READY.  Returns False for other requests, and for a READY that is relayed to the primary."""
         statement = cast("Authenticated[Request]", received.message)
         if statement.message.kind is not RequestKind.READY:
             return False
@@ -276,7 +293,7 @@ class Rounds:
             outgoing.reply(replies)
 
     def _charge(self, costs: Iterable[tuple[Tenant, int]]) -> None:
-        """Requests are charged by the cost model, because a batch's CPU time cannot be told apart by tenant."""
+        """Charge tenants according to the cost model, because a batch's CPU time cannot be split by tenant."""
         together: dict[Tenant, int] = {}
         for tenant, cost in costs:
             together[tenant] = together.get(tenant, 0) + cost

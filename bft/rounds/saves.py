@@ -1,4 +1,4 @@
-"""Which state is saved, when a save counts as durable so that the WAL may be cut, and when the disk is measured."""
+"""Deciding which state to save, when a save is durable so that the WAL may be truncated, and when to measure space."""
 
 from collections.abc import Callable
 from typing import Final
@@ -12,7 +12,7 @@ from bft.rounds.ports import Ports
 from bft.scheduling.disk_guard import DiskUse, room_of
 from bft.state.snapshot import Snapshot
 
-LAG_BYTES_MAX: Final = 64 << 20  # that the WAL may grow while a stable checkpoint is not durable
+LAG_BYTES_MAX: Final = 64 << 20  # how much the WAL may grow while a stable checkpoint is not yet durable
 RETRY_NS: Final = 2 * SECOND  # after this time a full disk may have free space
 _FETCHED_EVERY_NS: Final = SECOND  # a crash loses the blocks that a state transfer received in this time
 _MEASURED_EVERY_NS: Final = 100 * MS
@@ -20,7 +20,7 @@ _MEASURED_EVERY_BYTES: Final = 256 << 10
 
 
 class Saves:
-    """Saves only certified states, so that a replica can recover from whatever it finds."""
+    """Saves checkpoints to disk.  Only certified states are saved, so a replica can recover from whichever it finds."""
 
     def __init__(
         self, state: ReplicatedState, journal: JournalKeeper, ports: Ports, post: Callable[[Event], None]
@@ -34,17 +34,17 @@ class Saves:
         self.durable: Seq = 0  # the checkpoint that the next start would find; 0: none
         self._stable: CheckpointCertificate = GENESIS  # the latest known
         self._wanted: set[Seq] = set()  # above the stable checkpoint: at most a window's checkpoints
-        self._written: Seq | None = None  # the latest checkpoint that the disk was given, until it is durable
-        self._wal_bytes = 0  # when the first checkpoint that is not durable was given
-        self._commit: tuple[Seq | None, int] | None = None  # under way: `_written` and the WAL's bytes at its beginning
+        self._written: Seq | None = None  # the latest checkpoint passed to the disk, until it is durable
+        self._wal_bytes = 0  # the WAL's size when the oldest checkpoint that is not durable was passed to the disk
+        self._commit: tuple[Seq | None, int] | None = None  # `_written` and the WAL's size when the commit began
         self._is_disk_full = False
         self._next_ns = 0  # monotonic: the earliest commit for fetched blocks, or on a full disk
-        self._measured = 0, 0  # when the disk is due again, monotonic; and the bytes written before
+        self._measured = 0, 0  # when the next measurement is due (monotonic), and the bytes written before the last
         self._executed: Seq = 0  # the last batch whose writes were counted
-        self._room = DiskRoom.AMPLE  # as the core was told
+        self._room = DiskRoom.AMPLE  # as last reported to the core
 
     def on_recovered(self, certificate: CheckpointCertificate) -> None:
-        """The state that was on the disk at the start."""
+        """Record the checkpoint that was found on disk at startup."""
         self.durable = certificate.seq
         self._stable = certificate
         self._measure(0)  # before the replay writes to the journal
@@ -62,7 +62,10 @@ class Saves:
         return is_saving and self._disk.wal_bytes - self._wal_bytes > LAG_BYTES_MAX
 
     def measure_if_due(self, now_ns: int, last_executed: Seq) -> DiskMeasured | None:
-        """Measure the disk after some time or some writes; returns an event if the core has to know the result."""
+        """Measure the disk if enough time has passed or enough was written.
+
+        Returns an event for the core if the amount of room has changed, otherwise None.
+        """
         if now_ns < self._measured[0] and last_executed == self._executed:
             return None
         self._executed = last_executed
@@ -85,7 +88,7 @@ class Saves:
         return use
 
     def want(self, seq: Seq) -> None:
-        """Save the state at checkpoint `seq` soon after `seq` is stable, unless a later checkpoint overtakes `seq`."""
+        """Request that checkpoint `seq` be saved once it is stable, unless a later checkpoint overtakes it."""
         self._wanted.add(seq)
         self._save_if_stable()
 
@@ -98,7 +101,8 @@ class Saves:
         stable = self._stable
         is_wanted = stable.seq in self._wanted
         self._wanted = {seq for seq in self._wanted if seq > stable.seq}
-        if is_wanted and (state := self._certified_state()) is not None:
+        state = self._certified_state() if is_wanted else None
+        if state is not None:
             self._journal.on_certified(state)  # first, because no replay repeats the batches before a saved state
             self._disk.save(stable, self._state.checkpoints.save(stable.seq))
             if self._written is None:
@@ -110,7 +114,10 @@ class Saves:
         return state if state is not None and state.root == self._stable.root else None
 
     def commit_if_due(self, now_ns: int) -> int | None:
-        """At the end of a round: begin a commit if one is due; otherwise return when one will be, monotonic."""
+        """Start a commit if one is due.  Call this at the end of a round.
+
+        Returns the monotonic time at which a postponed commit will be due, otherwise None.
+        """
         if self._commit is not None or (self._written is None and not self._state.fetch.is_syncing):
             return None
         if now_ns < self._next_ns and (self._written is None or self._is_disk_full):
@@ -121,18 +128,21 @@ class Saves:
         return None
 
     def on_committed(self) -> None:
-        """The commit is durable.  It has only the checkpoint that was written when the commit began."""
+        """Handle a commit that has become durable.  It covers only the checkpoint written before the commit began."""
         seq, wal_bytes = self._commit or (None, 0)
         self._commit = None
         self._is_disk_full = False
         if seq is not None:
             self.durable = seq
             self._wal_bytes = wal_bytes
-            self._written = None if self._written == seq else self._written
+            if self._written == seq:
+                self._written = None
             self._post(SnapshotSaved(seq))
         self._wake()
 
     def on_disk_full(self) -> None:
-        """The commit failed, and its writes wait for the next one."""
-        self._commit, self._is_disk_full, self._next_ns = None, True, self._clock.monotonic_ns() + RETRY_NS
+        """Handle a commit that failed because the disk is full.  Its writes are retried with the next commit."""
+        self._commit = None
+        self._is_disk_full = True
+        self._next_ns = self._clock.monotonic_ns() + RETRY_NS
         self._wake()

@@ -1,8 +1,9 @@
-"""The one account of all connections that are not open yet, and of those to the monitoring port.
+"""The shared account for all connections that are not open yet, and for connections to the monitoring port.
 
-Every connection begins as a stranger, so this account cannot refuse or stop reading for long.  At its limit of memory
-it evicts, and beyond its share of the time it only slows the turns down.  Both go by network and address, so an
-attacker mostly evicts and delays its own connections, however many addresses its network has.
+Every connection starts as a stranger, so this account cannot refuse connections or stop reading for long.  At its
+memory limit it evicts connections, and when it exceeds its share of the time it only slows down their turns.  Both are
+done by network and address, so an attacker mostly evicts and delays its own connections, no matter how many addresses
+its network has.
 """
 
 from collections import Counter, OrderedDict
@@ -18,11 +19,11 @@ STRANGER_BYTES: Final = 128 << 10  # a TLS handshake, or the head of an HTTP req
 STRANGERS_BYTES_MAX: Final = 256 * STRANGER_BYTES
 EVICTED: Final = "evicted for another stranger"
 _PART: Final = 8  # all strangers together get an eighth of the time
-_TURNS_NS: Final = MS // 2  # at a time, because the replica's rounds wait meanwhile
+_TURNS_NS: Final = MS // 2  # per call to `serve`, because the replica's rounds have to wait meanwhile
 
 
 class Stranger(Protocol):
-    """A connection whose other end is not known."""
+    """A connection whose other end has not been identified."""
 
     @property
     def is_silent(self) -> bool:
@@ -31,18 +32,18 @@ class Stranger(Protocol):
 
     @property
     def buffered_bytes(self) -> int:
-        """The unread input and the unsent output, which count in addition to `STRANGER_BYTES`."""
+        """The size of the unread input and the unsent output, which is charged in addition to `STRANGER_BYTES`."""
         ...
 
     def advance(self) -> None:
-        """Read one piece of bounded size, and act on it."""
+        """Read and process one piece of input of bounded size."""
         ...
 
     def close(self, reason: str = "") -> None: ...
 
 
 class Strangers:
-    """`wake` has `serve` called soon."""
+    """Bounds the memory and time used by unidentified connections.  `wake` must schedule a call to `serve`."""
 
     def __init__(self, clock: Clock, wake: Callable[[], None], bytes_max: int = STRANGERS_BYTES_MAX) -> None:
         self._clock = clock
@@ -57,16 +58,17 @@ class Strangers:
         return len(self._places)
 
     def add(self, stranger: Stranger, address: str, port: int = 0) -> None:
-        """Take a new connection to a local port, in place of another one if need be.
+        """Add a new connection to the local `port`, evicting another stranger if necessary.
 
-        Each port counts apart, because behind a proxy a flood of clients has the address of the probes and the peers.
+        Each port is counted separately, because behind a proxy a flood of clients has the same address as the health
+        probes and the peers.
         """
         self._make_room(STRANGER_BYTES)
         place = self._places[stranger] = f"{network_of(address)} {port}", f"{address} {port}"
         self._counts.update(place)
 
     def remove(self, stranger: Stranger) -> None:
-        """The connection is open or closed; idempotent."""
+        """Forget a stranger whose connection has opened or closed.  It is safe to call this more than once."""
         place = self._places.pop(stranger, None)
         if place is None:
             return
@@ -90,7 +92,10 @@ class Strangers:
         self._wake()
 
     def serve(self) -> int | None:
-        """Give some strangers a turn; returns when to come back, monotonic: 0 at once, None after `wake`."""
+        """Give some strangers a turn, and return the monotonic time at which to call again.
+
+        A result of 0 means immediately, and None means not until `wake` is called.
+        """
         began_ns = now_ns = self._clock.monotonic_ns()
         while self._ready and self._allowance.throttled_until_ns <= now_ns < began_ns + _TURNS_NS:
             network, ready = self._ready.popitem(last=False)
@@ -104,11 +109,17 @@ class Strangers:
             before_ns = now_ns
             now_ns = self._clock.monotonic_ns()
             self._allowance.charge(now_ns - before_ns, part=_PART, now_ns=now_ns)
+        if not self._ready:
+            return None
         until_ns = self._allowance.throttled_until_ns
-        return None if not self._ready else until_ns if until_ns > now_ns else 0
+        return until_ns if until_ns > now_ns else 0
 
     def _make_room(self, size: int) -> None:
-        """Evict from the network with most strangers, there from the address with most: a silent one, or the oldest."""
+        """Evict strangers until `size` more bytes fit.
+
+        The victim is from the network with the most strangers, and from the address with the most in that network.
+        Silent connections go first, and then the oldest.
+        """
         places = self._places
         counts = self._counts
         size += sum([STRANGER_BYTES + stranger.buffered_bytes for stranger in places])
@@ -120,7 +131,7 @@ class Strangers:
 
 
 def network_of(address: str) -> str:
-    """The addresses that one party easily has: a /24 of IPv4, or a /48 of IPv6."""
+    """Return the block of addresses that one party can easily obtain: the /24 for IPv4, or the /48 for IPv6."""
     if "." in address or ":" not in address:  # or a host name
         return f"{address.rpartition('.')[0]}.*"
     return f"{IPv6Address(address.partition('%')[0]).exploded[:14]}:*"

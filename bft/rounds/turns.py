@@ -1,9 +1,9 @@
-"""What a round reads: first the peers and then the tenants, in turns, each part for a bounded time.
+"""The reading phase of a round: first the peers and then the tenants take turns, each group for a bounded time.
 
-All work for a party happens in its turns, from decryption on, and it pays for them.  A turn is short: it reads until a
-frame is complete and handles one frame, or it answers one question that waited.  Turns alone would not be fair, because
-the answer to a question of 8 bytes can take as long as hundreds of votes.  So a party that has taken more than its
-share of the time is throttled.
+All work for a party, starting with decryption, is done in its turns and charged to it.  A turn is short: it either
+reads until a frame is complete and handles one frame, or it answers one waiting question.  Taking turns would not be
+fair on its own, because answering an 8-byte question can take as long as handling hundreds of votes.  A party that has
+used more than its share of the time is therefore throttled.
 """
 
 from collections import deque
@@ -18,38 +18,38 @@ from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Clock
 
 PEER_NS: Final = 2 * MS  # a peer's budget in a round; the last turn may exceed a budget
-TENANTS_NS: Final = 10 * MS  # of all tenants together: long enough for a burst of requests to become one batch
-ANSWERING_NS: Final = 2 * MS  # of that, for turns without a new request, which gain nothing from a long round
-LONGER_ALONE: Final = 4  # so that the requests of one busy tenant fill a batch
-READING_NS: Final = MS // 4  # of a turn
-PEERS_PART: Final = 4  # all peers together get a quarter of the time for what brings the protocol nothing
-UNWRITABLE_BYTES: Final = 256 << 10  # with more unsent bytes, a client's connection is not served
-_USEFUL_READING_NS: Final = MS // 10  # a peer pays nothing for reading a useful frame so long
-_SENDING_NS: Final = 5  # a byte of an answer, to encrypt and to copy, which happens after the turn
-_FRAME_BYTES: Final = 128  # of memory, besides the body
+TENANTS_NS: Final = 10 * MS  # for all tenants together: long enough for a burst of requests to become one batch
+ANSWERING_NS: Final = 2 * MS  # the part of that for turns without a new request, which gain nothing from a long round
+LONGER_ALONE: Final = 4  # a lone tenant's budget is this many times larger, so that its requests fill a batch
+READING_NS: Final = MS // 4  # the limit on reading in one turn
+PEERS_PART: Final = 4  # all peers together get a quarter of the time for work that does not advance the protocol
+UNWRITABLE_BYTES: Final = 256 << 10  # a client's connection is not served while it has more unsent bytes than this
+_USEFUL_READING_NS: Final = MS // 10  # this much time for reading a useful frame is not charged to the peer
+_SENDING_NS: Final = 5  # per byte of an answer, for encrypting and copying it after the turn
+_FRAME_BYTES: Final = 128  # the memory of a frame, excluding its body
 _IDLE_NS: Final = 2 * SECOND
 
 
 class Work(Enum):
-    """What a turn did."""
+    """The kind of work that was done in a turn."""
 
-    USEFUL = auto()  # took a request, or a peer's message that advanced the protocol
+    USEFUL = auto()  # accepted a request, or handled a peer's message that advanced the protocol
     ASKED = auto()  # anything else that the party asked for just now
-    WATCHED = auto()  # polled a watch, or told the watches' progress
+    WATCHED = auto()  # polled a watch, or reported the watches' progress
 
 
 class Handler(Protocol):
-    """Does the work of a turn."""
+    """The callbacks that do the actual work of a turn."""
 
     def on_frame(self, connection: AccountedConnection, frame: Frame) -> Work: ...
 
     def answer_waiting(self, connection: AccountedConnection) -> Work | None:
-        """Answer one question that waited; None if none is due."""
+        """Answer one waiting question.  Returns None if no question is due."""
         ...
 
 
 class Turns:
-    """The order and the length of the turns, and who pays for them."""
+    """Decides the order and the length of the turns, and charges each party for its own."""
 
     def __init__(
         self, accounts: Accounts, shares: FairShare, outgoing: Outgoing, clock: Clock, handler: Handler
@@ -59,12 +59,12 @@ class Turns:
         self._outgoing = outgoing
         self._clock = clock
         self._handler = handler
-        self._now_ns = 0  # monotonic, as read last
+        self._now_ns = 0  # the latest reading of the monotonic clock
         self._tenants_served_ns = 0  # when the tenants' last turn ended
-        self._tenants_active_ns = -_IDLE_NS  # likewise, the last turn with more than a HEARTBEAT
+        self._tenants_active_ns = -_IDLE_NS  # when their last turn that handled more than a HEARTBEAT ended
 
     def serve(self, primary: ReplicaId, now_ns: int, *, is_behind: bool) -> None:
-        """Give the turns of one round.  `is_behind`: the replica lacks a stable checkpoint's state."""
+        """Run the turns of one round.  `is_behind` means that the replica is missing a stable checkpoint's state."""
         self._now_ns = now_ns
         if self._accounts.ready_peers:
             self._serve_peers(primary, has_tenants=not is_behind and now_ns < self._tenants_active_ns + _IDLE_NS)
@@ -73,12 +73,12 @@ class Turns:
 
     @property
     def due_ns(self) -> int | None:
-        """When the next turn may be given, monotonic; None if nobody has work."""
+        """The monotonic time at which the next turn is due, or None if no party has work."""
         ready = (*self._accounts.ready_peers, *self._accounts.ready_tenants)
         return min(map(self._throttled_until_ns, ready)) if ready else None
 
     def backlog_ns(self, peers: int, now_ns: int) -> int:
-        """How long input of so many peers has waited here, apart from delays that the senders caused."""
+        """Return how long input from at least `peers` peers has been waiting, excluding delays that they caused."""
         waits_ns = sorted(
             max(now_ns - _waits_since_ns(connection) for connection in account.ready)
             for account in self._accounts.ready_peers
@@ -93,10 +93,11 @@ class Turns:
     # --- peers
 
     def _serve_peers(self, primary: ReplicaId, *, has_tenants: bool) -> None:
-        """A peer that is served once may use its whole budget, because a round for each frame would cost more.
+        """Serve the peers.  Once served, a peer may use its whole budget, because a round per frame would cost more.
 
-        The primary is never throttled: that would delay the whole cluster, which a faulty primary can do anyway.  The
-        shares protect the tenants.  While the replica serves none, each peer may take a quarter, to catch up sooner.
+        The primary is never throttled, because that would delay the whole cluster, which a faulty primary can do
+        anyway.  The shares exist to protect the tenants.  While the replica serves no tenant, each peer may use a
+        quarter of the time, so that lagging replicas catch up sooner.
         """
         accounts = self._accounts
         part = PEERS_PART * (len(accounts.peers) if has_tenants else 1)
@@ -110,11 +111,12 @@ class Turns:
                 account.charged_ns += wasted_ns
                 if account.replica != primary:
                     account.allowance.charge(wasted_ns, part=part, now_ns=self._now_ns)
-            if account.ready and (left_ns := left_ns - (self._now_ns - began_ns)) > 0:
+            left_ns -= self._now_ns - began_ns
+            if account.ready and left_ns > 0:
                 able.append((account, left_ns))
 
     def _peer_turn(self, connection: AccountedConnection) -> int:
-        """Returns the time that the peer pays for.  Reading goes ahead, so that frames show when they arrived."""
+        """Run a peer's turn and return the time to charge.  It reads ahead, so that arrival times are accurate."""
         began_ns = self._now_ns
         encoded_bytes = self._outgoing.encoded_bytes
         has_room = self._read(connection)
@@ -132,10 +134,10 @@ class Turns:
     # --- tenants
 
     def _serve_tenants(self) -> None:
-        """A tenant pays in CPU time: by the clock, any other process could make a light tenant seem heavy.
+        """Serve the tenants, charging CPU time.  With elapsed time, any process could make a light tenant look heavy.
 
-        The tenants get as much time as other work kept them waiting.  Otherwise a faulty primary with expensive batches
-        could make a correct client's frame wait one long round for each hostile tenant.
+        The tenants get at least as much time as other work has kept them waiting.  Otherwise a faulty primary with
+        expensive batches could make a correct client's frame wait one long round for each hostile tenant.
         """
         ready = self._accounts.ready_tenants
         shares = self._shares
@@ -163,15 +165,17 @@ class Turns:
             took_ns = cpu_ns - before_ns + _SENDING_NS * (self._outgoing.encoded_bytes - encoded_bytes)
             account.charged_ns += took_ns
             shares.charge(account.name, took_ns, now_ns=self._now_ns, asked=work in (Work.USEFUL, Work.ASKED))
-            self._tenants_active_ns = self._tenants_active_ns if work is None else self._now_ns
-            answering_ns -= 0 if work is Work.USEFUL else took_ns
+            if work is not None:
+                self._tenants_active_ns = self._now_ns
+            if work is not Work.USEFUL:
+                answering_ns -= took_ns
             if account.ready and shares.throttled_until_ns(account.name) <= self._now_ns:
                 able.append(account)
         self._tenants_served_ns = self._now_ns
         shares.on_work(self._now_ns - began_ns, cpu_ns - began_cpu_ns)
 
     def _tenant_turn(self, connection: AccountedConnection) -> Work | None:
-        """Frames and waiting questions alternate, so that neither starves the other."""
+        """Run a tenant's turn.  Frames and waiting questions alternate, so that neither starves the other."""
         accounts = self._accounts
         if connection.used[OUTGOING] > UNWRITABLE_BYTES or not accounts.has_room(connection.account, OUTGOING):
             accounts.block(connection)
@@ -186,7 +190,7 @@ class Turns:
             self._set_aside(connection, has_room=has_room)
         return work
 
-    # --- both
+    # --- shared by peers and tenants
 
     def _read(self, connection: AccountedConnection) -> bool:
         """Read until a frame is complete, or for `READING_NS`; False if the account has no room."""
@@ -228,7 +232,7 @@ class Turns:
         return self._handler.on_frame(connection, frame)
 
     def _set_aside(self, connection: AccountedConnection, *, has_room: bool) -> None:
-        """Give the connection no further turn, unless it has input that can be handled or read."""
+        """Stop giving turns to a connection, unless it has input that can be handled or read."""
         if connection.frames:
             return
         if not has_room:

@@ -1,12 +1,14 @@
-"""The watches and subscriptions that wait at a replica.
+"""The watches and subscriptions that are waiting at a replica.
 
-A watch without news is *quiet*: it waits in an index of ranges, and costs nothing.  The replica matches each change
-once against that index.  A watch that a change concerns becomes *due*, and is polled in its tenant's turn, from that
-change on.  Matching is no tenant's cost: a change that concerns no watch costs the same whatever is watched, and a
-watch leaves the index with its first match, so that the next match follows a poll that the watcher has paid for.
+A watch with nothing to report is *quiet*: it waits in an index of ranges and costs nothing.  The replica matches each
+change against that index once.  A watch that matches becomes *due*, and is polled in its tenant's turn, starting from
+that change.  Matching is not charged to any tenant.  This is safe because a change that matches no watch costs the same
+regardless of what is being watched, and because a watch leaves the index with its first match, so it can only match
+again after a poll that the watcher has paid for.
 
-Now and then each connection is told in one WATCH_PROGRESS how far its quiet watches have nothing.  That message waits
-in line behind the connection's due watches, so it never passes over a change that the client has not been sent.
+Each connection periodically receives a WATCH_PROGRESS, which says up to which position its quiet watches have nothing
+to report.  That message is queued behind the connection's due watches, so it never skips a change that has not been
+sent to the client.
 """
 
 from collections import OrderedDict
@@ -28,46 +30,49 @@ from bft.service import DENIED
 from bft.service.results import encode_refusal, has_code
 from bft.service.store_hooks import Changes, Quiet
 
-PROGRESS_NS: Final = SECOND  # at least, between two WATCH_PROGRESS of a connection
-RECHECKED_MAX: Final = 4  # of a connection's quiet subscriptions, with each WATCH_PROGRESS
-_WATCH_BYTES: Final = 768  # of memory for a watch that waits, besides its operation and its range
+PROGRESS_NS: Final = SECOND  # the minimum interval between two WATCH_PROGRESS messages on a connection
+RECHECKED_MAX: Final = 4  # how many of a connection's quiet subscriptions are polled with each WATCH_PROGRESS
+_WATCH_BYTES: Final = 768  # the memory of a waiting watch, excluding its operation and its range
 
 
 @dataclass(slots=True, eq=False)
 class _Watching:
     watch: Watch
     connection: AccountedConnection
-    prepared: Seq  # the last prepared batch when the watch came
+    prepared: Seq  # the last prepared batch when the watch arrived
     since: int = 0  # the watch has no news before this position
     polled_at: Seq = 0  # the last executed batch at the latest poll
-    size: int = 0  # in the account
+    size: int = 0  # the bytes charged to the account
 
 
 @dataclass(slots=True)
 class _Watcher:
     """The watches of one connection.  Each is quiet, due or denied."""
 
-    progress_ns: int  # monotonic: no WATCH_PROGRESS is due before
+    progress_ns: int  # monotonic: the earliest time for the next WATCH_PROGRESS
     watches: dict[int, _Watching] = field(default_factory=dict)  # by the client's number
     due: OrderedDict[_Watching | None, None] = field(default_factory=OrderedDict)  # in turn; None: the WATCH_PROGRESS
     denied: dict[_Watching, None] = field(default_factory=dict)  # wait for the batches that were prepared
-    unnamed: dict[_Watching, None] = field(default_factory=dict)  # were found quiet, and are in no WATCH_PROGRESS yet
+    unnamed: dict[_Watching, None] = field(default_factory=dict)  # quiet, but not listed in a WATCH_PROGRESS yet
     subscriptions: OrderedDict[_Watching, None] = field(default_factory=OrderedDict)  # quiet; polled longest ago first
     progress: tuple[int, int] = (0, 0)  # each source's position, for the latest WATCH_PROGRESS
 
 
 @dataclass(slots=True)
 class _Source:
-    """The changes of the keys, or the service's events.  A position is a revision of the keys, or an offset."""
+    """A stream of either key changes or service events.  A position is a revision or an offset, respectively."""
 
     changes: Callable[[int], Changes | None]
     quiet: RangeIndex[_Watching] = field(default_factory=RangeIndex)
-    position: int = 0  # the earlier changes are matched; stands still while no watch is quiet
+    position: int = 0  # all earlier changes have been matched; does not advance while no watch is quiet
     is_behind: bool = False
 
 
 class Watches:
-    """Reads the current state.  The caller has checked that the connection can be written, and is still admitted."""
+    """Serves watches and subscriptions from the current state.
+
+    The caller must have checked that the connection is writable and that the client is still admitted.
+    """
 
     def __init__(self, core: Replica, state: ReplicatedState, *, accounts: Accounts, outgoing: Outgoing) -> None:
         self._core = core
@@ -75,12 +80,12 @@ class Watches:
         self._accounts = accounts
         self._outgoing = outgoing
         self._sources: Final = _Source(state.reads.changes), _Source(state.reads.emitted)  # by `is_subscription`
-        self._policy = state.in_force.policy  # under which the quiet watches were permitted
-        self._announced: Seq | None = None  # the last executed batch at the last `announce`; None: not readable
+        self._policy = state.in_force.policy  # the policy under which the quiet watches were permitted
+        self._announced: Seq | None = None  # the last executed batch at the last `announce`; None if unreadable
         self.watchers: Final[dict[AccountedConnection, _Watcher]] = {}
 
     def __len__(self) -> int:
-        """How many watches wait."""
+        """Return the number of waiting watches."""
         return sum([len(watcher.watches) for connection, watcher in self.watchers.items() if connection.is_open])
 
     @property
@@ -91,7 +96,10 @@ class Watches:
     # --- in the connection's turns
 
     def on_watch(self, connection: AccountedConnection, watch: Watch, now_ns: int) -> None:
-        """A watch replaces the connection's watch of the same number.  It also waits while the state is unreadable."""
+        """Register a watch, replacing the connection's previous watch with the same number.
+
+        If the state is not readable at the moment, the watch waits until it is.
+        """
         watcher = self.watchers.get(connection) or self.watchers.setdefault(connection, _Watcher(now_ns + PROGRESS_NS))
         if replaced := watcher.watches.get(watch.watch):
             self._forget(replaced)
@@ -104,7 +112,7 @@ class Watches:
             watcher.unnamed[watching] = watcher.due[watching] = None
 
     def answer_due(self, connection: AccountedConnection) -> bool:
-        """Poll the connection's next due watch, or send its WATCH_PROGRESS; False if neither is due."""
+        """Poll the connection's next due watch, or send its WATCH_PROGRESS.  Returns False if neither is due."""
         watcher = self.watchers.get(connection)
         if watcher is None or not watcher.due or not self._core.readable:
             return False
@@ -118,9 +126,10 @@ class Watches:
         return True
 
     def _poll(self, watching: _Watching, *, is_named: bool) -> None:
-        """Answer the watch, or keep it.
+        """Answer the watch if there is something to report, otherwise keep it waiting.
 
-        A denial waits for the prepared batches: a call that gave the client the right may have returned already.
+        A denial is delayed until the prepared batches are executed, because a call that granted the client the
+        permission may already have returned.
         """
         watch = watching.watch
         connection = watching.connection
@@ -140,7 +149,10 @@ class Watches:
                 watcher.unnamed[watching] = None
 
     def _send_progress(self, connection: AccountedConnection, watcher: _Watcher) -> None:
-        """Name only watches that are quiet and whose denial would not wait: from now on, silence means no news."""
+        """Send a WATCH_PROGRESS, after which silence means that the listed watches have nothing to report.
+
+        It therefore lists only quiet watches for which a denial would no longer be delayed.
+        """
         named = [
             each
             for each in watcher.unnamed
@@ -157,7 +169,7 @@ class Watches:
         self._outgoing.answer_at_once(watching.connection, answer)
 
     def _keep(self, watching: _Watching, quiet: Quiet | None = None) -> bool:
-        """Charge the connection for a watch that waits; if its account has no room, answer so and return False."""
+        """Charge the connection for a waiting watch.  If there is no room, refuse the watch and return False."""
         watch = watching.watch
         connection = watching.connection
         watching.size = _WATCH_BYTES + len(watch.operation) + (len(quiet.start) + len(quiet.end or b"") if quiet else 0)
@@ -189,12 +201,13 @@ class Watches:
             self.watchers[watching.connection].subscriptions[watching] = None
 
     def _leave_index(self, watching: _Watching) -> None:
-        if watching in (quiet := self._sources[watching.watch.is_subscription].quiet):
+        quiet = self._sources[watching.watch.is_subscription].quiet
+        if watching in quiet:
             quiet.remove(watching)
             self.watchers[watching.connection].subscriptions.pop(watching, None)
 
     def _wake(self, quiet: Iterable[_Watching], since: int) -> None:
-        """Make quiet watches due, which have no news before position `since`."""
+        """Mark quiet watches as due.  They have nothing to report before position `since`."""
         for watching in tuple(quiet):
             self._leave_index(watching)
             watching.since = max(watching.since, since)
@@ -203,13 +216,18 @@ class Watches:
     # --- after a round
 
     def announce(self, now_ns: int, *, sweep: bool) -> None:
-        """Match the new changes, and give a turn to the connections with due watches.  `sweep`: also tell progress."""
+        """Match the new changes against the index, and schedule a turn for each connection with due watches.
+
+        With `sweep`, WATCH_PROGRESS messages are scheduled as well.
+        """
         executed = self._core.last_executed if self._core.readable else None
         is_news = executed != self._announced or self.is_behind
         self._announced = executed
         if is_news and executed is not None:
             self._match()
-        for connection, watcher in tuple(self.watchers.items()) if is_news or sweep else ():
+        if not (is_news or sweep):
+            return
+        for connection, watcher in tuple(self.watchers.items()):
             if not (connection.is_open and watcher.watches):
                 for watching in tuple(watcher.watches.values()):
                     self._forget(watching)
@@ -223,7 +241,7 @@ class Watches:
                     self._accounts.make_ready(connection)
 
     def _match(self) -> None:
-        """If the changes are not known any more, as after a long state transfer, each watch has to look for itself."""
+        """Wake the watches that match new changes, or all if the changes are lost, as after a long state transfer."""
         is_permitted = self._state.in_force.policy is self._policy
         self._policy = self._state.in_force.policy
         for source in self._sources:
@@ -240,13 +258,13 @@ class Watches:
                 self._wake(source.quiet, source.position)
 
     def _retry_denied(self, watcher: _Watcher, executed: Seq) -> None:
-        """The watches are in the order of their arrival, or nearly, so only the first is looked at."""
+        """Poll the denied watches again.  They are roughly in arrival order, so only the first one is checked."""
         if next(iter(watcher.denied)).prepared <= executed:
             watcher.due.update(watcher.denied.items())
             watcher.denied.clear()
 
     def _plan_progress(self, watcher: _Watcher, executed: Seq, now_ns: int) -> None:
-        """The right to subscribe may depend on any part of the state, so a few subscriptions are polled each time."""
+        """Schedule a WATCH_PROGRESS, and poll a few subscriptions, whose permission may depend on any of the state."""
         keys, events = [source.position if source.quiet else 0 for source in self._sources]
         unchecked = [each for each in islice(watcher.subscriptions, RECHECKED_MAX) if each.polled_at != executed]
         if None not in watcher.due and (unchecked or watcher.unnamed or watcher.progress != (keys, events)):

@@ -183,7 +183,7 @@ def test_another_member_cannot_order_a_first_start_even_with_the_right_signature
 
     with pytest.raises(BadResponse, match="own member"):
         order(sender=hostile, signer=east)
-    assert "has not signed" in order(sender=east, signer=hostile)["refusal"]
+    assert "is not signed" in order(sender=east, signer=hostile)["refusal"]
     assert pods.status(replica)["blank_volume"] == volume
     assert order(sender=east, signer=east) == {"refusal": ""}
 
@@ -207,7 +207,7 @@ def test_founders_begin_without_a_silent_member_and_a_new_member_is_admitted_onl
     (proposal,) = json.loads(founders[0].bft("proposals", "--json", "--cluster", founders[0].directory))
     for member in founders[1:]:
         member.bft("approve", proposal["id"], "--yes", "--cluster", member.directory)
-    wait_until(lambda: "has had no first start" in pods.log(replica))  # and the roll call needs it
+    wait_until(lambda: "has not had its first start" in pods.log(replica))  # and the roll call needs it
     assert "has its first start" in begin(new)
     pods.await_ready(replica)
     assert "amnesia" not in pods.log(replica)

@@ -225,7 +225,7 @@ def test_the_doctor_names_the_request_that_ended_the_replicas_and_advises_no_sta
     call(shop, "refund", "item=vase", code=ExitCode.UNAVAILABLE)
     wait_until(lambda: runs(shop).count(False) >= 2)  # in their dry run, so the others may never get to the request
     told = doctor(shop)
-    assert len(re.findall(f"{finding}.* first let the service refuse it", told)) >= 2
+    assert len(re.findall(f"{finding}.* first change the service to refuse it", told)) >= 2
     assert "starts it" not in told
     assert f"`bft cluster restart {shop.directory} --together --override`" in told
 

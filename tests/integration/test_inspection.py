@@ -42,7 +42,7 @@ async def test_a_replica_in_the_place_of_another_is_not_taken_for_it(tmp_path):
     who = identity_of(tmp_path, "admin")
     async with running_cluster(tmp_path):
         misled = replace(cluster.replicas[0], client=cluster.replicas[1].client)
-        with pytest.raises(BadResponse, match=f"replica/{cluster.replica_keys[1].hex()[:8]}, and not the key"):
+        with pytest.raises(BadResponse, match=f"replica/{cluster.replica_keys[1].hex()[:8]} answered, .*pinned"):
             await inspect(replace(cluster, replicas=(misled, *cluster.replicas[1:])), 0, who)
 
 

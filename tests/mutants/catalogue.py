@@ -2144,8 +2144,8 @@ MUTANTS = (
     Mutant(
         "late votes: the node waits for no record",
         _OUTGOING,
-        "self._is_urgent |= not is_late",
-        "self._is_urgent |= False",
+        "self._is_urgent = True",
+        "pass",
     ),
     Mutant(
         "late votes: the node notes no orderly stop",
@@ -2245,7 +2245,7 @@ MUTANTS = (
     Mutant(
         "rounds: only the last record decides whether a round waits",
         _OUTGOING,
-        "self._is_urgent |= not is_late",
+        "if not is_late:\n            self._is_urgent = True",
         "self._is_urgent = not is_late",
     ),
     Mutant(
@@ -2465,8 +2465,8 @@ MUTANTS = (
     Mutant(
         "accounts: questions wait beyond the limit",
         _ANSWERS,
-        "elif self._accounts.has_room(connection.account, WAITING, size := _size(query.operations))",
-        "elif size := _size(query.operations)",
+        "if self._accounts.has_room(connection.account, WAITING, size):",
+        "if True:",
     ),
     Mutant(
         "watches: watches wait beyond the limit",

@@ -1,1 +1,1 @@
-"""What a replica tells its operators: the status, the metrics, and the HTTP server that offers them."""
+"""Monitoring a replica: its status, its metrics, and the HTTP server that exposes them."""

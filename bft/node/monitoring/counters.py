@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True)
 class Counters:
-    """Since the start of the process."""
+    """Counts of events since the process started."""
 
     executed_batches: int = 0
     executed_requests: int = 0
     executed_operations: int = 0
-    view_changes: int = 0  # started
-    divergences: int = 0  # of the local state from the certified state, each repaired
-    rejections: Counter[str] = field(default_factory=Counter)  # by reason, an enumeration
+    view_changes: int = 0  # view changes started
+    divergences: int = 0  # how often the local state differed from the certified state and was replaced
+    rejections: Counter[str] = field(default_factory=Counter)  # keyed by reason, which comes from a fixed set

@@ -1,9 +1,10 @@
-"""A replica's answer to EXAMINE, from which `bft doctor` finds where replicas have come to differ.
+"""A replica's answer to EXAMINE, which `bft doctor` uses to find where replicas have diverged.
 
-An administrator that may read all keys gets the traces.  Any other administrator may be the thief of a member's CA, and
-could try out short values against a plain digest.  So it gets digests under the journal's secret, which all replicas
-share and no client knows: they can only be compared with each other.  It learns the names of its own member's clients
-and operations, and of the keys that it may read; every other key has an alias.
+An administrator who may read all keys gets the full traces.  Any other administrator might have stolen a member's CA,
+and could guess short values by testing them against a plain digest.  Such an administrator therefore gets digests that
+are keyed with the journal's secret, which all replicas share and no client knows, so the digests can only be compared
+with each other.  The answer then reveals only the names of that member's own clients and operations, and the keys that
+the administrator may read.  Every other key is replaced by an alias.
 """
 
 from collections.abc import Mapping
@@ -34,7 +35,7 @@ def examine(
     *,
     has_replica: bool,
 ) -> dict[str, Any]:
-    """The answer for the administrator `name`, as JSON; bytes are in hexadecimal."""
+    """Answer EXAMINE for the administrator `name`.  The result is JSON-serialisable, with bytes in hexadecimal."""
     if question.key:
         if not state.reads.may_read(question.key, client_name=name):
             return {}
@@ -52,7 +53,7 @@ def examine(
         return {"steps": [_whole(step, trace.batch) for step in trace.steps]}
     steps = []
     for place, step in enumerate(trace.steps):
-        # A salt for each step: otherwise the asker could compare another's writes with guesses that it wrote itself.
+        # Each step has its own salt.  Otherwise the caller could write guesses and compare them with others' writes.
         salt = sha256(pack(("bft-examine-v1", secrets[trace.seq], trace.seq, place))).digest()
         steps.append(_restricted(step, salt, state, name))
     return {"is_keyed": True, "steps": steps}
@@ -87,7 +88,8 @@ def _restricted(step: Step, salt: bytes, state: ReplicatedState, name: str) -> d
         if state.reads.may_read(key, client_name=name):
             return key.hex()
         is_of_service = key.startswith(application_key(b"")) or is_event(key)
-        return (ALIAS if is_of_service else key[:1]).hex() + _digest(salt, key)
+        prefix = ALIAS if is_of_service else key[:1]
+        return prefix.hex() + _digest(salt, key)
 
     answer = _whole(step, salt)
     answer["keys"] = [[shown(key), _digest(salt, key, checksum)] for key, checksum in step.keys]

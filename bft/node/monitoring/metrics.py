@@ -1,4 +1,4 @@
-"""The status as Prometheus metrics, computed at each scrape so that the hot path pays nothing."""
+"""The status as Prometheus metrics.  They are computed on each scrape, so they add no cost to the hot path."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -12,14 +12,14 @@ from bft.core.effects import Rejection
 _GAUGES: Final = {
     "view": "Current view",
     "primary": "Primary of the current view",
-    "transferring": "1 while the replica fetches the state",
+    "transferring": "1 while the replica is fetching the state from its peers",
     "last_executed": "Last executed sequence number",
     "clients": "Open client connections",
 }
 _OF_REPLICAS: Final = {
     "replicas": ("n", "Number of replicas in the cluster"),
-    "quorum": ("quorum", "Number of replicas that have to vote"),
-    "voting_replicas": ("voting", "Replicas that this one hears voting in one view, including itself"),
+    "quorum": ("quorum", "Number of replicas required for a quorum"),
+    "voting_replicas": ("voting", "Number of replicas that this replica sees voting in one view, including itself"),
 }
 _COUNTERS: Final = {
     "executed_operations": "Operations executed for the first time",
@@ -29,7 +29,7 @@ _COUNTERS: Final = {
     "view_changes": "View changes started",
     "rounds": "Rounds of the event loop that ran the core",
     "frames": "Frames that were authenticated or refused",
-    "redundant_votes": "Votes that came when the quorum was complete, and were not verified",
+    "redundant_votes": "Votes that arrived after the quorum was complete and were not verified",
 }
 _BY_LABEL: Final = {
     "rejections": ("reason", "Messages that the protocol rejected"),
@@ -39,31 +39,31 @@ _BY_LABEL: Final = {
 }
 _OF_JOURNAL: Final = {
     "first": ("first", "Sequence number of the oldest batch in the replica's journal; 0 if it has none"),
-    "first_timestamp_seconds": ("since", "Time of that batch; 0 if there is none"),
-    "missing_batches": ("missing", "Later batches up to the stable checkpoint that the replica lacks"),
+    "first_timestamp_seconds": ("since", "Time of the oldest batch in the replica's journal; 0 if it has none"),
+    "missing_batches": ("missing", "Batches missing from the journal between its oldest and the stable checkpoint"),
     "signed": ("signed", "Size of the latest journal checkpoint with f+1 signatures"),
     "bytes": ("bytes", "Size of the journal's files"),
-    "bytes_max": ("bytes_max", "The setting journal_size"),
+    "bytes_max": ("bytes_max", "Value of the journal_size setting"),
     "bytes_allowed": ("bytes_allowed", "The part of journal_size for which the disk has space"),
 }
 _OF_ARCHIVES: Final = {
-    "batches": ("size", "The last batch that an archive has, by its own report"),
+    "batches": ("size", "Last batch that the archive reports having stored"),
     "lag_bytes": ("lag_bytes", "Size of the replica's segments that the archive does not have yet"),
     "report_timestamp_seconds": ("time", "Time of the archive's latest report"),
 }
-# Told from the start, because Prometheus sees no increase in a series that begins with the first rejections.
+# Exported as zeros from the start, because Prometheus sees no increase in a series that begins at its first rejections.
 _NO_REJECTIONS: Final = dict.fromkeys(map(str, Rejection), 0)
 
 
 def exposition(status: dict[str, Any]) -> bytes:
-    """The metrics of a `status()`, in the text format of Prometheus."""
+    """Render a status document as metrics in the Prometheus text format."""
     registry = CollectorRegistry()
     registry.register(StatusCollector(status))
     return generate_latest(registry)
 
 
 def certificate_exposition(ends_s: Mapping[str, int]) -> bytes:
-    """The ends of certificates by holder, under the name of the replicas' metric, in the text format of Prometheus."""
+    """Render certificate expiry times by holder in the Prometheus text format, using the replicas' metric name."""
 
     class Ends(Collector):
         def collect(self) -> Iterator[Metric]:
@@ -84,17 +84,19 @@ def _expiries(ends_s: Mapping[str, int]) -> Metric:
 
 
 class StatusCollector(Collector):
-    """Turns `status()` into metrics."""
+    """A Prometheus collector that converts a status document into metrics."""
 
     def __init__(self, status: dict[str, Any]) -> None:
         self._status = status
 
     def collect(self) -> Iterator[Metric]:
-        """One metric for each number of the status."""
+        """Yield a metric for each figure in the status."""
         status = self._status
-        yield GaugeMetricFamily("bft_uptime_seconds", "Time since the start", value=status["uptime_s"])
+        yield GaugeMetricFamily("bft_uptime_seconds", "Time since the replica started", value=status["uptime_s"])
         yield GaugeMetricFamily(
-            "bft_ready", "1 if the replica votes, has caught up and hears a quorum", value=int(not status["not_ready"])
+            "bft_ready",
+            "1 if the replica is voting, has caught up and is in contact with a quorum",
+            value=int(not status["not_ready"]),
         )
         if "view" in status:  # otherwise the replica waits to be added, or was removed
             yield from self._of_member()
@@ -108,10 +110,12 @@ class StatusCollector(Collector):
         yield GaugeMetricFamily("bft_time_seconds", "The replica's wall clock, since 1970", value=status["time"])
         image = status["image"]
         is_outdated = image is not None and image["running"] != image["wanted"]
-        yield GaugeMetricFamily("bft_image_outdated", "1 if another image was applied", value=int(is_outdated))
+        yield GaugeMetricFamily(
+            "bft_image_outdated", "1 if the running image differs from the last one applied", value=int(is_outdated)
+        )
         active = status["active"] and not status["recovery_state"]
         yield GaugeMetricFamily(
-            "bft_active", "1 if the replica votes, 0 in a view change and while it is recovering", value=int(active)
+            "bft_active", "1 if the replica is voting, 0 during a view change or recovery", value=int(active)
         )
         stable = status["stable_checkpoint"]["seq"]
         yield GaugeMetricFamily("bft_stable_checkpoint", "Sequence number of the stable checkpoint", value=stable)
@@ -119,9 +123,7 @@ class StatusCollector(Collector):
         store = status["store"]
         yield GaugeMetricFamily("bft_store_bytes", "Size of the service's data", value=store["bytes"])
         yield GaugeMetricFamily("bft_store_bytes_max", "Size limit of the service's data", value=store["bytes_max"])
-        used = GaugeMetricFamily(
-            "bft_quota_used", "Usage of a quota, or of a limit of a tenant", labels=["scope", "unit"]
-        )
+        used = GaugeMetricFamily("bft_quota_used", "Usage of a quota or of a tenant's limit", labels=["scope", "unit"])
         limit = GaugeMetricFamily("bft_quota_max", "Limit of the quota", labels=["scope", "unit"])
         for quota in status["quotas"]:
             used.add_metric([quota["scope"], quota["unit"]], quota["used"])
@@ -152,7 +154,7 @@ class StatusCollector(Collector):
         for each in status["service_failures"]:
             failures.add_metric([each["occasion"]], each["count"])
         yield failures
-        connected = GaugeMetricFamily("bft_peer_connected", "1 if connected both ways", labels=["peer"])
+        connected = GaugeMetricFamily("bft_peer_connected", "1 if connected in both directions", labels=["peer"])
         dropped = CounterMetricFamily("bft_peer_dropped_frames", "Frames dropped before sending", labels=["peer"])
         for peer in status["peers"]:
             connected.add_metric([str(peer["id"])], int(peer["connected"]))
@@ -182,7 +184,9 @@ class StatusCollector(Collector):
         yield cut
         risks = self._status["journal_risks"]
         yield GaugeMetricFamily(
-            "bft_journal_throttled_tenants", "Tenants that have added too much lately", value=len(risks["throttled"])
+            "bft_journal_throttled_tenants",
+            "Tenants that are throttled for adding too much to the journal",
+            value=len(risks["throttled"]),
         )
         for name, (part, text) in _OF_ARCHIVES.items():
             family = GaugeMetricFamily(f"bft_journal_archive_{name}", text, labels=["archive"])
@@ -191,7 +195,7 @@ class StatusCollector(Collector):
             yield family
 
     def _waits(self) -> Iterator[Metric]:
-        """A tenant has a series only while overdue, so that a healthy cluster has no series for any tenant."""
+        """Yield the wait times.  Only overdue tenants get their own series, so a healthy cluster has none."""
         waits_ms = self._status["waits_ms"]
         longest_s = max(waits_ms.values(), default=0) / 1e3
         yield GaugeMetricFamily("bft_longest_wait_seconds", "Age of the oldest pending request", value=longest_s)

@@ -1,4 +1,4 @@
-"""Counts and logs the core's reports, for operators."""
+"""Counting and logging the core's effects for operators."""
 
 import time
 from typing import Final
@@ -18,7 +18,7 @@ _log = structlog.get_logger()
 
 
 class Observations:
-    """Of one replica."""
+    """The counters, timings and history that one replica collects about itself."""
 
     def __init__(self, history: Timeline) -> None:
         self.history: Final = history
@@ -27,7 +27,7 @@ class Observations:
         self.transfer: Final = TransferProgress()
 
     def note(self, effect: Effect, *, in_view: View) -> None:  # noqa: C901, PLR0912 - one case an effect
-        """Raises DivergedError if the state cannot be repaired."""
+        """Count and log an effect of the core.  Raises DivergedError if a wrong state cannot be replaced."""
         counters = self.counters
         match effect:
             case fx.Persist(record):
@@ -58,7 +58,8 @@ class Observations:
                     "amnesia: earlier votes are lost, so the replica may not sign yet", until=until, above_view=above
                 )
             case fx.Rejoined(was_amnesiac):
-                _log.info("rejoined" if was_amnesiac else "no earlier vote is lost: the replica may sign", view=in_view)
+                event = "rejoined" if was_amnesiac else "no earlier vote is lost: the replica may sign"
+                _log.info(event, view=in_view)
             case fx.CatchingUp():
                 self.transfer.advanced(effect, time.monotonic_ns())
             case fx.Diverged(seq, ours, certified):
@@ -81,7 +82,7 @@ class Observations:
 
 
 def _described(difference: fx.Difference) -> dict[str, str]:
-    """A difference for the log: the key in the tree, and the hashes of both values."""
+    """Describe a difference for the log, with its key in the tree and the hashes of both values."""
     return {
         "key": repr(difference.key),
         "local": "absent" if difference.ours is None else difference.ours.hex(),
@@ -91,8 +92,9 @@ def _described(difference: fx.Difference) -> dict[str, str]:
 
 def _divergence_error(seq: Seq, repaired: Seq | None) -> str:
     if repaired is None:
-        return "the state is damaged and there is no stable checkpoint to repair it with: restart the replica"
+        return "the state is damaged and there is no stable checkpoint to repair it from; restart the replica"
     return (
-        f"the state diverged at checkpoint {seq}, soon after it was repaired at {repaired}: the service is not "
-        "deterministic on this replica (other code, another version, hidden input), or its memory is faulty"
+        f"the state diverged again at checkpoint {seq}, soon after it was repaired at {repaired}: either the service "
+        "is not deterministic on this replica (different code, a different version or hidden input), or the machine's "
+        "memory is faulty"
     )

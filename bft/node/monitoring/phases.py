@@ -1,6 +1,7 @@
-"""How long batches take from one phase to the next.
+"""Measuring how long batches take from one phase to the next.
 
-One batch is timed at a time, and twenty a second at most.  Timing every batch cost a hundredth of a lone operation.
+Only one batch is timed at a time, and at most twenty per second.  Timing every batch added 1% to the cost of a single
+operation.
 """
 
 import time
@@ -26,16 +27,16 @@ class Phase(IntEnum):
 
 
 class Phases:
-    """The times of the latest timed batches, monotonic."""
+    """The monotonic times at which recently sampled batches passed each phase."""
 
     def __init__(self) -> None:
         self.timed: Seq = 0  # the batch that is being timed; 0: none
-        self._stamps_ns: list[int] = []  # of that batch, by phase
-        self._next_ns = 0  # no batch before that is timed
+        self._stamps_ns: list[int] = []  # that batch's timestamps, by phase
+        self._next_ns = 0  # the earliest time at which the next batch may be sampled
         self._latest: deque[list[int]] = deque(maxlen=_LATEST)
 
     def saw(self, record: Record) -> None:
-        """A record is about to be written."""
+        """Note the phase that a record marks.  Call this just before the record is written."""
         match record:
             case Accepted() | AcceptedAgain():
                 seq = record.header.message.seq
@@ -50,7 +51,7 @@ class Phases:
                 self.passed(commits[0].message.seq, Phase.COMMITTED)
 
     def passed(self, seq: Seq, phase: Phase) -> None:
-        """The batch passes `phase` now, and also all earlier phases that were skipped, as for a fetched batch."""
+        """Note that batch `seq` has passed `phase`, along with any phases that it skipped, as a fetched batch does."""
         if seq == self.timed or (phase is Phase.REPLIED and seq > self.timed and len(self._stamps_ns) == phase):
             self._stamps_ns += [time.monotonic_ns()] * (phase + 1 - len(self._stamps_ns))
             if phase is Phase.REPLIED:
@@ -59,8 +60,8 @@ class Phases:
             self.timed = 0
 
     def medians_us(self) -> dict[str, int]:
-        """The median time from each phase to the next; {} until a timed batch is answered."""
-        middle = (len(self._latest) - 1) // 2  # to import `statistics` would cost each replica half a megabyte
+        """Return the median microseconds from each phase to the next, or {} until a sampled batch is answered."""
+        middle = (len(self._latest) - 1) // 2  # importing `statistics` would cost each replica half a megabyte
         return {
             phase.name.lower(): sorted([stamps[phase] - stamps[phase - 1] for stamps in self._latest])[middle] // 1000
             for phase in Phase

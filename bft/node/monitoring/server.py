@@ -1,7 +1,7 @@
-"""HTTP for operators and monitoring: /healthz, /readyz, /status and /metrics.
+"""The HTTP endpoints for operators and monitoring: /healthz, /readyz, /status and /metrics.
 
-The port serves plain HTTP without login, and so should listen on 127.0.0.1.  No request changes anything or shows
-stored data.
+The port serves plain HTTP without authentication, so it should listen on 127.0.0.1.  No request changes anything or
+reveals stored data.
 """
 
 import asyncio
@@ -21,23 +21,23 @@ _METRICS_MODULE: Final = "bft.node.monitoring.metrics"
 
 
 class Monitored(Protocol):
-    """A replica, whether or not it is part of the current epoch."""
+    """The interface through which a replica is monitored, whether or not it is part of the current epoch."""
 
     def status(self) -> dict[str, Any]:
-        """The status document."""
+        """Return the complete status document."""
         ...
 
     def figures(self) -> dict[str, Any]:
-        """The parts of the status that exist already, so that reading them costs no work on the state."""
+        """Return the parts of the status that are available without doing any work on the state."""
         ...
 
     def why_not_ready(self) -> str:
-        """Empty if the replica votes, has caught up and hears a quorum; otherwise the reason."""
+        """Return why the replica is not ready, or "" if it is voting, has caught up and is in touch with a quorum."""
         ...
 
 
 class MonitoringServer:
-    """Serves the admin port, and reports the same readiness to systemd."""
+    """Serves the admin port and reports the replica's readiness to systemd."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class MonitoringServer:
         )
 
     async def start(self) -> None:
-        """Begin to serve.  Raises EnvironmentFailure when the address cannot be had."""
+        """Start serving.  Raises EnvironmentFailure if the address cannot be bound."""
         try:
             self._server.start(self._address)
         except OSError as error:
@@ -74,19 +74,19 @@ class MonitoringServer:
         self._reporting = asyncio.ensure_future(report_readiness(self._replica.why_not_ready))
 
     async def stop(self) -> None:
-        """Stop serving; idempotent."""
+        """Stop serving.  It is safe to call this more than once."""
         if self._reporting is not None:
             self._reporting.cancel()
         await self._server.stop()
 
     def _obstacle(self) -> str:
         wait_s = self._disk_wait_ns() / 1e9
-        return (
-            f"waits for its disk: a write has not finished for {wait_s:.0f} s" if wait_s >= PATIENCE_S else self._hang()
-        )
+        if wait_s >= PATIENCE_S:
+            return f"waiting for its disk: a write has been pending for {wait_s:.0f} s"
+        return self._hang()
 
     def _on_healthz(self) -> Document:
-        """An answer as long as the replica serves, even if the *cluster* makes no progress."""
+        """Report success as long as the replica is serving, even if the *cluster* is making no progress."""
         return Document.of({"status": "ok"})
 
     def _on_readyz(self) -> Document:
@@ -101,7 +101,7 @@ class MonitoringServer:
         return Document(_METRICS, sys.modules[_METRICS_MODULE].exposition(self._replica.figures()))
 
     async def _load_metrics(self) -> Document:
-        """Only a monitored replica loads the library, and on a thread: the protocol does not wait for the disk."""
+        """Import the metrics library on the first scrape, using a thread so that the protocol is not blocked."""
         metrics = await asyncio.to_thread(import_module, _METRICS_MODULE)
         self._has_metrics = True
         return Document(_METRICS, metrics.exposition(self._replica.figures()))

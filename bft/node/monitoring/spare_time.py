@@ -1,4 +1,4 @@
-"""How much time the protocol's thread has to spare.
+"""Estimating how much spare time the protocol's thread has.
 
 A thread with time to spare writes to the disk directly, which is cheaper than handing the write to another one.
 """
@@ -7,17 +7,18 @@ import time
 from typing import Final
 
 _PERIOD_NS: Final = 100_000_000
-# The thread is busy, but has nothing to do at this moment: a sync this short costs less than a change of threads.
+# For a busy thread that is momentarily idle: a sync this short costs less than switching threads.
 SPARE_NS: Final = 500_000
-# The thread is mostly idle: everything waits for the sync anyway.  A sync that takes longer goes to the other thread,
-# so that connections are served meanwhile.
+# For a mostly idle thread, where everything is waiting for the sync anyway.  A longer sync is handed to the other
+# thread, so that connections are served meanwhile.
 SPARE_WHEN_LIGHT_NS: Final = 20_000_000
 
 
 class SpareTime:
-    """Predicts from the last tenth of a second: a thread that used less than half of a core will not need more soon.
+    """Predicts the thread's spare time from its load during the last tenth of a second.
 
-    The prediction counts CPU time, because waiting for the disk, or for a core that other processes use, is no work.
+    A thread that used less than half of a core is unlikely to need more soon.  The prediction is based on CPU time,
+    because waiting for the disk, or for a core that other processes are using, is not work.
     """
 
     def __init__(self) -> None:
@@ -26,7 +27,7 @@ class SpareTime:
         self._is_light = False  # the thread used less than half of a core
 
     def expected_ns(self) -> int:
-        """How long a thread that has nothing to do now can expect to stay idle."""
+        """Return how long the thread can expect to stay idle, given that it has nothing to do right now."""
         now_ns = time.monotonic_ns()
         took_ns = now_ns - self._since_ns
         if took_ns >= _PERIOD_NS:

@@ -1,4 +1,4 @@
-"""A replica's status document, for administrators."""
+"""Building a replica's status document for administrators."""
 
 import os
 import time
@@ -51,17 +51,20 @@ from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
 _RECONNECT_GRACE_NS: Final = 40 * SECOND  # the name server of Kubernetes usually caches an address for 30 s
-_WAITS_MAX: Final = 16  # tenants; so many that ten tenants with long queues do not hide another tenant
+_WAITS_MAX: Final = 16  # tenants; enough that ten tenants with long queues cannot hide another one
 
 
 def longest_waits_ms(waits_ns: dict[str, int]) -> dict[str, int]:
-    """The few tenants that have waited longest, the longest wait first."""
+    """Return the wait times in milliseconds of the few tenants that have waited longest, longest first."""
     longest = Counter(waits_ns).most_common(_WAITS_MAX)
     return {tenant: wait_ns // MS for tenant, wait_ns in longest}
 
 
 def first_to_expire(clients: Iterable[Remote]) -> list[CertificateEnd]:
-    """The names whose certificates end first, a few of each member, so that no member hides another's."""
+    """Return the clients whose certificates expire first.
+
+    The limit applies per member, so that one member's clients cannot hide another's.
+    """
     of_members: defaultdict[str, dict[str, int]] = defaultdict(dict)
     for client in sorted(clients, key=lambda each: each.not_after):
         ends = of_members[client.subject.member]
@@ -71,7 +74,7 @@ def first_to_expire(clients: Iterable[Remote]) -> list[CertificateEnd]:
 
 
 def image_status(config: ReplicaConfig) -> ImageStatus | None:
-    """The container image that the replica runs and the one that it should run; None if either is unknown."""
+    """Return the container image that the replica runs and the one that it should run, or None if either is unknown."""
     if not config.image:
         return None
     try:
@@ -89,7 +92,7 @@ def _account(account: Account) -> dict[str, int]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StatusReport:
-    """Reads the parts of one node, and changes no part."""
+    """Builds the status document from the components of one node, without modifying any of them."""
 
     config: ReplicaConfig
     runtime: Runtime | None
@@ -109,7 +112,7 @@ class StatusReport:
     started_ns: int = field(default_factory=time.monotonic_ns)
 
     def _software(self) -> Software | None:
-        """Version 1 of execution names code by its source alone, as the replicas of 0.1 do."""
+        """Describe the runtime.  Version 1 of execution identifies code by its source alone, as 0.1 replicas do."""
         if self.runtime is None:
             return None
         in_force = self.executor.state.in_force
@@ -143,7 +146,7 @@ class StatusReport:
         }
 
     def document(self) -> StatusDocument:
-        """The status as JSON: numbers, texts, lists and objects.  The caller adds `state_root`, which is costly."""
+        """Return the status as a JSON-serialisable document, without the expensive `state_root`."""
         core = self.core
         counters = self.observations.counters
         config = self.config
@@ -254,25 +257,26 @@ class StatusReport:
         }
 
     def why_not_ready(self) -> str:
-        """Empty if the replica votes, has caught up and hears a quorum; otherwise the reason."""
+        """Return why the replica is not ready, or "" if it is voting, has caught up and is in touch with a quorum."""
         if self.data.wal.waiting_ns >= DISK_HANGS_MS * MS:
             return "it is waiting for its disk"
         now_ns = time.monotonic_ns()
         return self.core.why_not_ready(now_ns, self.rounds.connections.outbound) or self._awaited_peer(now_ns)
 
     def _awaited_peer(self, now_ns: int) -> str:
-        """A peer that is up may need a while to find a restarted replica, until its cached address has expired.
+        """Report a running peer that has not reconnected to this replica since its restart.
 
-        Meanwhile the cluster could not do without a third replica.  A faulty peer gains no more than the grace period.
+        The peer may not find the replica until its cached address expires, and until then the cluster cannot afford to
+        lose a third replica.  A faulty peer can delay readiness by no more than the grace period.
         """
         connections = self.rounds.connections
         one_way = sorted(connections.outbound.keys() - connections.inbound.keys())
         if one_way and now_ns < self.started_ns + _RECONNECT_GRACE_NS:
-            return f"replica {one_way[0]} is running, and has not connected back yet"
+            return f"replica {one_way[0]} is running but has not connected back yet"
         return ""
 
     def standing(self) -> Standing:
-        """The epoch, the view, the disconnected peers and the accused replicas, for a sample of the history."""
+        """Return the epoch, the view, the disconnected peers and the accused replicas, for a sample of the history."""
         return (
             self.config.cluster.epoch,
             self.core.view if self.core.active else None,
@@ -323,7 +327,7 @@ class StatusReport:
         }
 
     def _accounts(self) -> dict[str, dict[str, dict[str, int]]]:
-        """The accounts of the peers, and of the few tenants that hold most."""
+        """Describe the accounts of all peers and of the few tenants that use the most."""
         accounts = self.rounds.accounts
         tenants = sorted(accounts.tenants.values(), key=lambda each: (sum(each.used), each.charged_ns), reverse=True)
         return {
@@ -332,7 +336,7 @@ class StatusReport:
         }
 
     def _proposals(self) -> list[OpenProposal]:
-        """The open proposals, without their commands: the admin port has no login, and a policy names keys."""
+        """List the open proposals without their commands, because a policy reveals keys and the port has no login."""
         return [
             {
                 "digest": proposal.digest.hex(),
@@ -346,7 +350,7 @@ class StatusReport:
         ]
 
     def _quotas(self) -> list[QuotaUse]:
-        """Usage and limit of each quota: bytes and keys under some prefixes, and limits of the service."""
+        """List the usage and limit of each quota on a key prefix, and of the service's own limits."""
         under_prefixes = [
             (prefix.decode(errors="backslashreplace"), unit, used, limit)
             for prefix, usage, limits in self.executor.state.reads.quotas

@@ -1,4 +1,4 @@
-"""A replica's last ten minutes, in memory, so that a dashboard that starts after an incident can show it."""
+"""An in-memory history of a replica's last ten minutes, so that a dashboard started after an incident can show it."""
 
 import asyncio
 import time
@@ -11,22 +11,22 @@ from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample, Standing
 
 
 class Timeline:
-    """Sums up the executed batches, and makes a sample of each interval."""
+    """Aggregates the executed batches into one sample per interval."""
 
     def __init__(self) -> None:
-        self.samples: Final[deque[Sample]] = deque(maxlen=SAMPLES_MAX)  # the latest last
-        self._began_ns = time.monotonic_ns()  # of the current interval, as are the sums
+        self.samples: Final[deque[Sample]] = deque(maxlen=SAMPLES_MAX)  # oldest first
+        self._began_ns = time.monotonic_ns()  # the start of the current interval, which the sums below cover
         self._operations = self._batches = self._sum_ns = self._longest_ns = 0
 
     def on_executed(self, operations: int, latency_ns: int) -> None:
-        """A batch with requests was executed."""
+        """Add an executed batch that contained requests to the current interval."""
         self._operations += operations
         self._batches += 1
         self._sum_ns += latency_ns
         self._longest_ns = max(self._longest_ns, latency_ns)
 
     async def run(self, standing: Callable[[], Standing]) -> None:
-        """Take samples until cancelled.  Intervals end by the wall clock, so that all replicas end them together."""
+        """Take samples until cancelled.  Intervals are aligned to the wall clock, so they match across replicas."""
         while True:
             await asyncio.sleep(INTERVAL_S - time.time() % INTERVAL_S)
             self.take_sample(standing())
@@ -35,7 +35,7 @@ class Timeline:
         """End the current interval.  A replica that was paused has no samples for the pause."""
         ends = round(time.time() / INTERVAL_S) * INTERVAL_S
         now_ns = time.monotonic_ns()
-        if self.samples and self.samples[-1].time == ends:  # the timer was early or late: the interval goes on
+        if self.samples and self.samples[-1].time == ends:  # the timer was early or late, so the interval continues
             return
         throughput = round(self._operations * SECOND / max(1, now_ns - self._began_ns), 1)
         mean_us = self._sum_ns // max(1, self._batches) // 1000

@@ -1,4 +1,4 @@
-"""The progress of state transfer, for status and log: nodes, bytes and rate."""
+"""Reporting the progress of a state transfer in the status and the log."""
 
 from typing import Final
 
@@ -12,23 +12,24 @@ _log = structlog.get_logger()
 
 
 class TransferProgress:
-    """The core's latest report on state transfer.  Logs the first answer, one line each second, and the end."""
+    """The core's latest report on a state transfer.  Logs the first answer, one line per second, and the end."""
 
     def __init__(self) -> None:
         self._latest: CatchingUp | None = None
         self._logged_ns = 0  # monotonic
 
     def advanced(self, progress: CatchingUp, now_ns: int) -> None:
-        """An answer came."""
+        """Record the progress after an answer from a peer, and log it if a line is due."""
         begins = self._latest is None or self._latest.since_ns != progress.since_ns
         ends = not progress.nodes_wanted
         self._latest = progress
         if begins or ends or now_ns - self._logged_ns >= _LOG_INTERVAL_NS:
             self._logged_ns = now_ns
-            _log.info("state received" if ends else "catching up", **_figures(progress, now_ns))
+            event = "state received" if ends else "catching up"
+            _log.info(event, **_figures(progress, now_ns))
 
     def document(self, now_ns: int) -> TransferFigures | None:
-        """For the status while there is a transfer; None before the first answer."""
+        """Return the figures of the current transfer for the status, or None before its first answer."""
         latest = self._latest
         return None if latest is None or not latest.nodes_wanted else _figures(latest, now_ns)
 

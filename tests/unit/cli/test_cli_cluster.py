@@ -296,7 +296,7 @@ def test_the_certificate_of_another_ca_is_one_line(bft, cluster, tmp_path):
     for name in ("replica.crt", "replica.key"):
         shutil.copy(tmp_path / "other" / "replica-0" / name, cluster / "replica-0" / name)
     result = run_replica(cluster / "replica-0")
-    assert_one_line(result, ExitCode.CONFIGURATION, "holds another key than cluster.toml pins")
+    assert_one_line(result, ExitCode.CONFIGURATION, "is not the one that cluster.toml pins")
 
 
 def test_a_clock_that_is_not_set_yet_is_no_wrong_setting(cluster, monkeypatch):

@@ -119,13 +119,13 @@ def test_the_fingerprint_tells_two_cards_of_a_member_apart(card):
 @pytest.mark.parametrize(
     ("old", "new", "says"),
     [
-        ("north.example", "south.example", "did not sign the card: ask north for the card again"),
+        ("north.example", "south.example", "did not sign the card; ask north to send"),
         ("made = 7", "made = 8", "did not sign"),
         ("made = 7", f"made = {1 << 64}", "made"),
         ("made = 7", "", '"made" is missing'),
         ("made = 7", 'made = 7\nnote = "trust me"', 'unknown key "note"'),
         ('signature = "', 'signature = "z', '"signature"'),
-        ('name = "north"', 'name = "south"', "south needs one or two CAs that bear its name"),
+        ('name = "north"', 'name = "south"', "south must have one or two CAs"),
     ],
 )
 def test_an_edited_file_is_refused_in_one_line(card, tmp_path, old, new, says):

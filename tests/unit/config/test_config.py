@@ -88,7 +88,7 @@ def test_a_certificate_is_a_replicas_only_with_role_pinned_key_and_member(cluste
 def test_no_member_has_the_ca_of_another(home, cluster):
     north, south = (b64encode(authority.der).decode() for authority in cluster.authorities)
     replace_in(home / "cluster.toml", north, south)
-    with pytest.raises(ConfigurationError, match="north needs one or two CAs that bear its name"):
+    with pytest.raises(ConfigurationError, match="north must have one or two CAs"):
         load_cluster(home)
 
 
@@ -121,27 +121,27 @@ def test_environment_variables_override_the_file(home):
     ("file", "old", "new", "says"),
     [
         ("replica.toml", "listen_peer", "listen_per", 'unknown key "listen_per"; did you mean "listen_peer"?'),
-        ("replica.toml", "id = 1", "id = 7", '"id" is 7, but the cluster has replicas 0 to 3'),
-        ("replica.toml", "10.9.9.9:9", "10.9.9.9", '"listen_peer" is wrong: "10.9.9.9" is no address'),
+        ("replica.toml", "id = 1", "id = 7", '"id" is 7, but the cluster only has replicas 0 to 3'),
+        ("replica.toml", "10.9.9.9:9", "10.9.9.9", '"listen_peer" could not be parsed: invalid address "10.9.9.9"'),
         ("replica.toml", "id = 1", 'id = 1\ndurability = "maybe"', "must be one of fsync, os, memory"),
-        ("replica.toml", "id = 1", "id = true", '"id" must be a whole number'),
+        ("replica.toml", "id = 1", "id = true", '"id" must be an integer'),
         ("cluster.toml", "request_timeout_ms", "request_timeout_m", 'did you mean "request_timeout_ms"?'),
         ("cluster.toml", "window = 512", "window = 5", "window must be at least twice"),
-        ("cluster.toml", "id = 2", "id = 5", "replicas are numbered from 0, in order"),
+        ("cluster.toml", "id = 2", "id = 5", "replicas are numbered in order"),
         ("cluster.toml", entry(2).public_key.hex(), entry(1).public_key.hex(), "a key is there twice"),
-        ("cluster.toml", entry(2).public_key.hex(), "00" * 32, '"public_key" is not usable'),
+        ("cluster.toml", entry(2).public_key.hex(), "00" * 32, '"public_key" is invalid'),
         ("cluster.toml", 'cluster = "c-1"', "", '"cluster" is missing'),
-        ("cluster.toml", "history_seconds = 7", "size = 1.5", "size must be a whole number, a string, true or false"),
+        ("cluster.toml", "history_seconds = 7", "size = 1.5", "size must be an integer, a string or"),
         ("cluster.toml", "service = ", "service = = ", "not valid TOML"),
         ("cluster.toml", "threshold = 2", "threshold = 3", "the threshold is from 1 to the number of members, 2"),
         ("cluster.toml", "threshold = 2", "threshold = 0", "the threshold is from 1"),
         ("cluster.toml", key_of(10).hex(), key_of(11).hex(), "a key is there twice"),
         ("cluster.toml", key_of(10).hex(), key_of(0).hex(), "a key is there twice"),
-        ("cluster.toml", key_of(10).hex(), "00" * 32, "names no usable member"),
+        ("cluster.toml", key_of(10).hex(), "00" * 32, "invalid member"),
         ("cluster.toml", key_of(10).hex(), "xyz", '"administrator"'),
-        ("cluster.toml", 'name = "north"', 'name = "North"', "a member's name is 1 to 32 of a-z"),
+        ("cluster.toml", 'name = "north"', 'name = "North"', "a member's name must"),
         ("cluster.toml", '"MII', '"AII', "malformed certificate of a CA"),
-        ("cluster.toml", '"MII', '"II', "names no usable member"),
+        ("cluster.toml", '"MII', '"II', "invalid member"),
         ("cluster.toml", 'member = "south"', 'member = "west"', "replica 1 is of no member"),
         ("cluster.toml", "access_control", "acces_control", 'did you mean "access_control"?'),
         ("cluster.toml", "threshold = 2", "", '"threshold" is missing'),
@@ -162,7 +162,7 @@ def test_the_clients_cluster_in_the_environment_is_no_setting_of_a_replica(home)
 
 
 def test_a_wrong_environment_variable_is_named(home):
-    with pytest.raises(ConfigurationError, match="environment variable BFT_ID: must be a whole number"):
+    with pytest.raises(ConfigurationError, match="environment variable BFT_ID: must be an integer"):
         load_replica(home, {"BFT_ID": "-1"})
 
 
@@ -176,7 +176,7 @@ def test_a_missing_file_is_a_failure_of_the_environment(home):
 
 @pytest.mark.parametrize("text", ["host", "host:", ":1", "host:65536", "a b:1", "::1:80", "[::1]", "host:1:2"])
 def test_what_is_no_address_is_refused(text):
-    with pytest.raises(ValueError, match="no address"):
+    with pytest.raises(ValueError, match="invalid address"):
         Address.parse(text)
 
 

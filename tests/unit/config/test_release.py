@@ -127,7 +127,7 @@ def test_files_that_change_after_the_start_do_not_reach_the_service(installed):
     [
         ({"mint/fast.so": ""}, "fast.so is compiled code"),
         ({"mint/secret.pyc": ""}, "secret.pyc is compiled code"),
-        ({"mint/large.csv": "x" * RELEASE_BYTES_MAX}, "larger than 1 MiB"),
+        ({"mint/large.csv": "x" * RELEASE_BYTES_MAX}, "limit of 1 MiB"),
         ({"mint/.fee": "", "mint/__init__.py": "open(__path__[0] + '/.fee').close()"}, "reads .fee, which is hidden"),
     ],
     ids=["an extension", "byte code without source", "too large", "a hidden file"],
@@ -146,7 +146,7 @@ def test_code_that_cannot_be_a_release_has_an_objection_and_still_loads_for_vers
 
 def test_a_link_to_a_folder_above_is_an_objection(installed):
     (installed / "mint/rules/again").symlink_to(installed / "mint")
-    assert "leads to a folder above" in read(installed).objection
+    assert "its own parent folders" in read(installed).objection
 
 
 def test_reading_a_release_executes_nothing(installed):
@@ -158,5 +158,5 @@ def test_reading_a_release_executes_nothing(installed):
 
 @pytest.mark.parametrize("paths", [[b"../x.py"], [b"/x.py"], [b"a//x.py"], [b"a", b"a/x.py"], [b"", b"x.py"], [b"x\0"]])
 def test_a_published_release_cannot_name_a_file_outside_its_package(paths):
-    with pytest.raises(ValueError, match="no package can have"):
+    with pytest.raises(ValueError, match="not valid in a package"):
         Release.of_published(SERVICE, encode_files(dict.fromkeys(paths, b"")))

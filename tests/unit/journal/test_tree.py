@@ -122,5 +122,5 @@ def test_a_checkpoint_is_due_a_minute_after_the_last_one_and_only_after_a_reques
 
 @pytest.mark.parametrize("change", [lambda leaf: leaf[:-1], lambda leaf: leaf + b"\0", lambda leaf: b"\2" + leaf[1:]])
 def test_an_entry_of_another_length_or_format_is_refused(change):
-    with pytest.raises(ValueError, match="entry of the journal"):
+    with pytest.raises(ValueError, match="journal entry"):
         JournalEntry.decode(change(Written().leaves[0]))

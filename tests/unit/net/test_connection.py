@@ -231,7 +231,7 @@ async def test_a_listener_that_claims_a_later_epoch_may_send_no_more_than_its_pr
         while not connection.lost.done():
             held.append(connection.buffered_bytes)
             await asyncio.sleep(0)
-    assert "more bytes" in connection.reason
+    assert "bytes before the handshake" in connection.reason
     assert STRANGER_BYTES < max(held) < 2 << 20
 
 

@@ -33,7 +33,7 @@ async def test_a_host_without_an_address_is_told_in_the_words_of_the_resolver():
     assert explain(unknown.value) == unknown.value.strerror
     server = MonitoringServer(Address("no.such.host.invalid", 1), Mock(), Mock())
     with pytest.raises(
-        EnvironmentFailure, match=r"^admin port no\.such\.host\.invalid:1: .*: set listen_admin$"
+        EnvironmentFailure, match=r"^could not listen on admin port no\.such\.host\.invalid:1: .*; set listen_admin "
     ) as told:
         await server.start()
     assert "Unknown error" not in str(told.value)

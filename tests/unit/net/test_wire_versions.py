@@ -226,7 +226,7 @@ async def test_an_end_that_no_longer_speaks_version_10_refuses_release_0_1_and_s
         writer.transport.abort()
     assert heard == version_notice(12)
     assert not listener.connection.was_open
-    assert "versions 12 to 13, and the other end none of them: upgrade" in listener.connection.reason
+    assert "versions 12 to 13, but the other end supports none of them; upgrade" in listener.connection.reason
 
 
 async def test_an_end_that_a_much_later_release_refuses_says_to_upgrade(directory):

@@ -82,7 +82,7 @@ async def test_an_order_that_is_replayed_after_the_wal_is_lost_has_no_effect(con
     assert "in use" in refusal(receiver(config), config, message)
     shutil.rmtree(config.data)
     assert (await run_once(config)).amnesiac
-    assert "has not signed" in refusal(receiver(config), config, message)
+    assert "is not signed" in refusal(receiver(config), config, message)
 
 
 async def test_a_replica_that_signs_between_the_order_and_its_restart_keeps_its_wal(config):
@@ -109,7 +109,7 @@ def test_a_replica_that_has_rejoined_refuses_the_order(config):
     "change", [{"volume": "0" * 32}, {"replica_key": bytes(32)}, {"epoch": 1}, {"state_digest": bytes(32)}], ids=str
 )
 def test_an_order_for_anything_else_is_refused(config, change):
-    assert "has not signed" in refusal(receiver(config), config, signed(config, **change))
+    assert "is not signed" in refusal(receiver(config), config, signed(config, **change))
     assert Volume(config.data).blank_id
 
 
@@ -119,7 +119,7 @@ def test_a_replica_that_knows_of_a_checkpoint_refuses_the_order(config):
 
 def test_a_founder_of_a_restored_cluster_refuses_an_order_without_the_state(config):
     restored = replace(config, cluster=replace(config.cluster, genesis_root=bytes(32)))
-    assert "lacks the state" in refusal(receiver(restored), config, signed(config))
+    assert "does not include the state" in refusal(receiver(restored), config, signed(config))
 
 
 def test_the_order_takes_effect_with_the_last_piece_of_the_state_even_after_an_interrupted_attempt(config):

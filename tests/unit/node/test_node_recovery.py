@@ -51,7 +51,7 @@ GENESIS = snapshot_of({application_key(b"%d" % number): bytes(300) for number in
         (lambda blocks: blocks[:-1], "is damaged: blocks are missing"),
         (lambda _: [], "is damaged: blocks are missing"),
         (lambda blocks: [b"\xc1", *blocks[1:]], "is damaged: "),
-        (lambda blocks: blocks[-1:], "not the state whose genesis_root"),
+        (lambda blocks: blocks[-1:], "does not match genesis_root"),
     ],
     ids=["a changed block", "a missing block", "no block", "a top block that is no node", "another state"],
 )
@@ -62,5 +62,5 @@ def test_a_wrong_genesis_file_is_one_line_that_says_what_to_do(
     backup.write_genesis(config.genesis, change(list(GENESIS.export())))
     data: Any = SimpleNamespace(snapshots=None)
     unused: Any = None
-    with pytest.raises(DataDirectoryError, match=rf"\A{config.genesis}: .*{says}.*: copy it again\Z"):
+    with pytest.raises(DataDirectoryError, match=rf"\A{config.genesis}: .*{says}.*; copy it again\Z"):
         recover(config, data, Recovered((), 0, None), ReplicatedState(KeyValue()), unused)

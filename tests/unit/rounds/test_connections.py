@@ -38,7 +38,7 @@ def test_a_dialler_greets_the_replica_that_it_dialled_at_once():
 def test_a_dialler_says_nothing_to_anybody_else_of_its_own_or_an_earlier_epoch(remote, refusal, epoch):
     greeting = Greeting(hello(0), 3, lambda _: b"proofs")
     assert greeting.on_certificate(remote, refusal) == []
-    with pytest.raises(ConnectionRefused, match=refusal or "not the key that the members pinned"):
+    with pytest.raises(ConnectionRefused, match=refusal or "not the one pinned for replica 3"):
         greeting.on_hello(hello(2, epoch))
 
 
@@ -94,7 +94,7 @@ def test_a_frame_on_a_connection_that_only_sends_closes_it():
     machine = Machine()
     machine.outbound[2].say(FetchBatches(0))
     machine.run()
-    assert "only sends" in str(machine.outbound[2].reason)
+    assert "send-only" in str(machine.outbound[2].reason)
 
 
 def test_an_answer_that_nobody_asked_for_is_not_opened(monkeypatch):

@@ -44,9 +44,10 @@ _SWITCH_INTERVAL_S: Final = 0.0005
 # Messages are trees, which reference counting frees, so a full collection is hardly ever needed.  A collection pauses
 # the replica, and since replicas allocate alike they all pause together.  Each collection must therefore be small.
 _COLLECTOR_THRESHOLDS: Final = (2_000, 5, 5_000)
-# 512 client connections, plus half-open connections, peers and administrators, come near 1024, the default of many
-# systems.  If the next segment of the WAL cannot be opened then, the replica stops.
+# The pauses before the full collections that free the previous epoch's node.
 _COLLECTION_PAUSES_S: Final = (0, 1, 10, 60)
+# 512 client connections, plus half-open connections, peers and administrators, come close to 1024, the default limit on
+# many systems.  A replica that reaches the limit cannot open the next segment of its WAL, and stops.
 _OPEN_FILES: Final = 4096
 _log = structlog.get_logger()
 

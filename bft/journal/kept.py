@@ -15,6 +15,7 @@ import errno
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from enum import IntEnum, auto
 from itertools import accumulate
 from typing import Final, NamedTuple, Protocol
 
@@ -100,6 +101,48 @@ class JournalFiles(SegmentFiles, Protocol):
         ...
 
 
+class _State(IntEnum):
+    """The stages in the life of a segment.  The module's docstring describes them."""
+
+    OPEN = auto()
+    UNPROVEN = auto()
+    SEALED = auto()
+
+
+class _SegmentTable:
+    """The size of every segment file, and the disk space that they use together.
+
+    The key includes the state, because the same batches can have one file in each state at the same time.  For example,
+    a segment that is executed again is open while its sealed copy is still being read.
+    """
+
+    def __init__(self) -> None:
+        self._sizes: dict[tuple[_State, Seq], int] = {}
+        self.total_bytes = 0  # always the sum of `_space` over the table; kept up to date because each batch reads it
+
+    def __len__(self) -> int:
+        return len(self._sizes)
+
+    def size(self, state: _State, first: Seq) -> int:
+        """Return the size of a segment's file, or 0 if there is no such file."""
+        return self._sizes.get((state, first), 0)
+
+    def put(self, state: _State, first: Seq, size: int) -> None:
+        """Add a segment, replacing any segment with the same state and the same first batch."""
+        self.remove(state, first)
+        self._sizes[state, first] = size
+        self.total_bytes += self._space(state, size)
+
+    def remove(self, state: _State, first: Seq) -> None:
+        """Remove a segment if it is in the table."""
+        self.total_bytes -= self._space(state, self._sizes.pop((state, first), 0))
+
+    @staticmethod
+    def _space(state: _State, size: int) -> int:
+        """Return the space that a segment counts for.  Only complete segments are rounded up to whole blocks."""
+        return size if state is _State.OPEN else _on_disk(size)
+
+
 class KeptJournal:
     """The newest segments of the journal, up to a total size of `bytes_max`."""
 
@@ -112,14 +155,16 @@ class KeptJournal:
         self._quota = bytes_max  # reduced once a write has exceeded a file system quota
         self._files_max: int | None = None  # set while the disk is short of inodes
         self._units: tuple[Edge, list[Digest]] = Edge(), []  # the tree before the segment in execution, and its units
-        sizes = [*files.sizes.values(), *[each.size for each in files.unproven.values()]]
-        self.bytes = sum(map(_on_disk, sizes))  # with the open segments
+        self._table: Final = _SegmentTable()
         self.certified = Edge()  # at the latest stable checkpoint that this replica has reached
         self.damaged = 0  # how many segments were removed because they were damaged
         self._interval = interval
         self._before: Edge | None = None  # the tree before the open segment that execution writes
         self._leaves: list[bytes] = []  # of that segment
-        self._open_bytes: dict[Seq, int] = {}
+        for first, size in files.sizes.items():
+            self._table.put(_State.SEALED, first, size)
+        for first, unproven in files.unproven.items():
+            self._table.put(_State.UNPROVEN, first, unproven.size)
         for first in list(files.opened):  # left over from a fetch in the previous epoch
             files.discard(first)
 
@@ -172,7 +217,7 @@ class KeptJournal:
         if self.append(first, head.trailer()):
             with suppress(OSError):
                 self.files.finish(first, root)
-                self.bytes += _on_disk(self.files.unproven[first].size)
+                self._table.put(_State.UNPROVEN, first, self.files.unproven[first].size)
             self.discard(first)
 
     def on_certified(self, edge: Edge) -> None:
@@ -199,27 +244,30 @@ class KeptJournal:
         first = end.size - self._interval + 1
         with suppress(OSError, NotKept):
             while first in files.unproven and files.unproven[first].root == end.root:
-                replaced = files.sizes.get(first, 0)
                 files.prove(first)
-                self.bytes -= _on_disk(replaced)
-                self.segments.damaged.discard(first)
+                self._table.remove(_State.UNPROVEN, first)
+                self._on_sealed(first)
                 if first - self._interval not in files.unproven:
                     return
                 end = self.segments.head(first).before
                 first -= self._interval
         self._drop(first)
 
+    def _on_sealed(self, first: Seq) -> None:
+        """Record a newly sealed segment, which replaces any damaged copy."""
+        self._table.put(_State.SEALED, first, self.files.sizes[first])
+        self.segments.damaged.discard(first)
+
     def _drop(self, first: Seq) -> None:
         if first in self.files.unproven:
-            self.bytes -= _on_disk(self.files.unproven[first].size)
+            self._table.remove(_State.UNPROVEN, first)
             self.files.drop(first)
 
     # --- open segments
 
     def append(self, first: Seq, data: bytes) -> bool:
         """Append to an open segment.  Returns False if the segment had to be abandoned instead."""
-        self._open_bytes[first] = self._open_bytes.get(first, 0) + len(data)
-        self.bytes += len(data)
+        self._table.put(_State.OPEN, first, self._table.size(_State.OPEN, first) + len(data))
         if self._is_too_large:
             self._trim(before=first, added=len(data))
         has_room = not self._is_too_large or any(older < first for older in self.files.firsts[:1])
@@ -237,12 +285,10 @@ class KeptJournal:
     def seal(self, head: Head) -> None:
         """Complete and seal the open segment that contains the fetched journal records of the certified `head`."""
         first = head.first
-        replaced = self.files.sizes.get(head.first, 0)
         if self.append(first, head.trailer()):
             with suppress(OSError):
                 self.files.seal(first)
-                self.bytes += _on_disk(self.files.sizes[first]) - _on_disk(replaced)
-                self.segments.damaged.discard(first)
+                self._on_sealed(first)
             self.discard(first)
             self._trim()
 
@@ -250,16 +296,21 @@ class KeptJournal:
         """Abandon an open segment and free its space."""
         if self._before is not None and first == self._before.size + 1:
             self._before = None
-        self.bytes -= self._open_bytes.pop(first, 0)
+        self._table.remove(_State.OPEN, first)
         self.files.discard(first)
 
     # --- space
+
+    @property
+    def bytes(self) -> int:
+        """The disk space that all segments use, including the open ones."""
+        return self._table.total_bytes
 
     def on_measured(self, use: DiskUse) -> None:
         """Shrink the journal if the disk is filling up, long before the disk guard would refuse a write."""
         self.limit = max(0, min(self._quota, self.bytes + use.free - use.unsaved - use.used - HEADROOM_BYTES))
         if use.free_files is not None and use.free_files < 4 * HEADROOM_FILES:
-            self._files_max = max(0, self._file_count + use.free_files - HEADROOM_FILES)
+            self._files_max = max(0, len(self._table) + use.free_files - HEADROOM_FILES)
         else:
             self._files_max = None
         if self._files_max == 0:
@@ -273,7 +324,7 @@ class KeptJournal:
     @property
     def allowed_bytes(self) -> int:
         """The part of `bytes_max` for which the disk has enough space and inodes."""
-        lacks_inodes = self._files_max is not None and 10 * self._file_count >= 9 * self._files_max
+        lacks_inodes = self._files_max is not None and 10 * len(self._table) >= 9 * self._files_max
         return min(self.limit, self.bytes) if lacks_inodes else self.limit
 
     def bytes_after(self, sizes: Sequence[Seq]) -> list[int]:
@@ -284,12 +335,8 @@ class KeptJournal:
         return [sums[-1] - sums[bisect_right(later, size)] for size in sizes]
 
     @property
-    def _file_count(self) -> int:
-        return len(self.files.firsts) + len(self.files.unproven) + len(self._open_bytes)
-
-    @property
     def _is_too_large(self) -> bool:
-        return self.bytes > self.limit or (self._files_max is not None and self._file_count > self._files_max)
+        return self.bytes > self.limit or (self._files_max is not None and len(self._table) > self._files_max)
 
     def _trim(self, before: Seq | None = None, *, added: int = 0) -> None:
         """Remove old segments while the journal is too large: enough to offset `added`, however small they are."""
@@ -315,7 +362,7 @@ class KeptJournal:
                     self.hashes.add(Run.of(self.segments.head(first)))
 
     def _remove(self, first: Seq) -> None:
-        self.bytes -= _on_disk(self.files.sizes[first])
+        self._table.remove(_State.SEALED, first)
         self.files.remove(first)
 
     def is_worth_fetching(self, head: Head) -> bool:
@@ -326,7 +373,7 @@ class KeptJournal:
         firsts = self.files.firsts
         sizes = self.files.sizes
         place = bisect_left(firsts, head.first)
-        if self._files_max is not None and 10 * (self._file_count - place + 1) > 9 * self._files_max:
+        if self._files_max is not None and 10 * (len(self._table) - place + 1) > 9 * self._files_max:
             return False
         older = sum([_on_disk(sizes[first]) for first in firsts[:place]])
         size = sum([entry.record_bytes for entry in head.entries]) + len(head.trailer())

@@ -12,14 +12,14 @@ tenant can delay their votes.
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
 from bft.codec import Limits
 from bft.protocol.messages import ReplicaId
 from bft.rounds.allowance import Allowance
-from bft.rounds.ports import Ports, Transport
+from bft.rounds.ports import Clock, Ports, Transport
 from bft.rounds.strangers import STRANGERS_BYTES_MAX
 from bft.scheduling.cost import Tenant
 from bft_crypto.names import tenant_of
@@ -36,10 +36,31 @@ class Resource(IntEnum):
 
 CONNECTIONS, INCOMING, WAITING, OUTGOING = Resource
 
-TENANT_MAX: Final = (512, 8 << 20, 12 << 20, 8 << 20)  # by resource
-TENANTS_MAX: Final = (512, 40 << 20, 16 << 20, 32 << 20)
-PEER_MAX: Final = (2, 12 << 20, 0, 12 << 20)
+
+class ResourceLimits(NamedTuple):
+    """A limit for each resource.  The fields are in the order of `Resource`, which can be used as an index."""
+
+    connections: int
+    incoming: int
+    waiting: int
+    outgoing: int
+
+    @property
+    def total_bytes(self) -> int:
+        """The sum of the three limits that are measured in bytes."""
+        return self.incoming + self.waiting + self.outgoing
+
+    def with_incoming_at_least(self, size: int) -> "ResourceLimits":
+        """Return these limits, with `incoming` raised to `size` if it is lower."""
+        return self._replace(incoming=max(self.incoming, size))
+
+
+_MIB: Final = 1 << 20
+TENANT_MAX: Final = ResourceLimits(connections=512, incoming=8 * _MIB, waiting=12 * _MIB, outgoing=8 * _MIB)
+TENANTS_MAX: Final = ResourceLimits(connections=512, incoming=40 * _MIB, waiting=16 * _MIB, outgoing=32 * _MIB)
+PEER_MAX: Final = ResourceLimits(connections=2, incoming=12 * _MIB, waiting=0, outgoing=12 * _MIB)
 CONNECTION_BYTES: Final = 128 << 10  # memory per client connection: TLS, plus one piece in each direction
+_FRAME_BYTES: Final = 128  # the memory of a frame, excluding its body
 _NOTICED_BYTES: Final = 16 << 10  # freeing less than this does not wake the blocked connections
 
 
@@ -55,10 +76,10 @@ class Frame(Struct, frozen=True, gc=False):
 class Account:
     """The resource usage of one peer, or of one tenant across all its names, keys and connections."""
 
-    def __init__(self, name: str, replica: ReplicaId | None, limits: tuple[int, ...], total: list[int]) -> None:
+    def __init__(self, name: str, replica: ReplicaId | None, limits: ResourceLimits, total: list[int]) -> None:
         self.name: Final = name
         self.replica: Final = replica  # None for a tenant
-        self.limits: Final = limits  # by resource
+        self.limits: Final = limits
         self.used: Final = [0] * len(Resource)
         self.total: Final = total  # the usage of all accounts that share a limit with this one
         self.charged_ns = 0  # the time charged to this party so far
@@ -72,18 +93,62 @@ class Account:
 class AccountedConnection:
     """An open connection, together with the resources that it uses in its account."""
 
-    def __init__(self, transport: Transport, account: Account) -> None:
+    def __init__(self, transport: Transport, account: Account, accounts: "Accounts", clock: Clock) -> None:
+        self._accounts: Final = accounts
+        self._clock: Final = clock
         self.transport: Final = transport
         self.remote: Final = transport.remote
         self.account: Final = account
         self.used: Final = [0] * len(Resource)
         self.is_open = True
         self.frames: Final[deque[Frame]] = deque()
-        self.reserved_bytes = 0  # the part of INCOMING that is reserved for the unfinished frame
+        self._reserved_bytes = 0  # the part of INCOMING that is reserved for the unfinished frame
         self.unsent_bytes = 0  # the part of OUTGOING that is buffered in the transport
         self.readable_ns = 0  # monotonic: when the unread bytes started to wait
-        self.frame_began_ns: int | None = None  # monotonic: when the unfinished frame started to arrive
+        self._frame_began_ns: int | None = None  # monotonic: when the unfinished frame started to arrive
         self.is_answering = False  # whether the last turn answered a waiting question
+
+    def reserve(self) -> bool:
+        """Reserve room for the whole frame that is arriving, if any.  Returns False if the account has no room."""
+        if self._reserved_bytes:
+            return True
+        size = self.transport.unfinished_bytes
+        if not self._accounts.has_room(self.account, INCOMING, size):
+            return False
+        if size:
+            self._reserved_bytes = size
+            self._accounts.add(self, INCOMING, size)
+        return True
+
+    def read(self) -> bool:
+        """Read one piece of input, and add the frames that it completes to `frames`.  Call `reserve` first.
+
+        Returns whether any frame was completed.  Afterwards, `readable_ns` is the time at which the read ended.
+        """
+        frames = self.transport.read()
+        arrived_ns = self.readable_ns
+        self.readable_ns = self._clock.monotonic_ns()
+        unfinished = self.transport.unfinished_bytes
+        if not frames and unfinished == self._reserved_bytes > 0:
+            return False
+        began_ns = self._frame_began_ns
+        self._frame_began_ns = arrived_ns if unfinished else None
+        receiving_ns = 0 if began_ns is None else arrived_ns - began_ns
+        arrived_ns -= self.account.charged_ns
+        size = -self._reserved_bytes  # the completed frames replace the reservation
+        self._reserved_bytes = 0
+        for kind, body in frames:
+            self.frames.append(Frame(kind, body, arrived_ns, receiving_ns))
+            size += len(body) + _FRAME_BYTES
+            receiving_ns = 0
+        self._accounts.add(self, INCOMING, size)
+        return bool(frames)
+
+    def pop_frame(self) -> Frame:
+        """Remove the oldest frame from `frames`, release its memory in the account, and return it."""
+        frame = self.frames.popleft()
+        self._accounts.add(self, INCOMING, -len(frame.body) - _FRAME_BYTES)
+        return frame
 
 
 class Accounts:
@@ -95,7 +160,9 @@ class Accounts:
         self._wake = ports.process.wake
         self._clock = ports.clock
         self._evict = evict
-        self._tenant_max, self._tenants_max, peer_max = _limits_of(limits)
+        self._tenant_max = _tenant_limits(limits)
+        self._tenants_max = _all_tenants_limits(limits)
+        peer_max = _peer_limits(limits)
         self.total: Final = [0] * len(Resource)  # of all tenants
         self.peers: Final = {peer: Account(str(peer), peer, peer_max, [0] * len(Resource)) for peer in peers}
         self.tenants: Final[dict[Tenant, Account]] = {}  # only tenants that have a connection
@@ -116,7 +183,7 @@ class Accounts:
             if not self.has_room(account, CONNECTIONS, 1):
                 return None
             self.tenants[tenant] = account
-        connection = AccountedConnection(transport, account)
+        connection = AccountedConnection(transport, account, self, self._clock)
         account.connections[connection] = None
         self.add(connection, CONNECTIONS, 1)
         return connection
@@ -204,8 +271,8 @@ class Accounts:
 
 def clients_bytes_max(limits: Limits) -> int:
     """Return the maximum memory that the tenants' accounts and the strangers' account can use."""
-    tenants_max = _limits_of(limits)[1]
-    return STRANGERS_BYTES_MAX + tenants_max[CONNECTIONS] * CONNECTION_BYTES + sum(tenants_max[INCOMING:])
+    tenants_max = _all_tenants_limits(limits)
+    return STRANGERS_BYTES_MAX + tenants_max.connections * CONNECTION_BYTES + tenants_max.total_bytes
 
 
 def peers_bytes_max(limits: Limits) -> int:
@@ -215,15 +282,22 @@ def peers_bytes_max(limits: Limits) -> int:
     copy of a frame exists while it is being decoded, and a third while the answer is being encoded.
     """
     longest = max(limits.peer.values())
-    return (limits.n - 1) * (sum(_limits_of(limits)[2][INCOMING:]) + longest) + 3 * longest
+    return (limits.n - 1) * (_peer_limits(limits).total_bytes + longest) + 3 * longest
 
 
-def _limits_of(limits: Limits) -> list[tuple[int, ...]]:
-    """Return the limits for one tenant, for all tenants and for one peer, raised if frames can be very long."""
-    of_client = max(limits.client.values())
-    of_peer = max(limits.peer.values())
-    fitting = ((TENANT_MAX, 2 * of_client), (TENANTS_MAX, 12 * of_client), (PEER_MAX, of_peer + (2 << 20)))
-    return [(count, max(incoming, least), *rest) for (count, incoming, *rest), least in fitting]
+def _tenant_limits(limits: Limits) -> ResourceLimits:
+    """Return the limits for one tenant, with room for two of the longest frames that the settings allow."""
+    return TENANT_MAX.with_incoming_at_least(2 * max(limits.client.values()))
+
+
+def _all_tenants_limits(limits: Limits) -> ResourceLimits:
+    """Return the limits for all tenants together, with room for twelve of the longest frames."""
+    return TENANTS_MAX.with_incoming_at_least(12 * max(limits.client.values()))
+
+
+def _peer_limits(limits: Limits) -> ResourceLimits:
+    """Return the limits for one peer, with room for the longest frame and 2 MiB more."""
+    return PEER_MAX.with_incoming_at_least(max(limits.peer.values()) + 2 * _MIB)
 
 
 def _largest_connection(account: Account, resource: Resource) -> AccountedConnection:

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from bft.protocol.messages import ReplicaId
 from bft.protocol.parameters import MS, SECOND
-from bft.rounds.accounts import INCOMING, OUTGOING, WAITING, Account, AccountedConnection, Accounts, Frame
+from bft.rounds.accounts import OUTGOING, WAITING, Account, AccountedConnection, Accounts, Frame
 from bft.rounds.fair_share import FairShare
 from bft.rounds.outgoing import Outgoing
 from bft.rounds.ports import Clock
@@ -26,7 +26,6 @@ PEERS_PART: Final = 4  # all peers together get a quarter of the time for work t
 UNWRITABLE_BYTES: Final = 256 << 10  # a client's connection is not served while it has more unsent bytes than this
 _USEFUL_READING_NS: Final = MS // 10  # this much time for reading a useful frame is not charged to the peer
 _SENDING_NS: Final = 5  # per byte of an answer, for encrypting and copying it after the turn
-_FRAME_BYTES: Final = 128  # the memory of a frame, excluding its body
 _IDLE_NS: Final = 2 * SECOND
 
 
@@ -124,7 +123,7 @@ class Turns:
         if not connection.frames:
             self._set_aside(connection, has_room=has_room)
             return reading_ns
-        work = self._handle(connection)
+        work = self._handler.on_frame(connection, connection.pop_frame())
         self._set_aside(connection, has_room=True)
         self._now_ns = self._clock.monotonic_ns()
         if work is Work.USEFUL:
@@ -185,7 +184,7 @@ class Turns:
         work = self._handler.answer_waiting(connection) if is_due else None
         connection.is_answering = work is not None
         if work is None and connection.frames:
-            work = self._handle(connection)
+            work = self._handler.on_frame(connection, connection.pop_frame())
         if work is None or not connection.used[WAITING]:
             self._set_aside(connection, has_room=has_room)
         return work
@@ -193,43 +192,17 @@ class Turns:
     # --- shared by peers and tenants
 
     def _read(self, connection: AccountedConnection) -> bool:
-        """Read until a frame is complete, or for `READING_NS`; False if the account has no room."""
-        accounts = self._accounts
+        """Read until a frame is complete or `READING_NS` has passed.  Returns False if the account has no room."""
         transport = connection.transport
         until_ns = self._now_ns + READING_NS
         while transport.is_readable and self._now_ns < until_ns:
-            if not connection.reserved_bytes:
-                size = transport.unfinished_bytes
-                if not accounts.has_room(connection.account, INCOMING, size):
-                    return False
-                if size:
-                    connection.reserved_bytes = size
-                    accounts.add(connection, INCOMING, size)
-            frames = transport.read()
-            arrived_ns = connection.readable_ns
-            began_ns = connection.frame_began_ns
-            self._now_ns = connection.readable_ns = self._clock.monotonic_ns()
-            unfinished = transport.unfinished_bytes
-            if not frames and unfinished == connection.reserved_bytes > 0:
-                continue
-            connection.frame_began_ns = arrived_ns if unfinished else None
-            size = -connection.reserved_bytes
-            connection.reserved_bytes = 0
-            receiving_ns = 0 if began_ns is None else arrived_ns - began_ns
-            arrived_ns = arrived_ns - connection.account.charged_ns
-            for kind, body in frames:
-                connection.frames.append(Frame(kind, body, arrived_ns, receiving_ns))
-                size = size + len(body) + _FRAME_BYTES
-                receiving_ns = 0
-            accounts.add(connection, INCOMING, size)
-            if frames:
+            if not connection.reserve():
+                return False
+            has_new_frames = connection.read()
+            self._now_ns = connection.readable_ns
+            if has_new_frames:
                 break
         return True
-
-    def _handle(self, connection: AccountedConnection) -> Work:
-        frame = connection.frames.popleft()
-        self._accounts.add(connection, INCOMING, -len(frame.body) - _FRAME_BYTES)
-        return self._handler.on_frame(connection, frame)
 
     def _set_aside(self, connection: AccountedConnection, *, has_room: bool) -> None:
         """Stop giving turns to a connection, unless it has input that can be handled or read."""

@@ -176,7 +176,7 @@ async def test_a_client_has_a_bounded_number_of_watches(tmp_path):
 
 
 async def test_a_replica_holds_a_bounded_number_and_others_make_up_for_it(tmp_path, monkeypatch):
-    monkeypatch.setattr(accounts, "TENANT_MAX", (*accounts.TENANT_MAX[:2], 1000, accounts.TENANT_MAX[3]))
+    monkeypatch.setattr(accounts, "TENANT_MAX", accounts.TENANT_MAX._replace(waiting=1000))
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         revision = await client.put(b"k", b"")

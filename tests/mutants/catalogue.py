@@ -2449,7 +2449,9 @@ MUTANTS = (
         "remote.subject.name",
     ),
     Mutant("accounts: freed room wakes no connection", _ACCOUNTS, "if account.blocked and size", "if False and size"),
-    Mutant("accounts: a frame's bytes are not reserved", _TURNS, "size = transport.unfinished_bytes", "size = 0"),
+    Mutant(
+        "accounts: a frame's bytes are not reserved", _ACCOUNTS, "size = self.transport.unfinished_bytes", "size = 0"
+    ),
     Mutant(
         "accounts: a connection that cannot be written is answered",
         _TURNS,

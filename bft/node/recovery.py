@@ -73,4 +73,4 @@ def _restore(config: ReplicaConfig, state: ReplicatedState) -> bytes:
     try:
         return state.checkpoints.restore(0, read_genesis(config.genesis))
     except ValueError as error:
-        raise DataDirectoryError(f"{config.genesis}: the file is damaged ({error}); copy it again") from error
+        raise DataDirectoryError(f"{config.genesis}: the file is damaged: {error}; copy it again") from error
